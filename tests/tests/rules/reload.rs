@@ -1,8 +1,7 @@
 //! Rules replaced under load: no message is lost or duplicated, and from some message on the new script applies.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use primer_harness::{Client, Launch};
 use serde_json::json;
@@ -12,6 +11,9 @@ use crate::serving::{ask, drain, serve, stats, until};
 
 const VERSIONS: u64 = 12;
 
+/// Messages of each publisher after each change. A count, because a slow disk takes few messages in a fixed time.
+const MESSAGES_PER_VERSION: u64 = 10;
+
 fn script(version: u64) -> String {
     format!(
         "rule(\"stamp\", \"in/+\", |msg| {{ enqueue(\"out\", `${{msg.text}} {version}`); ok }});
@@ -20,12 +22,13 @@ fn script(version: u64) -> String {
 }
 
 /// Publishes numbers until `is_over` is set; returns how many.
-fn publish(addr: std::net::SocketAddr, id: &str, is_over: &AtomicBool) -> u64 {
+fn publish(addr: std::net::SocketAddr, id: &str, sent: &AtomicU64, is_over: &AtomicBool) -> u64 {
     let mut client = Client::v5(addr, id);
     let mut number = 0;
     while !is_over.load(Ordering::Relaxed) {
         assert_eq!(client.publish(&format!("in/{id}"), format!("{id} {number}"), 1), 0);
         number += 1;
+        sent.store(number, Ordering::Relaxed);
     }
     number
 }
@@ -38,13 +41,17 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), is_durable: bool) {
         serve(&folder)
     };
     let is_over = AtomicBool::new(false);
+    let sent = [("a", AtomicU64::new(0)), ("b", AtomicU64::new(0))];
     let mut control = Client::v5(broker.addr(), "control");
     let published: BTreeMap<&str, u64> = std::thread::scope(|scope| {
         let publishers: Vec<_> =
-            ["a", "b"].map(|id| (id, scope.spawn(|| publish(broker.addr(), id, &is_over)))).into_iter().collect();
+            sent.iter().map(|(id, sent)| (*id, scope.spawn(|| publish(broker.addr(), id, sent, &is_over)))).collect();
         for version in 1..=VERSIONS {
             change(version, &folder, &mut control);
-            std::thread::sleep(Duration::from_millis(60));
+            for (_, sent) in &sent {
+                let enough = sent.load(Ordering::Relaxed) + MESSAGES_PER_VERSION;
+                until("messages pass the new script", || sent.load(Ordering::Relaxed) >= enough);
+            }
         }
         is_over.store(true, Ordering::Relaxed);
         publishers.into_iter().map(|(id, publisher)| (id, publisher.join().expect("no fault"))).collect()
