@@ -273,12 +273,13 @@ async fn a_rule_that_comes_back_at_once_has_its_state() {
 #[tokio::test]
 async fn a_retry_does_not_let_its_key_overtake_it() {
     let node = memory().await;
+    // The delay must be long enough for a busy machine to handle all messages of the other key.
     let script = r#"rule("r", "a/+", |msg| {
-        if msg.attempt == 1 && msg.text == "a/1 0" { return retry("100ms"); }
+        if msg.attempt == 1 && msg.text == "a/1 0" { return retry("2s"); }
         enqueue("out", msg);
         ok
     });
-    rule("e", "a/+", #{ on_error: "retry", retry_delay: "100ms" }, |msg| {
+    rule("e", "a/+", #{ on_error: "retry", retry_delay: "2s" }, |msg| {
         if msg.attempt == 1 && msg.text == "a/1 1" { throw "not yet"; }
         enqueue("tried", msg);
         ok

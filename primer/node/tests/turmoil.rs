@@ -107,14 +107,24 @@ async fn everything_at_once_ends_and_loses_nothing() {
     let by_key = GroupOptions { mode: Mode::AtLeastOnce, order: Order::ByKey };
     drop((jobs.group("any").unwrap(), jobs.group_with("keys", by_key, false).unwrap()));
     let mut tasks: Vec<_> = (0..PUBLISHERS).map(|one| tokio::spawn(publish(jobs.clone(), one))).collect();
+    let any: Arc<Mutex<Seen>> = Arc::default();
     let keys: Arc<Mutex<Seen>> = Arc::default();
-    for (name, seen) in [("any", Arc::default()), ("keys", Arc::clone(&keys))] {
+    for (name, seen) in [("any", Arc::clone(&any)), ("keys", Arc::clone(&keys))] {
         tasks.extend((0..3).map(|step| tokio::spawn(consume(jobs.clone(), name, Arc::clone(&seen), step))));
     }
     let is_over = Arc::new(AtomicBool::new(false));
     let meddler = tokio::spawn(meddle(node.clone(), jobs.clone(), Arc::clone(&is_over)));
-    for task in tasks {
-        timeout(LONG, task).await.expect("no deadlock").unwrap();
+    // Each push waits for the disk, so a slow disk needs minutes. Only a lack of progress is a deadlock.
+    let handled = || [&any, &keys].map(|seen| seen.lock().all.len());
+    for mut task in tasks {
+        loop {
+            let before = handled();
+            if let Ok(ended) = timeout(LONG, &mut task).await {
+                ended.unwrap();
+                break;
+            }
+            assert_ne!(handled(), before, "deadlock: no message was handled in {LONG:?}");
+        }
     }
     is_over.store(true, Ordering::Relaxed);
     let rounds = timeout(LONG, meddler).await.expect("no deadlock").unwrap();

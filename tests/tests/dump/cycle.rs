@@ -66,6 +66,10 @@ fn fill(broker: &Broker) -> Left {
     let retained = publish(Version::V5, "r/1", b"stays").retain().props(&[prop::user_property("kept", "yes")]);
     publisher.publish_packet(retained, 1);
     publisher.publish_retained("r/\"quoted\"\u{1F600}", "stays too", 0);
+    // On a slow disk the delayed message is due before the other broker starts, so a session has to wait for it.
+    let mut watcher = durable(broker, "watcher");
+    watcher.subscribe("d/t", 1);
+    watcher.disconnect();
     let will =
         Will::new("wills/w", b"gone").qos(1).retain().props(&[prop::will_delay_interval(2), prop::content_type("w")]);
     let willed =
@@ -80,8 +84,7 @@ fn fill(broker: &Broker) -> Left {
 
 /// Checks that the other broker has all data.
 fn find(broker: &Broker, left: &Left) {
-    let mut watcher = Client::v5(broker.addr(), "watcher");
-    watcher.subscribe("d/t", 1);
+    let mut watcher = durable(broker, "watcher");
     watcher.subscribe("wills/#", 1);
     let mut offline = durable(broker, "offline");
     assert!(offline.session_present());
@@ -164,7 +167,7 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     }
     let lines = lines(&dump.stdout);
     assert_eq!(lines[0]["primer_dump"]["format"], 4);
-    assert_eq!(lines.last().expect("a last line")["end"]["sessions"], 5);
+    assert_eq!(lines.last().expect("a last line")["end"]["sessions"], 6);
     assert_eq!(lines.last().expect("a last line")["end"]["left_out"], 0);
     let broker = serve(&third);
     find(&broker, &left);

@@ -100,16 +100,16 @@ fn a_session_expires_while_the_broker_is_down() {
 fn a_session_expires_on_time_after_a_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        let short = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(3);
+        let short = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(6);
         let mut client = Client::v5_with(broker.addr(), "short", short);
         client.subscribe("ontime", 1);
         client.disconnect();
         settle(&broker);
-        std::thread::sleep(Duration::from_millis(1500));
-        bounce(&mut broker, stop);
+        std::thread::sleep(Duration::from_secs(3));
+        bounce(&mut broker, stop); // takes more than a second on a slow disk
         let mut publisher = Client::v5(broker.addr(), "publisher");
         assert_eq!(publisher.publish("ontime", "x", 1), 0, "half of its time is left");
-        std::thread::sleep(Duration::from_millis(1700));
+        std::thread::sleep(Duration::from_millis(3200));
         assert_eq!(publisher.publish("ontime", "x", 1), NOBODY);
         assert!(!Client::v5_with(broker.addr(), "short", short).session_present());
     }

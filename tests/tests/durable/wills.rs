@@ -163,15 +163,15 @@ fn a_client_that_comes_back_after_the_restart_cancels_its_will() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "heir", "will/#", 1);
-        let gone = with_will(&broker, Version::V5, "back-1", 600, 2);
+        let gone = with_will(&broker, Version::V5, "back-1", 600, 4); // a restart on a slow disk needs two seconds
         gone.abort();
         await_gone(&broker, "back-1");
-        let cut = with_will(&broker, Version::V5, "back-2", 600, 2);
+        let cut = with_will(&broker, Version::V5, "back-2", 600, 4);
         bounce(&mut broker, stop);
         drop(cut);
         let back: Vec<_> = ["back-1", "back-2"].map(|id| lasting(broker.addr(), Version::V5, id)).into();
         assert!(back.iter().all(Client::session_present));
-        std::thread::sleep(Duration::from_millis(2300));
+        std::thread::sleep(Duration::from_millis(4300));
         fetch(broker.addr(), Version::V5, "heir", 0);
         bounce(&mut broker, stop);
         std::thread::sleep(SILENCE);

@@ -56,7 +56,15 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), is_durable: bool) {
         is_over.store(true, Ordering::Relaxed);
         publishers.into_iter().map(|(id, publisher)| (id, publisher.join().expect("no fault"))).collect()
     });
-    until("all are done with", || stats(&mut control, "stamp")["waiting"] == 0);
+    // On a slow disk the rule may be far behind, so the time limit applies to each step and not to the whole backlog.
+    let mut waiting = u64::MAX;
+    while waiting > 0 {
+        let before = waiting;
+        until("the rule makes progress", || {
+            waiting = stats(&mut control, "stamp")["waiting"].as_u64().expect("a number");
+            waiting < before
+        });
+    }
     let texts = drain(&broker, "out");
     let all: u64 = published.values().sum();
     assert!(all > 200, "so few messages prove nothing: {published:?}");
