@@ -172,8 +172,8 @@ impl Writer {
             }
             if let Some((group, _)) = pending.drafts.front() {
                 let group = *group;
-                if !pending.is_urgent && !pending.is_closed {
-                    // No caller waits: give other drafts time to join.
+                if !pending.is_urgent && !pending.is_closed && group == pending.group {
+                    // No caller waits, and the group has room: give other drafts time to join.
                     let waited = shared.to_write.wait_for(&mut pending, LAZY_FLUSH);
                     if !waited.timed_out() && !pending.is_urgent && !pending.is_closed {
                         continue;
