@@ -506,6 +506,12 @@ impl Store {
         Some(is_durable)
     }
 
+    /// Returns the last commit that has failed.
+    #[must_use]
+    pub fn last_failed(&self) -> Option<CommitId> {
+        self.shared.failed.lock().iter().last().map(|(_, last)| CommitId(last))
+    }
+
     /// Wakes `waker` when the commit has ended. Returns false if the commit has already ended.
     #[must_use]
     pub fn wake_when(&self, commit: CommitId, waker: &Waker) -> bool {

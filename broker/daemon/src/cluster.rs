@@ -8,7 +8,7 @@ use primer_broker::cluster::Secret;
 use serde_json::{Value, json};
 
 use crate::{
-    control::{self, Channel, Target},
+    control::{self, Channel, Control, Target},
     table::{Align, Table, plain},
     units,
 };
@@ -32,6 +32,14 @@ pub(crate) enum Cluster {
     Forget(Forget),
     /// Show the zones with their nodes.
     Zones(Only),
+    /// Check that the broker may be stopped now: other nodes have copies of its sessions. Exits with 1 otherwise.
+    Ready(Only),
+    /// Hand the persistent sessions of the broker to the other nodes, and refuse such clients until the next start.
+    Drain(Only),
+    /// End a `drain` without a restart.
+    Resume(Only),
+    /// Show the reports of the last network partitions, as the broker has seen them.
+    Heals(Only),
 }
 
 #[derive(Debug, Args)]
@@ -85,6 +93,17 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
         }
         Cluster::Create(Create { target, .. }) => tell(&target, "create", &json!({}), created),
         Cluster::Status(Only { target }) => tell(&target, "status", &json!({}), status),
+        Cluster::Ready(Only { target }) => ready(&target),
+        Cluster::Drain(Only { target }) => tell(&target, "drain", &json!({}), |data| {
+            format!(
+                "the other nodes have all sessions: stop the broker, or run `primer cluster resume`\n{}",
+                only_here(data)
+            )
+        }),
+        Cluster::Resume(Only { target }) => {
+            tell(&target, "resume", &json!({}), |_| "the broker takes sessions again\n".to_owned())
+        }
+        Cluster::Heals(Only { target }) => tell(&target, "heals", &json!({}), heals),
         Cluster::Zones(Only { target }) => tell(&target, "status", &json!({}), zones),
         Cluster::Join(Join { invitation, target }) => tell(&target, "join", &json!({"join": invitation}), |_| {
             "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
@@ -137,11 +156,12 @@ fn status(data: &Value) -> String {
     ]);
     for node in nodes(data) {
         let state = match (text(&node["state"]), node["through"].as_str(), node["heard_ms_ago"].as_u64()) {
+            (state @ ("here" | "connected"), ..) if node["is_draining"] == true => format!("{state}, draining"),
             ("connected", Some(through), _) => format!("connected through {}", plain(through)),
             ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
             (state, ..) => state.to_owned(),
         };
-        let addresses = node["addresses"].as_array().map(Vec::as_slice).unwrap_or_default();
+
         table.row(vec![
             plain(text(&node["name"])),
             plain(text(&node["zone"])),
@@ -152,7 +172,7 @@ fn status(data: &Value) -> String {
                 .filter(|_| node["state"] != "connected")
                 .map_or_else(String::new, units::bytes),
             plain(text(&node["version"])),
-            addresses.iter().map(|address| plain(text(address))).collect::<Vec<_>>().join(" "),
+            joined(&node["addresses"], " "),
         ]);
     }
     let mut shown = table.print(None);
@@ -174,6 +194,55 @@ fn zones(data: &Value) -> String {
     for (zone, nodes) in zones {
         let zone = if zone.is_empty() { "(none)" } else { zone };
         table.row(vec![plain(zone), nodes.join(", ")]);
+    }
+    table.print(None)
+}
+
+fn ready(target: &Target) -> anyhow::Result<()> {
+    let mut control = Control::connect(target, &CONTROL)?;
+    let data = control.ask("ready", &json!({}))?;
+    control.end()?;
+    let is_ready = data["is_ready"] == true;
+    control::print(target, &data, |data| {
+        if is_ready { format!("the broker may be stopped\n{}", only_here(data)) } else { String::new() }
+    })?;
+    anyhow::ensure!(is_ready, "do not stop the broker now: {}", joined(&data["objections"], "; "));
+    Ok(())
+}
+
+fn only_here(data: &Value) -> String {
+    match data["only_here"].as_u64() {
+        Some(count @ 1..) => format!("{count} messages in queues, or with a delay, have no copy at another node\n"),
+        _ => String::new(),
+    }
+}
+
+fn joined(texts: &Value, separator: &str) -> String {
+    texts.as_array().into_iter().flatten().map(|one| plain(text(one))).collect::<Vec<_>>().join(separator)
+}
+
+fn heals(data: &Value) -> String {
+    const COUNTS: [(&str, &str); 5] = [
+        ("MERGED", "merged"),
+        ("SHORT", "short"),
+        ("CONFLICTS", "conflicts"),
+        ("WILLS", "wills_adopted"),
+        ("WITHDRAWN", "wills_withdrawn"),
+    ];
+    let Some(heals) = data["heals"].as_array().filter(|heals| !heals.is_empty()) else {
+        return "no lost node has returned since the start of the broker\n".to_owned();
+    };
+    let mut columns = vec![("ID", Align::Left), ("OTHER SIDE", Align::Left), ("APART", Align::Right)];
+    columns.extend(COUNTS.map(|(title, _)| (title, Align::Right)));
+    let mut table = Table::new(&columns);
+    for heal in heals {
+        let mut row = vec![
+            heal["id"].to_string(),
+            joined(&heal["other_side"], ", "),
+            units::span(heal["duration_ms"].as_u64().unwrap_or(0)),
+        ];
+        row.extend(COUNTS.map(|(_, key)| heal[key].to_string()));
+        table.row(row);
     }
     table.print(None)
 }

@@ -25,7 +25,11 @@ use tokio::{
 
 use crate::{
     access::{Authenticator, Decider},
-    cluster::{self, commands::ClusterCommands},
+    cluster::{
+        self,
+        commands::ClusterCommands,
+        sessions::{leaving, reconcile, rows::Rows, turns},
+    },
     front::{
         Front,
         listener::{self, Listener, Listening, Origin},
@@ -40,7 +44,7 @@ use crate::{
         uncommitted::Due,
     },
     restore::Found,
-    session::will,
+    session::{SessionState, end},
     sys::snapshot::Snapshot,
 };
 
@@ -165,6 +169,7 @@ impl Broker {
         hub.plane.node.run()?;
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
+        turns::start(&hub);
         hub.plane.node.run_cluster();
         prepare(&hub.plane.node);
         let (bound, awaited) = open_listeners(&hub)?;
@@ -278,6 +283,7 @@ impl Broker {
     /// that were cut.
     pub async fn shutdown(self, deadline: Duration) -> u64 {
         const LAST_WORD: Duration = Duration::from_millis(300);
+        const HAND_OVER: Duration = Duration::from_secs(2);
         const HEAR_OUT: Duration = Duration::from_secs(1);
         self.hub.begin_stop();
         self.hub.timers_changed.notify_one();
@@ -289,6 +295,7 @@ impl Broker {
         self.hub.begin_cut();
         self.close_all(Instant::now() + LAST_WORD).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
+            let _the_rest_is_taken_over_later = leaving::drain(&self.hub, HAND_OVER).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
         self.hub.plane.node.begin_stop();
@@ -349,10 +356,13 @@ impl Broker {
     fn publish_wills(&self) {
         let mut batch = Batch::begin(&self.hub);
         for session in self.hub.registry.all() {
-            if session.lock().durable.is_some() {
+            let is_lasting = |state: &SessionState| {
+                state.durable.is_some() || state.replica.is_some() && leaving::has_successor(&self.hub)
+            };
+            if is_lasting(&session.lock()) {
                 continue;
             }
-            will::publish_if_due(&self.hub, &mut batch, &session, |_| true);
+            end::publish_will_if_due(&self.hub, &mut batch, &session, |_| true);
         }
         batch.finish(&self.hub);
     }
@@ -409,6 +419,7 @@ fn open_journal(hub: &Arc<Hub>) -> Result<(), StartError> {
         journal.store().on_alarm(alarm(hub));
         hub.plane.node.restore(queues, &state); // before the sessions, which may consume from queues
         join(hub)?; // before the subscriptions, which the other nodes have to know
+        Rows::lock(hub).iter().for_each(|rows| rows.restore(&state));
         let wills = found.restore(hub, journal, &state);
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
@@ -427,7 +438,12 @@ fn open_journal(hub: &Arc<Hub>) -> Result<(), StartError> {
 /// Publishes the wills of the connections that have ended with the last process.
 fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
     let mut batch = Batch::begin(hub);
-    wills.into_iter().for_each(|due| due.publish(hub, &mut batch));
+    for mut due in wills {
+        if Rows::lock(hub).is_some_and(|rows| rows.session(&due.client_id).is_some()) {
+            due.will = None; // the row decides which node publishes the will
+        }
+        due.publish(hub, &mut batch);
+    }
     batch.finish(hub);
 }
 
@@ -458,6 +474,20 @@ impl Face for Programs {
     fn deliver(&self, messages: Vec<Arrived>) {
         if let Some(hub) = self.0.upgrade() {
             cluster::deliver(&hub, &messages);
+        }
+    }
+
+    fn change_sessions(&self, keys: &[Box<str>]) {
+        if let Some(hub) = self.0.upgrade() {
+            reconcile::changed(&hub, keys);
+        }
+    }
+
+    fn change_nodes(&self) {
+        if let Some(hub) = self.0.upgrade()
+            && let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on())
+        {
+            hub.replication.look(cluster, hub.plane.clock.now_ms());
         }
     }
 

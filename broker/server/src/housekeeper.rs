@@ -11,7 +11,7 @@ use crate::{
     hub::{Hub, Timer},
     limits::{SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
-    session::{end, keep_alive, relief, will},
+    session::{end, keep_alive, relief},
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
 
@@ -54,6 +54,7 @@ async fn run(hub: Arc<Hub>) {
         if hub.is_stopping() {
             return;
         }
+        hub.replication.awake(&hub.plane.clock).await;
         let mut batch = Batch::of_task(&hub);
         recovery::look(&hub, &mut batch);
         recovery::publish_due(&hub, &mut batch);
@@ -137,7 +138,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             Some(Timer::Will(client_id)) => {
                 let now_ms = batch.now_ms;
                 if let Some(session) = hub.registry.get(&client_id) {
-                    will::publish_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
+                    end::publish_will_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
                 }
             }
             Some(Timer::SessionEnd(client_id)) => {

@@ -26,7 +26,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::{
     access::{self, Authenticator, Decider, Identity},
-    cluster::retained_notes::RetainedNotes,
+    cluster::{replication::Replication, retained_notes::RetainedNotes},
     limits::CONTROL_TASKS_MAX,
     options::Options,
     publish::uncommitted::Uncommitted,
@@ -91,6 +91,8 @@ pub(crate) struct Hub {
     pub(crate) uncommitted: Uncommitted,
     /// Notes about the retained messages of the cluster.
     pub(crate) retained_notes: RetainedNotes,
+    /// State of the replicated sessions.
+    pub(crate) replication: Replication,
     /// Users and addresses that share the budgets.
     pub(crate) parties: Parties,
     /// Notified when the first deadline may have changed.
@@ -128,6 +130,7 @@ impl Hub {
         let node = Plane::new(&options.node);
         let queue_bounds = Arc::new(options.queue);
         Self {
+            replication: Replication::new(options.cluster.copies),
             options,
             queue_bounds,
             plane: node,

@@ -194,3 +194,58 @@ pub(crate) const WEBSOCKET_FRAME_BYTES_MAX: usize = u16::MAX as usize;
 /// Maximum number of reads per poll that return only frames without MQTT data (pings, empty frames). Then other
 /// connections get their turn.
 pub(crate) const WEBSOCKET_IDLE_READS_MAX: usize = 8;
+
+/// Bytes charged for the replica of a session in a cluster, with its rows.
+pub(crate) const REPLICA_BYTES: usize = 1024;
+
+/// Bytes charged for the identifier of each message of a replica.
+pub(crate) const DOT_BYTES: usize = 48;
+
+/// Positions between the end of a queue and its first parked message. Older messages can take half of the positions.
+pub(crate) const PARKING_DISTANCE: u64 = 1 << 24;
+
+/// Interval at which busy replicas send reports. Acknowledgements of this long can be lost with a node, so that the
+/// client gets the messages again.
+pub(crate) const REPLICA_TURN: Duration = Duration::from_millis(10);
+
+/// Interval of turns while no replica is busy.
+pub(crate) const IDLE_TURN: Duration = Duration::from_millis(100);
+
+/// Maximum number of replicas whose reports share a notice.
+pub(crate) const REPLICAS_PER_NOTICE_MAX: usize = 1_000;
+
+/// Pause before work about an absent node is repeated, in milliseconds, so that many causes share one repetition.
+pub(crate) const SWEEP_PAUSE_MS: u64 = 200;
+
+/// Pause between two turns that shows that the process was stopped, in milliseconds. Other nodes take over after 3 s.
+pub(crate) const ASLEEP_MS: u64 = 2_000;
+
+/// Time after such a pause in which the node publishes no wills and ends no sessions, in milliseconds.
+pub(crate) const WAKING_MS: u64 = 1_500;
+
+/// Time after the return of a node in which its news counts as old, in milliseconds.
+pub(crate) const HEALING_MS: u64 = 2_000;
+
+/// Time after the return of a node at which a report is written even if messages are missing, in milliseconds.
+pub(crate) const HEAL_PATIENCE_MS: u64 = 60_000;
+
+/// Number of reports of healed partitions that a node keeps.
+pub(crate) const HEALS_KEPT_MAX: usize = 32;
+
+/// Maximum wait of a CONNECT for each step of a move. Only a node that is slow and not silent takes so long.
+pub(crate) const MOVE_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Maximum wait of the commands `drain` and `leave`.
+pub(crate) const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Maximum number of pages of messages on their way to other nodes.
+pub(crate) const FETCHES_MAX: usize = 16;
+
+/// Bytes after which a page of messages ends. All pages together take a quarter of what may wait for one node.
+pub(crate) const FETCH_BYTES_MAX: usize = 256 << 10;
+
+/// Number of commits for which a page waits if its first message is not stored yet.
+pub(crate) const FETCH_TRIES_MAX: usize = 5;
+
+/// Number of runs of done messages in a report that shows that messages have expired all over a queue.
+pub(crate) const SCATTERED_RUNS_MIN: usize = 1_024;

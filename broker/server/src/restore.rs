@@ -7,12 +7,15 @@ use std::{
 };
 
 use primer::{
+    cluster::replica::{
+        Dot, DotSet,
+        wire::{Exchanges, Message as _, Runs},
+    },
     drops::Reason,
     face::{Clock, Journal, RetainedMessage},
     journal::{self, Change, DELAYED, Draft, QueueId, QueueState, RETAINED, StoreState, Whereabouts},
 };
 use primer_core::{
-    address::FilterAddress,
     backlog::{Position, Stub},
     message::Message,
     text,
@@ -24,13 +27,13 @@ use crate::{
     cluster::retained,
     hub::{Hub, Later, Timer},
     publish::uncommitted::Due,
-    schema::{self, Ids, Share},
+    schema::{self, Ids, ReplicaNote},
     session::{
-        SharedSession, StoredRest, Subscription,
+        SharedSession, StoredRest,
         delivery::{self, Queued},
         end, handover,
         state::durable::Durable,
-        subscribe, subscription_rights,
+        stored_subscription,
         will::{StoredWill, Will},
     },
 };
@@ -49,6 +52,8 @@ pub(crate) struct Found {
     sessions: HashMap<QueueId, Vec<Stub>>,
     /// QoS of the messages that were in flight.
     leased: HashMap<(QueueId, u64), QoS>,
+    /// Identifiers of replicated messages.
+    dots: HashMap<(QueueId, u64), Dot>,
     retained: Vec<Own>,
     delayed: Vec<Own>,
     /// Number of messages that this broker cannot decode or has no room for.
@@ -78,7 +83,9 @@ impl Found {
             return;
         }
         let position = Position(stored.position);
-        if queue.leases.contains_key(&stored.position)
+        self.dots.extend(schema::dot_of(stored.note).map(|dot| ((stored.queue, stored.position), dot)));
+        // The tag 0 undoes a lease.
+        if queue.leases.get(&stored.position).is_some_and(|tag| *tag != 0)
             && let Some(qos) = stored.note.first().and_then(|flags| schema::qos_of(*flags))
         {
             self.leased.insert((stored.queue, stored.position), qos);
@@ -232,14 +239,19 @@ impl Found {
         restore_exchanges(state, known);
         // Messages that were never written, or that are gone, are not in flight any more.
         let floor = stubs.first().map_or(known.next_free(), |stub| stub.position.0).max(known.floor());
-        for position in known.leases.keys().filter(|position| !self.leased.contains_key(&(queue, **position))) {
+        let is_stored = |position: &u64| stubs.binary_search_by_key(position, |stub| stub.position.0).is_ok();
+        for position in known.leases.keys().filter(|position| !is_stored(position)) {
             let at = Whereabouts::Nowhere;
             durable.change(Change::Gone { queue, position: *position, floor, at });
         }
         state.queue.skip_to(Position(known.next_free()));
         durable.note(journal);
         state.durable = Some(Box::new(durable));
-        let is_over = state.is_expired(now_ms);
+        // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
+        if gone_at != 0 {
+            self.restore_replica(hub, state, (queue, known), gone_at);
+        }
+        let is_over = state.is_expired(now_ms) && state.replica.is_none();
         if !is_over && state.session_expiry_s != SESSION_NEVER_EXPIRES {
             hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
@@ -256,6 +268,27 @@ impl Found {
         }
         state.account(hub);
         is_over
+    }
+
+    fn restore_replica(
+        &self,
+        hub: &Hub,
+        state: &mut crate::session::SessionState,
+        (queue, known): (QueueId, &QueueState),
+        gone_at: u64,
+    ) {
+        let mut done = DotSet::default();
+        for (_, value) in known.entries.iter().filter(|(key, _)| key.first() == Some(&schema::DONE)) {
+            done.add(&DotSet::from(&Runs::decode(&**value).unwrap_or_default()));
+        }
+        let note = known.entries.get(schema::REPLICA).and_then(|value| ReplicaNote::read(value));
+        state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
+        let Some(replica) = &mut state.replica else { return };
+        replica.gone_at_ms = Some(hub.plane.clock.from_steady_ms(Some(gone_at)));
+        match known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok()) {
+            Some(later) if later.claim_ms > replica.note.served_ms => replica.foreign = Some(Box::new(later)),
+            adopted => replica.resume(adopted.unwrap_or_default()),
+        }
     }
 
     fn restore_messages(
@@ -322,25 +355,9 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
 }
 
 fn restore_subscriptions(hub: &Hub, session: &Arc<SharedSession>, known: &QueueState) {
-    let mut entries = Vec::new();
     for (key, value) in &known.entries {
-        let Some(whole) = key.strip_prefix(&[schema::FILTER]).and_then(|whole| std::str::from_utf8(whole).ok()) else {
-            continue;
-        };
-        let Some((options, id)) = schema::read_subscription(value) else { continue };
-        let (filter, group) = subscription_rights::split(whole);
-        let address = FilterAddress::of(whole);
-        if let Some(FilterAddress::Queue { .. }) = address {
-            session.lock().consuming.get_or_insert_default().add(whole, options.qos, id);
-        }
-        let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
-        if subscribe::is_routed(hub, address) {
-            entries.push((filter, group, Subscription { session: Arc::clone(session), options, id, share }));
-        }
-        let mut state = session.lock();
-        if state.subscriptions.insert(whole) {
-            state.subscription_bytes += subscribe::cost(whole);
+        if let Some(whole) = key.strip_prefix(&[schema::FILTER]).and_then(|whole| std::str::from_utf8(whole).ok()) {
+            stored_subscription::restore(hub, session, whole, value);
         }
     }
-    let _nobody_waits = hub.plane.subscribe(session.key, entries);
 }

@@ -11,6 +11,7 @@
 //!              "c" client identifier    a will whose session ends with the connection: entries "w" and "u"
 //!              "r"                      the retained messages
 //!              "d"                      the delayed messages
+//!              "x"                      rows about sessions in a cluster: for each key, "x" as below and the value
 //!
 //! entries of a session's queue
 //!   "e"              u32 session expiry in seconds
@@ -22,6 +23,9 @@
 //!   "i" u16          QoS 2 publish of the client that waits for a PUBREL with this packet identifier: u32 CRC-32C of
 //!                    topic and payload, or nothing if the CRC is not known
 //!   "o" u16          QoS 2 publish to the client that waits for a PUBCOMP with this packet identifier: u64 order
+//!   "R"              in a cluster: u64 epoch, u64 time of the claim of the last connection here, u64 first actor
+//!   "D" u64          in a cluster: messages of this actor that are done (`Runs` in `docs/protocol.md`)
+//!   "X"              in a cluster: exchanges of a connection at another node (`Exchanges` there)
 //!
 //! entry of the queue of retained messages
 //!   "x" topic        deletion in a cluster: u64 time in milliseconds since 1970, u64 node, u64 steady milliseconds
@@ -29,7 +33,7 @@
 //! note of a message
 //!   in a session     flags (QoS, 4 retain, 8 subscription identifiers follow, 16 a share group follows, 32 too many
 //!                    identifiers to be stored: use those of the matching subscriptions), u32 count and identifiers;
-//!                    group, filter
+//!                    group, filter; with flag 64 at the end: u64 actor, u64 number
 //!   retained         flags; in a cluster also u64 time of the publish in milliseconds since 1970, u64 node
 //!   delayed          flags, u64 due time in steady milliseconds; identity of the publisher, if its rights are checked
 //!                    when the message is due
@@ -46,12 +50,13 @@ use std::{
     sync::Arc,
 };
 
-use primer::cluster::Stamp;
-pub use primer::journal::content::{head as content_head, message, parts};
+use primer::cluster::{Stamp, replica::Dot};
 use primer_core::{address::SHARE, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
 
 use crate::access::{Identity, Standing};
+
+pub use primer::journal::content::{head as content_head, message, parts};
 
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
@@ -72,6 +77,16 @@ pub const INBOUND: u8 = b'i';
 /// First byte of the key of a QoS 2 publish that waits for the client's PUBCOMP.
 pub const OUTBOUND: u8 = b'o';
 
+/// Key of the [`ReplicaNote`].
+pub const REPLICA: &[u8] = b"R";
+/// Key of the exchanges of a connection at another node.
+pub const EXCHANGES: &[u8] = b"X";
+/// First byte of the key of the done messages of an actor.
+pub const DONE: u8 = b'D';
+/// Name of the queue with the rows about the sessions of a cluster.
+pub const SESSION_ROWS: &[u8] = b"x";
+/// Length of a [`deletion`] in bytes.
+pub const DELETION_BYTES: usize = 24;
 /// First byte of the key of a deleted retained message.
 const DELETED: u8 = b'x';
 
@@ -79,6 +94,7 @@ const RETAIN: u8 = 4;
 const HAS_IDS: u8 = 8;
 const HAS_SHARE: u8 = 16;
 const HAS_MANY_IDS: u8 = 32;
+const HAS_DOT: u8 = 64;
 
 /// Subscription identifiers that are written with a message: 16,000 would be 64 kB for a message of a few bytes.
 const IDS_MAX: usize = 64;
@@ -326,6 +342,51 @@ pub fn read_note(note: &[u8]) -> Option<Note> {
 #[must_use]
 pub fn has_many_ids(note: &[u8]) -> bool {
     note.first().is_some_and(|flags| flags & HAS_MANY_IDS != 0)
+}
+
+/// Adds the identifier of a replicated message to its note.
+pub fn add_dot(note: &mut Vec<u8>, dot: Dot) {
+    note.first_mut().into_iter().for_each(|flags| *flags |= HAS_DOT);
+    note.extend(dot.to_bytes());
+}
+
+/// Returns the identifier of a replicated message from its note.
+#[must_use]
+pub fn dot_of(note: &[u8]) -> Option<Dot> {
+    note.first().filter(|flags| *flags & HAS_DOT != 0)?;
+    note.last_chunk().copied().map(Dot::from_bytes)
+}
+
+/// Returns the key of the done messages of an actor.
+#[must_use]
+pub fn done_key(actor: u64) -> Box<[u8]> {
+    std::iter::once(DONE).chain(actor.to_le_bytes()).collect()
+}
+
+/// Stored data of a session's replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaNote {
+    /// Epoch of the session.
+    pub epoch: u64,
+    /// Time of the claim of the last connection at the local node; 0 if there was none.
+    pub served_ms: u64,
+    /// Actor of the messages from before the cluster, whose notes have no identifiers.
+    pub first_actor: u64,
+}
+
+impl ReplicaNote {
+    /// Encodes the note.
+    #[must_use]
+    pub fn to_bytes(self) -> Box<[u8]> {
+        [self.epoch, self.served_ms, self.first_actor].into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
+    #[must_use]
+    pub fn read(value: &[u8]) -> Option<Self> {
+        let mut reader = ValueReader(value);
+        Some(Self { epoch: reader.u64()?, served_ms: reader.u64()?, first_actor: reader.u64()? })
+    }
 }
 
 /// Encodes the note of a retained message. `stamp` is the time of the publish in a cluster.

@@ -377,9 +377,25 @@ const CLUSTER: &[Key] = &[
         "zone",
         Level,
         Nothing { means: "none", example: "\"hall-2\"" },
-        "Site of the node. `primer cluster zones` lists the nodes of each site.",
+        "Site of the node. Copies go to another site if there is one.",
     )
     .flag("zone", "ZONE"),
+    Key::new("copies", Integer(1, 7), Value("2"), "Number of nodes that hold each message of a persistent session.")
+        .flag("copies", "N"),
+    Key::new(
+        "short",
+        Choice(&["accept", "reject"]),
+        Value("accept"),
+        "Policy while too few nodes answer for all copies: accept messages and copy them later, or reject them.",
+    )
+    .flag("short", "POLICY"),
+    Key::new(
+        "copy_sync",
+        Choice(&["never", "group"]),
+        Value("never"),
+        "Point at which the copy at a follower counts: in its memory, or after its next group commit.",
+    )
+    .flag("copy-sync", "WHEN"),
 ];
 
 const SYS: &[Key] = &[Key::new(

@@ -293,7 +293,15 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         seeds,
         is_first: false, // the broker knows
     };
-    ClusterOptions { secret, is_remembered, bind: bind.unwrap_or_else(|| ClusterOptions::default().bind), node }
+    ClusterOptions {
+        secret,
+        is_remembered,
+        bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),
+        node,
+        copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
+        rejects_short: effective.text("cluster.short") == Some("reject"),
+        syncs_copies: effective.text("cluster.copy_sync") == Some("group"),
+    }
 }
 
 fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<DataOptions> {

@@ -6,6 +6,7 @@
 //! There is no clock: callers pass the time.
 
 mod cold;
+mod replicated;
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -113,6 +114,8 @@ pub struct Backlog<T> {
     dropped: Option<Box<Dropped>>,
     /// Stored messages and the newer ones behind them.
     cold: Option<Box<Cold<T>>>,
+    /// True if [`Self::take_left`] also returns messages that are not durable.
+    reports_all: bool,
 }
 
 impl<T: Item> Backlog<T> {
@@ -130,6 +133,7 @@ impl<T: Item> Backlog<T> {
             bounds: bounds.into(),
             dropped: None,
             cold: None,
+            reports_all: false,
         }
     }
 

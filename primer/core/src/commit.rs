@@ -98,6 +98,9 @@ pub enum Refused {
     /// The queue was deleted.
     #[error("the queue was deleted")]
     Deleted,
+    /// Fewer nodes answer than a message needs copies, and the policy is to reject.
+    #[error("too few nodes answer for the copies of the message")]
+    TooFewCopies,
     /// A mapping rule refused the message, with this reason code of MQTT 5.0.
     #[error("a rule refused the message")]
     ByRule(u8),

@@ -47,12 +47,14 @@ pub struct Parcel<C> {
     pub content: C,
     /// Nodes that had no member of the share group for this message.
     pub tried: Vec<NodeId>,
+    /// True if the message is accepted up to twice [`OUTGOING_BYTES_MAX`], so that publishers do not crowd it out.
+    pub may_use_reserve: bool,
 }
 
 impl<C> Parcel<C> {
     /// Creates a message that no node has got yet.
     pub const fn new(bytes: usize, audience: Audience, content: C) -> Self {
-        Self { bytes, audience, content, tried: Vec::new() }
+        Self { bytes, audience, content, tried: Vec::new(), may_use_reserve: false }
     }
 }
 
@@ -92,7 +94,7 @@ impl<C: Clone> Outgoing<C> {
 
     /// Adds a message. Returns `None` if the list [is full](Self::is_full).
     pub fn push(&mut self, parcel: Parcel<C>) -> Option<Forward<C>> {
-        if self.is_full() {
+        if self.is_full() && !(parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX) {
             return None;
         }
         let after = self.waiting.back().map_or(0, |(number, _)| *number);

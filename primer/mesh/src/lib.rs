@@ -9,5 +9,6 @@ pub mod frame;
 pub mod id;
 pub mod limits;
 pub mod mesh;
+pub mod replica;
 pub mod routes;
 pub mod wire;

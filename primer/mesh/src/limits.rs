@@ -59,3 +59,33 @@ pub const FRAME_BYTES_MAX: usize = 260 << 20;
 
 /// Minimum size of a hello, in bytes: 4 KiB. A path that loses large packets loses the hello as well, and is not used.
 pub const HELLO_BYTES_MIN: usize = 4 << 10;
+
+/// Time for which a replica waits for a missing message before it asks other nodes, in milliseconds. Messages of two
+/// threads often arrive slightly out of order.
+pub const GAP_GRACE_MS: u64 = 50;
+
+/// Time after which a replica goes on without a message that no reachable node holds, in milliseconds. The publisher's
+/// node holds an unanswered message after [`QUIET_MS`] and one turn.
+pub const GAP_PATIENCE_MS: u64 = QUIET_MS + TURN_MS + 2 * GAP_GRACE_MS;
+
+/// Time for which a replica waits for the answer of a node that is not silent, in milliseconds.
+pub const ASK_PATIENCE_MS: u64 = 3_000;
+
+/// Time for which a replica waits for requested messages, in milliseconds. Requests of many sessions share one link.
+pub const FETCH_PATIENCE_MS: u64 = 30_000;
+
+/// First pause between two offers to a holder that lacks messages, in milliseconds. The pause doubles.
+pub const OFFER_PAUSE_MS_MIN: u64 = 500;
+
+/// Longest pause between two offers, in milliseconds. A holder may be without room for days.
+pub const OFFER_PAUSE_MS_MAX: u64 = 8_000;
+
+/// Maximum number of runs of done messages that a replica remembers. Each restart of a publisher's node adds one run.
+pub const DONE_RUNS_MAX: usize = 256;
+
+/// Maximum number of places kept free before a parked message, for older messages of its actor.
+pub const PARKING_GAP_MAX: u64 = 1 << 16;
+
+/// Maximum number of runs of one actor in a report of progress, and in the store. Further runs are messages that have
+/// expired in the middle of a queue, as each node finds by itself.
+pub const RUNS_PER_ACTOR_MAX: usize = 2 * DONE_RUNS_MAX;

@@ -32,6 +32,7 @@ reasons! {
     Expired, "expired", "Its time to live passed before it could be delivered.";
     SlowConsumer, "slow_consumer", "QoS 0 to a consumer whose buffer was full.";
     NodeBehind, "node_behind", "Another node of the cluster was away, or too slow.";
+    TooFewCopies, "too_few_copies", "Too few nodes of the cluster answered; the publisher was told.";
     Offline, "offline", "QoS 0 to a session without a connection.";
     TooLarge, "too_large", "Larger than the consumer's maximum packet size.";
     MemoryFull, "memory_full", "The node's memory budget was spent.";
@@ -62,6 +63,7 @@ pub const fn reason_of(why: Refused) -> Reason {
         Refused::NotAuthorized => Reason::NotAuthorized,
         Refused::InvalidTopic | Refused::Deleted => Reason::InvalidTopic,
         Refused::Stopping => Reason::Stopping,
+        Refused::TooFewCopies => Reason::TooFewCopies,
         Refused::ByRule(_) => Reason::ByRule,
         Refused::DiskFull | Refused::DiskLimit => Reason::DiskFull,
         Refused::DiskFailed => Reason::DiskFailed,

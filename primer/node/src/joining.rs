@@ -172,6 +172,18 @@ impl Host for Joined {
         cluster.answer(&answers);
     }
 
+    fn change_sessions(&self, keys: &[Box<str>]) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.face().into_iter().for_each(|face| face.change_sessions(keys));
+        }
+    }
+
+    fn change_nodes(&self) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.face().into_iter().for_each(|face| face.change_nodes());
+        }
+    }
+
     fn count_dropped(&self, messages: u64) {
         if let Some(inner) = self.0.upgrade() {
             inner.drops.add(Reason::NodeBehind, messages);

@@ -39,6 +39,13 @@ pub trait Face: Send + Sync + std::fmt::Debug {
     /// Takes over the retained messages of these topics from the cluster
     /// ([`Cluster::retained`](crate::cluster::Cluster::retained)), because other nodes have changed them.
     fn retain(&self, topics: &[Box<str>]);
+
+    /// Carries out the rows with these keys ([`Cluster::session_row`](crate::cluster::Cluster::session_row)), because
+    /// other nodes have changed them.
+    fn change_sessions(&self, keys: &[Box<str>]);
+
+    /// Notes that a node has begun or ceased to answer ([`Cluster::peers`](crate::cluster::Cluster::peers)).
+    fn change_nodes(&self);
 }
 
 /// Error of a publish. Some subscribers may have received the message nevertheless.

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use primer_harness::{
     Broker, Client,
-    port::free_port,
     sys::await_sys,
     wire::{Connect, Will},
 };
 
-use crate::fixture::{Cluster, Relay, SECRET, eventually};
+use crate::fixture::{Cluster, Relay, eventually, pair};
 
 /// Checks that new subscribers with exact, `+`, `#` and shared filters at each node get what is published at each node.
 #[track_caller]
@@ -53,31 +52,9 @@ fn after_kills_and_stops_everybody_is_reached() {
     check(&cluster, "awake");
 }
 
-/// Two nodes that reach each other through relays only.
-struct Pair {
-    nodes: [Broker; 2],
-    relays: [Relay; 2],
-}
-
-fn pair() -> Pair {
-    let ports = [free_port(), free_port()];
-    let relays = ports.map(Relay::to);
-    let start = |at: usize| {
-        let (join, bind) = (format!("{SECRET}@127.0.0.1:{}", relays[1 - at].port), format!("127.0.0.1:{}", ports[at]));
-        let (own, name) = (format!("127.0.0.1:{}", relays[at].port), format!("node{at}"));
-        let args = ["--join", &join, "--cluster-bind", &bind, "--advertise", &own, "--node", &name];
-        Broker::with_args(&args)
-    };
-    let pair = Pair { nodes: [start(0), start(1)], relays };
-    for (at, node) in pair.nodes.iter().enumerate() {
-        let _line = node.wait_for_line(&format!("Connected to node node{}", 1 - at));
-    }
-    pair
-}
-
 #[test]
 fn after_a_cut_everybody_is_reached() {
-    let pair = pair();
+    let pair = pair(&[]);
     let both: Vec<&Broker> = pair.nodes.iter().collect();
     reaches_all(&both, "start");
     let lost = |node: &Broker| node.stderr().matches("Lost node").count();
@@ -103,7 +80,7 @@ fn after_a_cut_everybody_is_reached() {
 /// What is published during a cut arrives afterwards, in order and once.
 #[test]
 fn messages_wait_for_the_end_of_a_cut() {
-    let pair = pair();
+    let pair = pair(&[]);
     let mut subscriber = Client::v5(pair.nodes[1].addr(), "subscriber");
     subscriber.subscribe("count", 2);
     let mut publisher = Client::v5(pair.nodes[0].addr(), "publisher");
@@ -121,7 +98,7 @@ fn messages_wait_for_the_end_of_a_cut() {
 /// heartbeats behind it were late. Nothing else arrived either.
 #[test]
 fn a_large_message_passes_a_slow_link() {
-    let pair = pair();
+    let pair = pair(&[]);
     let mut subscriber = Client::v5(pair.nodes[1].addr(), "subscriber");
     subscriber.subscribe("picture", 1);
     subscriber.subscribe("after", 1);

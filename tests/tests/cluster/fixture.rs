@@ -3,6 +3,7 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    ops::Range,
     process::Output,
     sync::{
         Arc,
@@ -12,7 +13,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_harness::{Broker, Client, TIMEOUT, port::free_port, program};
+use primer_harness::{
+    Broker, Client, TIMEOUT,
+    port::free_port,
+    program,
+    wire::{self, Ack, Publish},
+};
 use serde_json::Value;
 
 pub(crate) const SECRET: &str = "a secret for the tests";
@@ -181,4 +187,71 @@ fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
         }
     }
     let _both_may_be_gone = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+}
+
+/// Two nodes that reach each other through relays only.
+pub(crate) struct Pair {
+    pub(crate) nodes: [Broker; 2],
+    pub(crate) relays: [Relay; 2],
+}
+
+pub(crate) fn pair(more: &[&str]) -> Pair {
+    let ports = [free_port(), free_port()];
+    let relays = ports.map(Relay::to);
+    let start = |at: usize| {
+        let (join, bind) = (format!("{SECRET}@127.0.0.1:{}", relays[1 - at].port), format!("127.0.0.1:{}", ports[at]));
+        let (own, name) = (format!("127.0.0.1:{}", relays[at].port), format!("node{at}"));
+        let args = ["--join", &join, "--cluster-bind", &bind, "--advertise", &own, "--node", &name];
+        Broker::with_args(&[&args, more].concat())
+    };
+    let pair = Pair { nodes: [start(0), start(1)], relays };
+    for (at, node) in pair.nodes.iter().enumerate() {
+        let _line = node.wait_for_line(&format!("Connected to node node{}", 1 - at));
+    }
+    pair
+}
+
+/// Arguments of a node with a data directory.
+pub(crate) const DATA: &[&str] = &["--data", "data"];
+
+/// Connects a client with a persistent session.
+#[track_caller]
+pub(crate) fn resume(node: &Broker, id: &str) -> Client {
+    Client::v5_with(node.addr(), id, |connect| connect.clean(false).session_expiry(3600))
+}
+
+/// Leaves a persistent session with a subscription and without a client.
+#[track_caller]
+pub(crate) fn subscribe_and_leave(node: &Broker, id: &str, filter: &str) {
+    let mut client = resume(node, id);
+    client.subscribe(filter, 2);
+    client.disconnect();
+}
+
+/// Publishes numbers at QoS 1, and waits for all acknowledgements.
+#[track_caller]
+pub(crate) fn publish_numbers(node: &Broker, topic: &str, numbers: Range<u32>) {
+    let mut client = Client::v5(node.addr(), "");
+    for some in numbers.collect::<Vec<_>>().chunks(100) {
+        let pids: Vec<u16> = some.iter().map(|_| client.next_pid()).collect();
+        for (number, pid) in some.iter().zip(&pids) {
+            let packet = wire::publish(client.version(), topic, number.to_string().as_bytes());
+            client.send(&Publish { qos: 1, pid: Some(*pid), ..packet }.build());
+        }
+        pids.into_iter().for_each(|pid| assert_eq!(client.await_ack(Ack::Puback, pid), 0));
+    }
+}
+
+/// Checks that the next messages are these numbers, in order.
+#[track_caller]
+pub(crate) fn expect_numbers(client: &mut Client, numbers: Range<u32>) {
+    for number in numbers {
+        assert_eq!(client.recv().text(), number.to_string());
+    }
+}
+
+/// Waits until the other nodes have copies of all that a node holds.
+#[track_caller]
+pub(crate) fn await_ready(node: &Broker) {
+    eventually("the node may be stopped", || primer(node, &["cluster", "ready"]).status.success());
 }

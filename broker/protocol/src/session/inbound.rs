@@ -124,6 +124,12 @@ impl Session {
         self.inbound.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted, is_committed: true });
     }
 
+    /// Returns the committed QoS 2 publishes that wait for their PUBREL, each with its fingerprint.
+    pub fn received(&self) -> impl Iterator<Item = (PacketId, Option<u32>)> {
+        let committed = self.inbound.received.iter().filter(|(_, exchange)| exchange.is_committed);
+        committed.map(|(packet_id, exchange)| (*packet_id, exchange.fingerprint))
+    }
+
     pub(super) fn handle_publish<'a>(
         &mut self,
         publish: Publish<'a>,

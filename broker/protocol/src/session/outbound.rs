@@ -67,6 +67,12 @@ enum Phase {
     Released { order: u64 },
 }
 
+impl Phase {
+    fn first(qos: QoS) -> Self {
+        if qos == QoS::ExactlyOnce { Self::ExactlyOnce } else { Self::AtLeastOnce }
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 struct InFlight {
     phase: Phase,
@@ -216,12 +222,68 @@ impl Session {
         let sent = write_publish(link, delivery, (false, held), Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
-            let phase = if delivery.qos == QoS::ExactlyOnce { Phase::ExactlyOnce } else { Phase::AtLeastOnce };
+            let phase = Phase::first(delivery.qos);
             self.outbound.in_flight.insert(packet_id, InFlight { phase, position, counted: true });
         } else {
             self.outbound.last_packet_id = before;
         }
         sent
+    }
+
+    /// Writes a publish that another server has sent before: with the same packet identifier, and with DUP. `held` is
+    /// true for a packet that is [held back](Self::send_held). The caller must have checked [`credit`](Self::credit).
+    ///
+    /// # Panics
+    /// Panics unless the identifier [is free](Self::is_free).
+    pub fn send_resumed(
+        &mut self,
+        delivery: &Delivery<'_>,
+        (position, packet_id): (Position, PacketId),
+        held: bool,
+        out: &mut Vec<u8>,
+    ) -> Sent {
+        assert!(self.is_free(packet_id), "a packet identifier has one exchange");
+        let Some(link) = &mut self.link else { return Sent::Offline };
+        let sent = write_publish(link, delivery, (true, held), Some(packet_id), out);
+        if sent == Sent::Written {
+            link.unacked = link.unacked.saturating_add(1);
+            self.outbound
+                .in_flight
+                .insert(packet_id, InFlight { phase: Phase::first(delivery.qos), position, counted: true });
+        }
+        sent
+    }
+
+    /// Returns true if no exchange to the client has the packet identifier.
+    #[must_use]
+    pub fn is_free(&self, packet_id: PacketId) -> bool {
+        !self.outbound.in_flight.contains(packet_id)
+    }
+
+    /// Returns the publishes waiting for a PUBACK or a PUBREC.
+    pub fn unacknowledged(&mut self) -> impl Iterator<Item = (PacketId, QoS, Position)> {
+        self.outbound.in_flight.iter_mut().filter_map(|(packet_id, entry)| match entry.phase {
+            Phase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
+            Phase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
+            Phase::Released { .. } => None,
+        })
+    }
+
+    /// Returns the packet identifiers waiting for a PUBCOMP, in the order of their PUBRECs.
+    pub fn released(&mut self) -> Vec<PacketId> {
+        let mut released = Vec::new();
+        for (packet_id, entry) in self.outbound.in_flight.iter_mut() {
+            if let Phase::Released { order } = entry.phase {
+                released.push((order, packet_id));
+            }
+        }
+        released.sort_unstable();
+        released.into_iter().map(|(_, packet_id)| packet_id).collect()
+    }
+
+    /// Makes new packet identifiers begin after `last`.
+    pub const fn set_last_packet_id(&mut self, last: u16) {
+        self.outbound.last_packet_id = last;
     }
 
     /// Returns the next publish to retransmit, if the window allows one. Write it with
@@ -266,7 +328,7 @@ impl Session {
 
     /// Restores a publish that was in flight before the server restarted. Call this in the order of the positions.
     pub fn restore_in_flight(&mut self, packet_id: PacketId, qos: QoS, position: Position) {
-        let phase = if qos == QoS::ExactlyOnce { Phase::ExactlyOnce } else { Phase::AtLeastOnce };
+        let phase = Phase::first(qos);
         self.restore(packet_id, InFlight { phase, position, counted: false });
     }
 

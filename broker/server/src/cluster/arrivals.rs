@@ -9,7 +9,10 @@ use primer::{
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::ReasonCode;
 
-use super::client_ids;
+use super::{
+    client_ids, notice,
+    sessions::{copies, reports},
+};
 use crate::{
     hub::Hub,
     publish::{
@@ -23,35 +26,35 @@ use crate::{
 pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let mut batch = Batch::of_task(hub);
-    let (mut answers, mut stored, mut elsewhere) = (Vec::new(), Vec::new(), Vec::new());
+    batch.is_foreign = true;
+    let (mut answers, mut waiting) = (Vec::new(), Vec::new());
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {
+            Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
+                same.iter().map(|one| hold(hub, &mut batch, one)).collect()
+            }
             Some(first) if first.audience != Audience::default() => deliver_burst(hub, &mut batch, same),
             _ => same.iter().map(|arrived| hear(hub, cluster, arrived)).collect(),
         };
-        for (arrived, taken) in same.iter().zip(taken) {
-            match (arrived.reply_to, taken) {
-                (Some(to), Taken::Stored) => stored.push(to),
-                (Some(to), Taken::Elsewhere(number)) => {
-                    elsewhere.extend(batch.confirmation(number).map(|one| (one, to)));
-                }
-                (Some(to), Taken::Done) => answers.push((to, Ok(()))),
-                (Some(to), Taken::Refused(code)) => answers.push((to, Err(code.0))),
-                (None, _) => {}
+        for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
+            if taken.awaits_store || !taken.elsewhere.is_empty() {
+                waiting.push((to, taken));
+            } else {
+                answers.push((to, taken.answer()));
             }
         }
     }
-    let commit = batch.submit(hub).map(|(commit, _)| commit);
-    batch.finish(hub);
-    match commit {
-        Some(commit) if !stored.is_empty() => {
-            tokio::spawn(answer_when_durable(Arc::clone(hub), cluster.clone(), commit, stored));
-        }
-        _ => answers.extend(stored.into_iter().map(|to| (to, Ok(())))),
+    let mut commit = None;
+    if waiting.iter().any(|(_, taken)| taken.awaits_store) {
+        commit = batch.submit_all(hub);
+    } else if let Some(journal) = hub.plane.journal().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
+        // A copy that is done before the next commit never touches the flash.
+        journal.store().note(std::mem::take(&mut batch.draft));
     }
+    batch.finish(hub);
     cluster.answer(&answers);
-    if !elsewhere.is_empty() {
-        tokio::spawn(answer_when_confirmed(Arc::clone(hub), cluster.clone(), elsewhere));
+    if !waiting.is_empty() {
+        tokio::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, waiting));
     }
 }
 
@@ -65,22 +68,38 @@ fn is_burst(one: &Arrived, next: &Arrived) -> bool {
 }
 
 /// Result of a delivery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Taken {
-    Done,
-    /// The store accepts the message when it is durable.
-    Stored,
-    /// A third node has members of the share group, and answers the confirmation with this number.
-    Elsewhere(u32),
-    Refused(ReasonCode),
+#[derive(Debug, Clone, Default)]
+struct Taken {
+    refused: Option<ReasonCode>,
+    /// True if the answer waits until the message is durable.
+    awaits_store: bool,
+    /// Answers of further nodes that the answer waits for.
+    elsewhere: Vec<Arc<Confirmation>>,
+}
+
+impl Taken {
+    fn answer(&self) -> Result<(), u8> {
+        self.refused.map_or(Ok(()), |code| Err(code.0))
+    }
+}
+
+/// Holds a message for the sessions that its sender has named.
+fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
+    let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
+    let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
+    let refused = holding.answer().err().map(|why| pipeline::code_of(hub, why));
+    Taken { refused, awaits_store: holding.awaits_store, elsewhere: Vec::new() }
 }
 
 /// Handles a message from the other node itself, and not from one of its clients.
 fn hear(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) -> Taken {
-    if arrived.forwarded.message.topic() == client_ids::TOPIC {
-        client_ids::handle(hub, cluster, arrived);
+    let (message, mut taken) = (&arrived.forwarded.message, Taken::default());
+    match message.topic() {
+        client_ids::TOPIC => client_ids::handle(hub, cluster, arrived),
+        notice::TOPIC => taken.elsewhere.extend(reports::handle(hub, message.payload())),
+        _ => {} // of a later version
     }
-    Taken::Done
+    taken
 }
 
 fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<Taken> {
@@ -92,22 +111,22 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     let (Some(burst), Some(first)) = (Burst::new(&publications), messages.first()) else { return Vec::new() };
     batch.next_burst();
     let mut taken: Vec<Option<Taken>> = vec![None; messages.len()];
+    let mut elsewhere = Vec::new();
     fanout::route(hub, batch, burst, Some(&first.audience), |index, delivered| {
-        let Some(taken) = taken.get_mut(index) else { return };
-        let result = match delivered {
-            Delivered::Gone => return,
-            Delivered::Queued(Err(why)) => Taken::Refused(pipeline::code_of(hub, why)),
-            Delivered::Stored => Taken::Stored,
-            Delivered::Elsewhere(Some(number)) => Taken::Elsewhere(number),
-            Delivered::Live | Delivered::Elsewhere(None) | Delivered::Queued(Ok(_)) => Taken::Done,
-        };
-        // A refusal replaces every other result, and `Stored` replaces `Done`.
-        *taken = match (*taken, result) {
-            (Some(Taken::Refused(code)), _) => Some(Taken::Refused(code)),
-            (Some(Taken::Stored), Taken::Done) => Some(Taken::Stored),
-            (_, result) => Some(result),
-        };
+        let Some(taken) = taken.get_mut(index).filter(|_| !matches!(delivered, Delivered::Gone)) else { return };
+        let taken = taken.get_or_insert_default();
+        match delivered {
+            Delivered::Queued(Err(why)) => taken.refused = taken.refused.or(Some(pipeline::code_of(hub, why))),
+            Delivered::Stored => taken.awaits_store = true,
+            Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
+            _ => {}
+        }
     });
+    for (index, number) in elsewhere {
+        if let Some(Some(taken)) = taken.get_mut(index) {
+            taken.elsewhere.extend(batch.confirmation(number));
+        }
+    }
     if first.audience.has_subscribers && hub.plane.node.has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
@@ -115,25 +134,29 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         }
     }
     batch.store(hub, burst);
-    let absent = match first.audience.groups.is_empty() {
-        true => Taken::Done,
-        false => Taken::Refused(ReasonCode::NO_MATCHING_SUBSCRIBERS), // another node may have members
-    };
-    taken.into_iter().map(|taken| taken.unwrap_or(absent)).collect()
+    // Another node may have members of the share group.
+    let refused = (!first.audience.groups.is_empty()).then_some(ReasonCode::NO_MATCHING_SUBSCRIBERS);
+    taken.into_iter().map(|taken| taken.unwrap_or(Taken { refused, ..Taken::default() })).collect()
 }
 
-/// Answers messages that this node has passed on.
-async fn answer_when_confirmed(hub: Arc<Hub>, cluster: Cluster, messages: Vec<(Arc<Confirmation>, ReplyTo)>) {
-    for (confirmation, to) in messages {
-        let answer = confirmation.wait().await.map_err(|why| pipeline::code_of(&hub, why).0);
+/// Answers messages once they are durable, and once all further nodes have answered.
+async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>, messages: Vec<(ReplyTo, Taken)>) {
+    let (mut stored, mut answers) = (Ok(()), Vec::new());
+    if let Some((journal, commit)) = hub.plane.journal().zip(commit) {
+        journal.store().ended(commit).await;
+        stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
+    }
+    let code = |why| pipeline::code_of(&hub, why).0;
+    let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
+    let answer_here =
+        |taken: &Taken| if taken.awaits_store { stored.map_err(code) } else { Ok(()) }.and(taken.answer());
+    answers.extend(here.iter().map(|(to, taken)| (*to, answer_here(taken))));
+    cluster.answer(&answers);
+    for (to, taken) in further {
+        let mut answer = answer_here(&taken);
+        for confirmation in taken.elsewhere {
+            answer = answer.and(confirmation.wait().await.map_err(code));
+        }
         cluster.answer(&[(to, answer)]);
     }
-}
-
-async fn answer_when_durable(hub: Arc<Hub>, cluster: Cluster, commit: CommitId, messages: Vec<ReplyTo>) {
-    let Some(journal) = hub.plane.journal() else { return };
-    journal.store().ended(commit).await;
-    let result = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
-    let answer = result.map_err(|why| pipeline::code_of(&hub, why).0);
-    cluster.answer(&messages.into_iter().map(|to| (to, answer)).collect::<Vec<_>>());
 }

@@ -5,20 +5,16 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Arrived, Cluster, Forwarded, Stamp};
+use primer::cluster::{Arrived, Cluster, Forwarded, Stamp, replica::claim};
 use primer_core::message::{Message, NEVER_MS, Parts};
-use primer_mqtt::ReasonCode;
 
-use crate::{access::Identity, hub::Hub, schema, session::SharedSession};
+use crate::{access::Identity, hub::Hub, schema};
 
 /// Topic of the messages between nodes.
 pub(super) const TOPIC: &str = "$cluster/connected";
 
 /// Tells the other nodes that a client has connected.
-pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
-    let stamp = cluster.next_stamp();
-    session.lock().connected_at = Some(Box::new(stamp));
+pub(super) fn tell(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
     let address = identity.peer.to_string();
     let payload: Vec<u8> = stamp
         .to_bytes()
@@ -40,13 +36,13 @@ pub(super) fn handle(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) {
     cluster.observe(stamp);
     let Some(session) = hub.registry.get(client_id) else { return };
     let mut state = session.lock();
-    let is_later = state.connected_at.as_ref().is_none_or(|own| **own < stamp);
+    let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);
     let Some(identity) = state.connected.clone().filter(|_| is_later) else { return };
-    state.close = Some(ReasonCode::SESSION_TAKEN_OVER);
-    state.wake();
+    state.yield_to_later(hub);
     drop(state);
     let (here, client_id) = (identity.peer, client_id.escape_debug());
-    let node = cluster.name_of(stamp.node);
+    let node = cluster
+        .name_of(cluster.peers().iter().map(|peer| peer.id).find(|id| claim::is_by(stamp, *id)).unwrap_or(stamp.node));
     tracing::warn!("Client {client_id} has connected from {address} to {node}: its connection from {here} is closed");
 }
 

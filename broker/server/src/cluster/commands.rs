@@ -6,6 +6,10 @@
 //! {"command":"join","join":"SECRET@HOST"}  join a cluster
 //! {"command":"leave"}                      leave it
 //! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node
+//! {"command":"ready"}                      whether the local node may be stopped now
+//! {"command":"drain"}                      hand the sessions of the local node to the other nodes
+//! {"command":"resume"}                     end the draining
+//! {"command":"heals"}                      reports of the last network partitions
 //! ```
 
 use std::sync::{Arc, Weak};
@@ -16,12 +20,14 @@ use primer::{
 };
 use serde_json::{Value, json};
 
-use super::{Invitation, Secret};
-use crate::hub::Hub;
+use super::{Invitation, Secret, sessions::leaving};
+use crate::{hub::Hub, limits::DRAIN_PATIENCE};
 
 /// Handler of the commands.
 #[derive(Debug)]
 pub(crate) struct ClusterCommands(pub(crate) Weak<Hub>);
+
+const COMMANDS: &str = "status, create, join, leave, forget, ready, drain, resume, heals";
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -54,10 +60,32 @@ impl Commands for ClusterCommands {
                     fields.finish()?;
                     forget(cluster()?, &name)
                 }
-                other => Err(format!("there is no command `{other}`: use status, create, join, leave or forget")),
+                "ready" | "drain" | "resume" | "heals" => {
+                    fields.finish()?;
+                    cluster()?;
+                    about_sessions(&hub, command).await
+                }
+                other => Err(format!("there is no command `{other}`: use one of {COMMANDS}")),
             }
         })
     }
+}
+
+async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, String> {
+    match command {
+        "heals" => return Ok(json!({"heals": *hub.replication.heals.lock()})),
+        "resume" => leaving::set_draining(hub, false),
+        "drain" if !leaving::has_successor(hub) => {
+            return Err("no other node can take the sessions: `primer cluster status` shows the nodes".to_owned());
+        }
+        "drain" if !leaving::drain(hub, DRAIN_PATIENCE).await => {
+            return Err("the other nodes do not have all messages of this node yet: run the command again".to_owned());
+        }
+        _ => {}
+    }
+    let objections = if command == "ready" { leaving::objections(hub) } else { Vec::new() };
+    let only_here = hub.plane.delayed.len() + hub.plane.node.infos().iter().map(|queue| queue.messages).sum::<usize>();
+    Ok(json!({"is_ready": objections.is_empty(), "objections": objections, "only_here": only_here}))
 }
 
 async fn create(hub: &Arc<Hub>) -> Result<Value, String> {
@@ -92,6 +120,7 @@ fn status(cluster: &Cluster) -> Value {
             "version": peer.member.version,
             "addresses": peer.member.addresses,
             "state": state,
+            "is_draining": peer.member.is_draining,
             "through": link.and_then(|link| link.through).and_then(name),
             "heard_ms_ago": link.map(|link| link.heard_ms_ago),
             "waiting_bytes": link.map(|link| link.waiting_bytes),

@@ -8,9 +8,12 @@ pub(crate) mod client_ids;
 pub(crate) mod commands;
 mod invitation;
 mod keys;
+pub(crate) mod notice;
 pub(crate) mod options;
+pub(crate) mod replication;
 pub(crate) mod retained;
 pub(crate) mod retained_notes;
+pub(crate) mod sessions;
 mod transport;
 
 use std::{io, sync::Arc};
@@ -19,6 +22,9 @@ use primer::cluster::Cluster;
 use primer_core::address::FilterAddress;
 use serde_json::{Value, json};
 
+use self::{keys::NodeKey, transport::TlsTransport};
+use crate::{hub::Hub, limits::DRAIN_PATIENCE, session::subscription_rights};
+
 pub(crate) use self::arrivals::deliver;
 pub use self::{
     invitation::{Invitation, NoInvitation, is_host},
@@ -26,8 +32,6 @@ pub use self::{
     options::ClusterOptions,
     transport::CLUSTER_PORT,
 };
-use self::{keys::NodeKey, transport::TlsTransport};
-use crate::{hub::Hub, session::subscribe};
 
 /// Table of the node with the state of the cluster.
 const TABLE: &str = "$cluster";
@@ -96,7 +100,8 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: TlsTransport) {
     if node.name.is_empty() {
         node.name = invitation::host_name();
     }
-    hub.plane.node.prepare_to_join(node, Arc::new(transport));
+    let cluster = hub.plane.node.prepare_to_join(node, Arc::new(transport));
+    hub.replication.look(&cluster, hub.plane.clock.now_ms());
 }
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
@@ -119,10 +124,11 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
         transport.find_any(&invitation.seeds).await?;
     }
     prepare(hub, &known, transport);
+    sessions::turns::start(hub);
     // A filter that is subscribed to at this moment may be announced twice, and then stays until the next start.
-    for session in hub.registry.all() {
+    for session in hub.registry.all().into_iter().filter(|session| session.lock().replica.is_none()) {
         let filters = session.lock().subscriptions.all();
-        let is_routed = |filter: &&str| subscribe::is_routed(hub, FilterAddress::of(filter));
+        let is_routed = |filter: &&str| subscription_rights::is_routed(&hub.plane.node, FilterAddress::of(filter));
         hub.plane.announce(filters.iter().map(|filter| &**filter).filter(is_routed));
     }
     retained::announce(hub);
@@ -135,7 +141,12 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
 
 /// Leaves the cluster for good.
 async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
+    if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
+        return Err("the other nodes do not have all messages of this node yet: run the command again".to_owned());
+    }
     cluster.leave().await;
+    sessions::leaving::set_draining(hub, false);
+    sessions::leaving::forget_all(hub);
     let table = hub.plane.node.table(TABLE);
     for key in [INVITATION, KEY, CREATED] {
         let receipt = table.set(key, None).map_err(|error| error.to_string())?;

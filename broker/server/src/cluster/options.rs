@@ -15,6 +15,12 @@ pub struct ClusterOptions {
     pub bind: SocketAddr,
     /// Name, addresses, and addresses of other nodes. The default name is that of the machine.
     pub node: primer::cluster::ClusterOptions,
+    /// Number of nodes that hold each message of a persistent session, at least 1. Default: 2.
+    pub copies: usize,
+    /// True if a message is refused while it cannot have all its copies. Otherwise the message is counted as short.
+    pub rejects_short: bool,
+    /// True if the copy at a follower counts once it is on the disk. Otherwise the copy counts in memory.
+    pub syncs_copies: bool,
 }
 
 impl Default for ClusterOptions {
@@ -24,6 +30,9 @@ impl Default for ClusterOptions {
             is_remembered: false,
             bind: (Ipv6Addr::UNSPECIFIED, CLUSTER_PORT).into(),
             node: Default::default(),
+            copies: 2,
+            rejects_short: false,
+            syncs_copies: false,
         }
     }
 }

@@ -81,6 +81,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
         None => (deletion_of(topic), QoS::AtMostOnce),
     };
+    present.into_iter().for_each(|before| hub.replication.note_replaced(batch.now_ms, before, &message));
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {

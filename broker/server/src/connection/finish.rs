@@ -3,6 +3,7 @@
 
 use std::task::{Context, Poll};
 
+use primer::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
@@ -72,6 +73,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Ends the connection. Releases the session before writing the last bytes, so that a slow socket does not delay
     /// the next connection.
     pub(crate) async fn finish(mut self, ending: Ending) {
+        if self.hub.plane.node.cluster().is_some() {
+            // After a pause of the process, another node may have published the will.
+            self.session.lock().close.get_or_insert(ReasonCode::UNSPECIFIED_ERROR);
+            self.hub.replication.awake(&self.hub.plane.clock).await;
+        }
         self.await_last_confirmation().await;
         self.await_store().await;
         let last = {
@@ -80,6 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if let Some((reason, why)) = &ending.tell {
                 state.machine.disconnect(*reason, why.as_deref(), &mut state.outbox);
             }
+            self.gate = Confirmation::all(self.gate.take().into_iter().chain(state.take_gate(&self.hub)));
             std::mem::take(&mut state.outbox)
         };
         self.has_let_go = true;
@@ -89,8 +96,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let speaks = ending.tell.is_some();
         let writing = std::mem::take(&mut self.writing);
         let unwritten = writing.get(self.written..).unwrap_or_default();
-        let stream = &mut self.stream;
+        let (stream, gate) = (&mut self.stream, self.gate.take());
         let close = async {
+            if let Some(gate) = gate {
+                let _nodes_do_not_refuse_notices = gate.wait().await;
+            }
             stream.write_all(unwritten).await?;
             stream.write_all(&last).await?;
             stream.shutdown().await?;

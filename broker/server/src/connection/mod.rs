@@ -18,6 +18,7 @@ use std::{
 };
 
 use primer::{
+    cluster::Confirmation,
     face::Charge,
     journal::{CommitId, QueueId},
 };
@@ -32,6 +33,7 @@ use tokio::{
     time::{Sleep, sleep_until},
 };
 
+use self::unconfirmed::Unconfirmed;
 use crate::{
     access::Identity,
     front::{authentication::Exchange, rate::Bucket},
@@ -46,8 +48,6 @@ use crate::{
         state::replay,
     },
 };
-
-use self::unconfirmed::Unconfirmed;
 
 thread_local! {
     /// Read buffer of a worker thread. Idle connections have no read buffer.
@@ -88,6 +88,8 @@ pub(crate) struct Connection<S> {
     /// Output taken from the session, partly written.
     writing: Vec<u8>,
     written: usize,
+    /// Answers of other nodes that `writing` waits for.
+    gate: Option<Arc<Confirmation>>,
     /// True if the stream may still buffer written bytes.
     is_unflushed: bool,
     is_blocked: bool,
@@ -158,6 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             pending: rest,
             writing: Vec::new(),
             written: 0,
+            gate: None,
             is_unflushed: false,
             is_blocked: false,
             lost_because: None,
@@ -248,11 +251,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             taken += 1;
             std::mem::swap(&mut state.outbox, &mut self.writing);
             state.unwritten = self.writing.len();
+            self.gate = state.take_gate(&self.hub);
         }
     }
 
     /// Writes the taken output completely, including bytes that a stream may buffer (TLS does, a socket does not).
     fn write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.gate.as_ref().is_some_and(|gate| gate.wake_when_complete(cx.waker())) {
+            return Poll::Pending;
+        }
         while let Some(rest) = self.writing.get(self.written..).filter(|rest| !rest.is_empty()) {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::Error::other("the socket takes no more bytes"))),

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
     access::{Attempt, Authenticator, Identity, Standing},
-    cluster::client_ids,
+    cluster::sessions::connecting,
     connection::Admitted,
     front::{
         Front,
@@ -122,15 +122,13 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
         Ok(identity) => Arc::new(identity),
         Err((reason, why)) => return refuse(hub, stream, &request.terms, reason, why).await,
     };
-    let opened = open(hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
+    let opened = open(&front.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
     if let Ok(session) = &opened
         && hub.access_changes() != asked_at
     {
         session.lock().access_changed(hub); // an update of all sessions in the meantime may have missed this one
     }
-    if let Ok(session) = &opened {
-        client_ids::connected(hub, session, &identity);
-    }
+
     match opened {
         Ok(session) => Ok(Admitted { session, identity, terms: request.terms, rest: buffer }),
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request.terms, reason, why).await,
@@ -178,7 +176,7 @@ fn identity(request: &Request, origin: &Origin, standing: Standing) -> Identity 
 }
 
 async fn open(
-    hub: &Hub,
+    hub: &Arc<Hub>,
     identity: &Arc<Identity>,
     request: &Request,
     origin: &Origin,
@@ -190,7 +188,15 @@ async fn open(
         authentication_data: data,
     };
     let (terms, will, arrival) = (&request.terms, request.will.as_deref(), &*origin.arrival);
-    Entering { hub, identity, terms, will, greeting, arrival, has_more }.open().await
+    if hub.plane.node.cluster().is_some() {
+        if terms.session_expiry_s > 0 && hub.replication.is_draining() {
+            return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "this node is draining: use another node"));
+        }
+        Box::pin(connecting::fetch_session(hub, identity, terms)).await;
+    }
+    let session = Entering { hub, identity, terms, will, greeting, arrival, has_more }.open().await?;
+    connecting::opened(hub, &session, identity, terms);
+    Ok(session)
 }
 
 async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(

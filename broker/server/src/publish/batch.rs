@@ -4,10 +4,13 @@
 //! Consecutive publications with the same topic and QoS form a *burst*: the burst is routed once, and each destination
 //! is locked once for all of its publications.
 
-use std::{sync::Arc, task::Waker};
+use std::{collections::BTreeMap, sync::Arc, task::Waker};
 
 use primer::{
-    cluster::{Confirmation, Receivers},
+    cluster::{
+        Confirmation, NodeId, Receivers,
+        replica::{Dot, wire::Addressee},
+    },
     face::{Along, SubscriberKey},
     journal::{CommitId, Destinations, Draft, QueueId, Store, Ticket},
 };
@@ -245,6 +248,10 @@ pub(crate) struct Batch<'b> {
     elsewhere: Option<Box<Elsewhere>>,
     /// Numbers of the moves to revert if the draft does not become durable.
     pub(crate) moved: Vec<u64>,
+    /// True if the messages come from another node.
+    pub(crate) is_foreign: bool,
+    /// Identifier of the message that a replica is adding to its queue.
+    pub(crate) dot: Option<Dot>,
 }
 
 /// Messages of a batch for other nodes.
@@ -253,6 +260,8 @@ struct Elsewhere {
     confirmations: Vec<Arc<Confirmation>>,
     /// Acknowledgements, each with the number of its confirmation.
     acks: Vec<(u32, PendingAck)>,
+    /// Sessions that get a publication of the current burst, by publication and holder.
+    addressed: BTreeMap<(usize, NodeId), Vec<Addressee>>,
 }
 
 /// A publication on its way to the store.
@@ -296,6 +305,8 @@ impl<'b> Batch<'b> {
             awaiting: Vec::new(),
             elsewhere: None,
             moved: Vec::new(),
+            is_foreign: false,
+            dot: None,
         }
     }
 
@@ -354,6 +365,9 @@ impl<'b> Batch<'b> {
     /// Adds a session's queue to the destinations of a publication. The session has already added itself to the ticket.
     pub(crate) fn destination(&mut self, index: usize, queue: QueueId, position: u64, (qos, wish): (QoS, &Wish<'_>)) {
         schema::note(&mut self.note, qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
+        if let Some(dot) = self.dot {
+            schema::add_dot(&mut self.note, dot);
+        }
         if let Some(stored) = self.stored.get_mut(index) {
             stored.destinations.push(queue, position, &self.note);
         }
@@ -394,6 +408,20 @@ impl<'b> Batch<'b> {
         self.awaiting.push(ack);
     }
 
+    /// Names another node as a holder of a publication of the current burst.
+    pub(crate) fn address(&mut self, index: usize, node: NodeId, addressee: Addressee) {
+        self.elsewhere.get_or_insert_default().addressed.entry((index, node)).or_default().push(addressee);
+    }
+
+    /// Returns true if a publication of the current burst has holders at other nodes.
+    pub(crate) fn has_addressed(&self) -> bool {
+        self.elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.addressed.is_empty())
+    }
+
+    pub(crate) fn take_addressed(&mut self) -> BTreeMap<(usize, NodeId), Vec<Addressee>> {
+        self.elsewhere.as_mut().map(|elsewhere| std::mem::take(&mut elsewhere.addressed)).unwrap_or_default()
+    }
+
     /// Records the result of a publish to other nodes.
     pub(crate) fn elsewhere(&mut self, receivers: Receivers) -> Delivered {
         match receivers {
@@ -420,7 +448,7 @@ impl<'b> Batch<'b> {
     /// Takes the acknowledgements that wait for other nodes.
     #[inline]
     pub(crate) fn take_unconfirmed(&mut self) -> Option<impl Iterator<Item = (Arc<Confirmation>, PendingAck)> + use<>> {
-        let Elsewhere { confirmations, acks } = *self.elsewhere.take()?;
+        let Elsewhere { confirmations, acks, .. } = *self.elsewhere.take()?;
         let all = acks.into_iter();
         Some(all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))))
     }
@@ -437,6 +465,14 @@ impl<'b> Batch<'b> {
             hub.uncommitted.handed_over(hub, journal, std::mem::take(&mut self.moved), commit);
         }
         Some((commit, awaiting))
+    }
+
+    /// Submits the draft. Returns a commit that also covers all earlier drafts; `None` without a store.
+    pub(crate) fn submit_all(&mut self, hub: &Hub) -> Option<CommitId> {
+        let store = hub.plane.journal()?.store();
+        let commit = self.submit(hub).map_or_else(|| store.last(), |(commit, _)| commit);
+        store.hurry();
+        Some(commit)
     }
 
     /// Appends the draft to `along`, which the caller submits.

@@ -14,6 +14,7 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
+    cluster::sessions::copies,
     heavy,
     hub::Hub,
     limits::SHARE_LOOKS_MAX,
@@ -55,6 +56,10 @@ pub(crate) fn route(
     batch.has_many = destinations > 1;
     let is_heavy = batch.is_heavy_with(destinations * burst.len());
     heavy::run(is_heavy, || to_all(hub, batch, burst, (nodes, audience), &mut answer));
+    drop(trie);
+    if batch.has_addressed() {
+        copies::send(hub, batch, burst, &mut answer);
+    }
 }
 
 fn to_all<'n>(
@@ -279,6 +284,7 @@ pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, sh
         }
     });
     drop(trie);
+    copies::send(hub, batch, burst, &mut |_, _nobody_waits| ());
     if let (Delivered::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
         delivered = to_node(cluster, batch, burst, 0, &share.whole());
     }

@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
-use primer::journal::{Change, CommitId, Draft};
+use primer::{
+    drops::Reason,
+    journal::{Change, CommitId, Draft},
+};
 
 use crate::{
+    cluster::sessions::rows::Rows,
     heavy,
     hub::{Hub, Timer},
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
@@ -65,6 +69,7 @@ pub(crate) fn let_go(
     } else if expiry_s != primer_mqtt::session::SESSION_NEVER_EXPIRES {
         hub.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
+    Rows::lock(hub).iter().for_each(|rows| rows.update(session));
     session.lock().is_leaving = false;
     session.changed.notify_waiters();
 }
@@ -86,21 +91,20 @@ pub(crate) fn end_session_now(hub: &Hub, session: &Arc<SharedSession>) -> Option
 }
 
 fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Option<CommitId> {
+    let rows = Rows::lock(hub);
+    let is_replica;
     let (queue, (left, stored), subscriptions, will, will_queue) = {
         let mut state = session.lock();
         if state.ended || state.connected.is_some() {
             return None;
         }
         let queue = state.durable.as_ref().map(|durable| durable.queue);
+        is_replica = state.replica.is_some();
         let ended = state.end(hub);
         (queue, ended, state.subscriptions.take(), state.will.take(), state.will_queue.take())
     };
     let rest = stored.and_then(|stored| handover::end(hub, &mut batch.draft, stored));
-    hub.disarm(&Timer::Will(Arc::clone(&session.client_id)));
-    hub.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
-    subscribe::forget(hub, session, subscriptions);
-    hub.registry.remove(session);
-    hub.session_drops.forget(&session.client_id);
+    unregister(hub, session, is_replica, subscriptions);
     if will.is_some() {
         // In one commit: if the process ends before it, the next process finds both the session and its will.
         let store = match (&rest, queue.or(will_queue)) {
@@ -115,10 +119,63 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         journal.store().note(draft);
     }
     handover::hand_on_from_memory(hub, &mut batch, left);
+    rows.into_iter().for_each(|rows| rows.end(session));
     let commit = batch.submit(hub).map(|(commit, _nobody_waits)| commit);
     batch.finish(hub);
     if let Some(rest) = rest {
         rest.go_on(hub, false);
     }
     commit.filter(|_| queue.is_some())
+}
+
+/// Drops the replica of a session that another node has ended. Returns false if a connection has the session.
+pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
+    let mut state = session.lock();
+    if !state.is_free() {
+        return false;
+    }
+    // The node that has ended the session has counted the messages that it knew of.
+    if state.replica.as_ref().is_some_and(|replica| replica.is_home || !replica.messages.is_in_step()) {
+        hub.plane.drops.add(Reason::SessionEnded, state.queue.len() as u64);
+    }
+    state.will = None;
+    let ((_, stored), subscriptions) = (state.end(hub), state.subscriptions.take());
+    drop(state);
+    if let Some((mut stored, journal)) = stored.zip(hub.plane.journal()) {
+        let mut draft = Draft::default();
+        stored.durable.move_changes(&mut draft);
+        draft.change(Change::Drop(stored.durable.queue));
+        handover::release(&mut draft, stored.stubs);
+        journal.store().note(draft);
+    }
+    unregister(hub, session, true, subscriptions);
+    true
+}
+
+/// Removes an ended session from the timers, the routing table and the registry.
+fn unregister(hub: &Hub, session: &SharedSession, is_replica: bool, filters: impl Iterator<Item = Box<str>>) {
+    hub.disarm(&Timer::Will(Arc::clone(&session.client_id)));
+    hub.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
+    subscribe::unroute(hub, session, is_replica, &filters.collect::<Vec<_>>());
+    hub.registry.remove(session);
+    hub.session_drops.forget(&session.client_id);
+    session.changed.notify_waiters();
+}
+
+/// Publishes the will of a disconnected session if `is_due` returns true for its time. A stopping broker publishes a
+/// will early if the session ends with the process.
+pub(crate) fn publish_will_if_due(
+    hub: &Hub,
+    batch: &mut Batch,
+    session: &SharedSession,
+    is_due: impl FnOnce(u64) -> bool,
+) {
+    let due = {
+        let mut state = session.lock();
+        if state.connected.is_some() || !is_due(state.will_due_ms) { None } else { state.take_will() }
+    };
+    if let Some((will, store)) = due {
+        Due { client_id: Arc::clone(&session.client_id), will: Some(will), store }.publish(hub, batch);
+        Rows::lock(hub).iter().for_each(|rows| rows.update(session));
+    }
 }

@@ -47,10 +47,15 @@ pub(crate) fn end(
     if !has_will {
         draft.change(Change::Drop(queue));
     }
+    release(draft, stubs);
+    None
+}
+
+/// Releases the stored messages of a dropped queue.
+pub(crate) fn release(draft: &mut Draft, stubs: Vec<Stub>) {
     for stub in stubs {
         draft.change(Change::Release(Whereabouts::At { sequence: stub.reference, len: stub.len }));
     }
-    None
 }
 
 impl Handover {

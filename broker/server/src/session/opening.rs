@@ -123,7 +123,7 @@ impl Drop for Reserved<'_> {
         let mut state = self.session.lock();
         state.is_leaving = false;
         let is_nobodys = !state.opened && state.claims.len() <= 1;
-        state.store_terms_again(self.hub);
+        state.store_terms(self.hub, Some(self.hub.plane.clock.now_ms())); // in place of those of this connection
         drop(state);
         if is_nobodys {
             let _nobody_waits = end::end_session(self.hub, self.session);
@@ -330,10 +330,7 @@ fn store_opening(
     let mut is_new = false;
     if state.durable.is_none() {
         is_new = true;
-        let queue = journal.store().new_queue();
-        let mut durable = Durable::new(queue, session);
-        durable.change(Change::Define { queue, name: schema::session_name(&session.client_id) });
-        state.durable = Some(Box::new(durable));
+        state.durable = Some(Box::new(Durable::define(journal, session)));
     }
     let has_will = state.will.is_some();
     let durable = state.durable.as_mut()?;

@@ -12,10 +12,13 @@
 //! Lock order: the routing table before a session. Two sessions are never locked together.
 
 mod consuming;
+pub(crate) mod copy_intake;
 pub(crate) mod durable;
+mod exchanges;
 mod intake;
 mod pump;
 pub(crate) mod replay;
+mod replicated;
 mod rights;
 
 use std::{
@@ -29,7 +32,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use primer::{
-    cluster::Stamp,
+    cluster::{Confirmation, Stamp},
     face::{Charge, SubscriberKey},
     journal::{self, Change, QueueId, Whereabouts},
 };
@@ -56,6 +59,7 @@ use crate::{
         filters::Filters,
         keep_alive,
         party::Membership,
+        replica::SessionReplica,
         state::{consuming::Consuming, durable::Durable, replay::Replays},
         will::{StoredWill, Will},
     },
@@ -93,8 +97,12 @@ pub(crate) struct SessionState {
     pub(crate) is_blocked: bool,
     /// Identity of the connected client; `None` without a connection.
     pub(crate) connected: Option<Arc<Identity>>,
-    /// Time in the cluster at which the client has connected.
-    pub(crate) connected_at: Option<Box<Stamp>>,
+    /// Time in the cluster at which the client has last connected, at any node.
+    pub(crate) claim: Option<Box<Stamp>>,
+    /// Part of a persistent session in a cluster.
+    pub(crate) replica: Option<Box<SessionReplica>>,
+    /// Answers of other nodes that the output waits for.
+    gate: Option<Arc<Confirmation>>,
     /// Identity of the client that is connected or was connected last, also before a restart. `None` if there was none.
     reader: Option<Arc<Identity>>,
     /// True if the client may not read all messages of its subscriptions or of the queue. Each message is then checked.
@@ -177,7 +185,9 @@ impl SharedSession {
             waker: None,
             is_blocked: false,
             connected: None,
-            connected_at: None,
+            claim: None,
+            replica: None,
+            gate: None,
             reader: None,
             is_restricted: false,
             close: None,
@@ -253,6 +263,17 @@ impl SharedSession {
         self.state.lock()
     }
 
+    /// Waits until `is_so` returns true. The state is checked whenever `changed` is notified.
+    pub(crate) async fn until(&self, is_so: impl Fn(&SessionState) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_so(&self.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Delivers publications of a burst to this session, into the connection's buffer or the queue. `which` selects the
     /// publications in ascending order. Calls `answer` with the result for each of them.
     pub(crate) fn deliver(
@@ -279,7 +300,9 @@ impl SharedSession {
         let qos = wish.qos.min(burst.first().qos);
         // While QoS 0 messages are queued, new ones wait behind the queued ones.
         let waits = hub.options.queue_qos0 && (state.connected.is_none() || state.queue.has_ready());
-        if qos == QoS::AtMostOnce && !waits {
+        if state.replica.is_some() && state.deliver_to_holders(hub, batch, wish, burst, which.clone(), &mut answer) {
+            // the holders have the messages
+        } else if qos == QoS::AtMostOnce && !waits {
             state.send_now(hub, batch, wish, burst, which.clone());
             which.for_each(|index| answer(index, Delivered::Live));
         } else {
@@ -332,7 +355,12 @@ impl SessionState {
         // Buffers of the usual size are passed on between connections, so that only the content is charged here.
         let outbox = if self.outbox.capacity() > KEPT_BYTES_MAX { self.outbox.capacity() } else { self.outbox.len() };
         let held = self.durable.as_ref().map_or(0, |durable| durable.held_bytes());
-        let bytes = fixed + self.queue.memory() + outbox + self.unwritten + held;
+        let bytes = fixed
+            + self.queue.memory()
+            + outbox
+            + self.unwritten
+            + held
+            + self.replica.as_ref().map_or(0, |one| one.memory());
         self.charge.set(&hub.plane.budget, bytes);
         self.membership.set(bytes);
     }
@@ -392,7 +420,8 @@ impl SessionState {
 
     /// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
     pub(crate) fn has_room_for_retained(&self) -> bool {
-        let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
+        let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
+            || self.replica.as_ref().is_some_and(|replica| replica.is_parking());
         self.connected.is_some() && !holds && !self.queue.has_ready() && self.backlog() < PUMP_BYTES_MAX
     }
 
@@ -404,13 +433,18 @@ impl SessionState {
         self.close.filter(|_| !(drains && waits))
     }
 
+    /// Returns true if no connection has the session, or is opening or releasing it.
+    pub(crate) const fn is_free(&self) -> bool {
+        self.connected.is_none() && !self.is_leaving
+    }
+
     /// Starts a connection.
     pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &Terms, will: Option<Box<Will>>) {
         if let Some(durable) = &mut self.durable {
             durable.attach();
         }
         self.connected = Some(identity);
-        (self.close, self.is_heard_out) = (None, false);
+        (self.close, self.is_heard_out, self.claim, self.gate) = (None, false, None, None);
         self.will = will;
         self.session_expiry_s = terms.session_expiry_s;
         self.opened = true;
@@ -424,8 +458,11 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64) {
         self.machine.detach();
+        self.forget_retained_will(hub);
         self.leave_queues();
         self.connected = None;
+        self.replica.iter_mut().for_each(|replica| (replica.gone_at_ms, replica.applied) = (Some(now_ms), None));
+        self.announce_all(hub);
         self.waker = None;
         self.outbox = Vec::new();
         self.unwritten = 0;
@@ -448,12 +485,13 @@ impl SessionState {
         self.account(hub);
     }
 
-    /// Stores the terms of the disconnected session again, after a new connection had its terms stored and then
-    /// did not start.
-    pub(crate) fn store_terms_again(&mut self, hub: &Hub) {
+    /// Stores the terms of a session without a connection here. `gone_at_ms` is `None` during a connection elsewhere.
+    pub(crate) fn store_terms(&mut self, hub: &Hub, gone_at_ms: Option<u64>) {
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        let gone_at = journal.to_steady_ms(hub.plane.clock.now_ms()).unwrap_or(0);
-        durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
+        match gone_at_ms.and_then(|at_ms| journal.to_steady_ms(at_ms)) {
+            Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
+            None => durable.remove(schema::GONE_AT.into()),
+        }
         durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
         match &self.will {
             Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
@@ -490,6 +528,8 @@ impl SessionState {
     pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
         let mut rest = None;
         self.ended = true;
+        self.announce_all(hub);
+        self.stop_replicating();
         self.machine.clear();
         self.replays.clear();
         self.consuming = None;

@@ -12,14 +12,15 @@ use primer_mqtt::{
 
 use crate::{
     access::{Identity, Reading},
+    cluster::sessions::rows::Rows,
     hub::Hub,
     limits::{FILTERS_PER_LOCK_MAX, LEVEL_BYTES, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX},
     schema::{self, Share},
     session::{
-        SharedSession, Subscription, browse,
+        SessionState, SharedSession, Subscription, browse,
         held_suback::HeldSuback,
         state::replay::Replay,
-        subscription_rights::{reading, split},
+        subscription_rights::{is_routed, reading, split},
     },
 };
 
@@ -46,15 +47,6 @@ impl Wanted<'_> {
     }
 }
 
-/// Returns true if a filter goes into the routing table.
-pub(crate) fn is_routed(hub: &Hub, address: Option<FilterAddress<'_>>) -> bool {
-    match address {
-        None | Some(FilterAddress::Shared) => true,
-        Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !hub.plane.node.knows_queue(name),
-        Some(FilterAddress::Browse { .. } | FilterAddress::Invalid) => false,
-    }
-}
-
 /// Carries out a SUBSCRIBE and answers it. Returns the answer instead if it has to wait for other nodes.
 pub(crate) fn subscribe(
     hub: &Hub,
@@ -77,6 +69,12 @@ pub(crate) fn subscribe(
     for some in wanted.chunks_mut(FILTERS_PER_LOCK_MAX) {
         confirmation = insert(hub, session, packet.subscription_id, some).or(confirmation);
     }
+    let stored = wanted
+        .iter()
+        .filter(|one| one.refused.is_none() && !one.is_browse())
+        .map(|one| (one.whole, schema::subscription(one.options, packet.subscription_id)));
+    let changes = stored.clone().map(|(whole, value)| (whole, Some(value)));
+    confirmation = Rows::lock(hub).and_then(|rows| rows.subscribe(session, changes)).or(confirmation);
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     let why = wanted.iter().find_map(|one| one.refused).map(ReasonCode::name);
     let mut guard = session.lock();
@@ -93,10 +91,7 @@ pub(crate) fn subscribe(
     }
     let mut commit = None;
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
-        for one in wanted.iter().filter(|one| one.refused.is_none() && !one.is_browse()) {
-            let value = schema::subscription(one.options, packet.subscription_id);
-            durable.put(schema::filter_key(one.whole), value);
-        }
+        stored.for_each(|(whole, value)| durable.put(schema::filter_key(whole), value));
         let group = durable.submit(journal);
         commit = Some(group);
         if confirmation.is_none() {
@@ -144,24 +139,18 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 /// Carries out an UNSUBSCRIBE and answers it.
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
-    let mut codes = Vec::with_capacity(filters.len());
-    for some in filters.chunks(FILTERS_PER_LOCK_MAX) {
-        let existed = hub.plane.unsubscribe(session.key, some.iter().map(|whole| split(whole)));
-        let code = |existed| if existed { ReasonCode::SUCCESS } else { ReasonCode::NO_SUBSCRIPTION_EXISTED };
-        codes.extend(existed.into_iter().map(|existed| code(existed).0));
-    }
+    let is_replica = session.lock().replica.is_some();
+    let code = |(whole, was_routed): (&&str, bool)| match remove(&mut session.lock(), whole) || was_routed {
+        true => ReasonCode::SUCCESS.0,
+        false => ReasonCode::NO_SUBSCRIPTION_EXISTED.0,
+    };
+    let codes: Vec<u8> = filters.iter().zip(unroute(hub, session, is_replica, &filters)).map(code).collect();
+    let confirmation =
+        Rows::lock(hub).and_then(|rows| rows.subscribe(session, filters.iter().map(|whole| (*whole, None))));
     let mut guard = session.lock();
     let state = &mut *guard;
     hub.counters.packets_sent.add(1);
-    for (whole, code) in filters.into_iter().zip(&mut codes) {
-        if state.unsubscribe_from_queue(whole) {
-            *code = ReasonCode::SUCCESS.0;
-        }
-        if state.subscriptions.remove(whole) {
-            state.subscription_bytes -= cost(whole);
-        }
-        state.replays.cancel(whole); // [MQTT-3.10.4-2]
-    }
+    state.add_gate(confirmation);
     let mut held = Vec::new();
     let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
     if !state.machine.answer_unsubscribe(packet.packet_id, &codes, out) {
@@ -176,10 +165,42 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 
 /// Removes subscriptions of a session from the routing table.
 pub(crate) fn forget(hub: &Hub, session: &SharedSession, filters: impl Iterator<Item = Box<str>>) {
-    let filters: Vec<Box<str>> = filters.collect();
-    for some in filters.chunks(FILTERS_PER_LOCK_MAX) {
-        hub.plane.unsubscribe(session.key, some.iter().map(|whole| split(whole)));
+    let is_replica = session.lock().replica.is_some();
+    unroute(hub, session, is_replica, &filters.collect::<Vec<_>>());
+}
+
+/// Adds entries to the routing table. A replica announces its filters to the cluster by itself.
+pub(crate) fn route(
+    hub: &Hub,
+    session: &SharedSession,
+    entries: Vec<(&str, Option<&str>, Subscription)>,
+) -> (Vec<Result<bool, TrieError>>, Option<Arc<Confirmation>>) {
+    if session.lock().replica.is_some() {
+        return (hub.plane.routes.subscribe(session.key, entries.into_iter()), None);
     }
+    hub.plane.subscribe(session.key, entries)
+}
+
+/// Removes entries from the routing table. Returns true for each entry that existed.
+pub(crate) fn unroute(hub: &Hub, session: &SharedSession, is_replica: bool, filters: &[impl AsRef<str>]) -> Vec<bool> {
+    let mut existed = Vec::with_capacity(filters.len());
+    for some in filters.chunks(FILTERS_PER_LOCK_MAX) {
+        let some = some.iter().map(|whole| split(whole.as_ref()));
+        existed.extend(match is_replica {
+            true => hub.plane.routes.unsubscribe(session.key, some),
+            false => hub.plane.unsubscribe(session.key, some),
+        });
+    }
+    existed
+}
+
+/// Removes a subscription from its session. Returns true for a subscription to a queue.
+pub(crate) fn remove(state: &mut SessionState, whole: &str) -> bool {
+    if state.subscriptions.remove(whole) {
+        state.subscription_bytes -= cost(whole);
+    }
+    state.replays.cancel(whole); // [MQTT-3.10.4-2]
+    state.unsubscribe_from_queue(whole)
 }
 
 /// Returns the bytes charged for a subscription: its nodes in the routing table, and its filter there and
@@ -192,7 +213,7 @@ pub(crate) fn cost(whole: &str) -> usize {
 fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeOptions) -> Wanted<'a> {
     let (filter, group) = split(whole);
     let address = FilterAddress::of(whole);
-    let is_routed = is_routed(hub, address);
+    let is_routed = is_routed(&hub.plane.node, address);
     let reading = reading(&*hub.decider, identity, (whole, address), is_routed);
     let refused = match address {
         Some(FilterAddress::Invalid) => Some(ReasonCode::TOPIC_FILTER_INVALID),
@@ -234,7 +255,7 @@ fn insert(
             (one.filter, one.group, Subscription { session: Arc::clone(session), options: one.options, id, share })
         })
         .collect();
-    let (answers, confirmation) = hub.plane.subscribe(session.key, entries);
+    let (answers, confirmation) = route(hub, session, entries);
     let mut answers = answers.into_iter();
     let mut state = session.lock();
     let mut refused = Vec::new();

@@ -1,5 +1,6 @@
 //! Rights of a client to read the messages of its subscriptions.
 
+use primer::Node;
 use primer_core::{
     address::{self, FilterAddress},
     topic,
@@ -53,4 +54,13 @@ pub(crate) fn is_readable(decider: &dyn Decider, identity: &Identity, whole: &st
 pub(crate) fn may_consume(decider: &dyn Decider, identity: &Identity, whole: &str) -> bool {
     let address = FilterAddress::of(whole);
     reading(decider, identity, (whole, address), false) == Reading::All
+}
+
+/// Returns true if a filter goes into the routing table.
+pub(crate) fn is_routed(node: &Node, address: Option<FilterAddress<'_>>) -> bool {
+    match address {
+        None | Some(FilterAddress::Shared) => true,
+        Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !node.knows_queue(name),
+        Some(FilterAddress::Browse { .. } | FilterAddress::Invalid) => false,
+    }
 }

@@ -14,12 +14,10 @@ use crate::{
     access::Identity,
     hub::Hub,
     publish::{
-        batch::{Batch, Publication, expires_at_ms},
+        batch::{Publication, expires_at_ms},
         targets,
-        uncommitted::Due,
     },
     schema::{self, WillTerms},
-    session::SharedSession,
 };
 
 /// Part of the store that is removed when the will is published.
@@ -100,6 +98,11 @@ impl Will {
         hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 
+    /// Returns the message of a will with the retain flag.
+    pub(crate) fn retained(&self) -> Option<&Message> {
+        self.retain.then_some(&self.message)
+    }
+
     /// Returns the bytes charged to the session.
     pub(crate) fn bytes(&self) -> usize {
         self.message.len()
@@ -119,17 +122,5 @@ impl Will {
             expiry_s: self.expiry_s,
             ..Publication::of_message(&self.message, self.qos, self.retain, now_ms)
         }
-    }
-}
-
-/// Publishes the will of a disconnected session if `is_due` returns true for its time. A stopping broker publishes a
-/// will early if the session ends with the process.
-pub(crate) fn publish_if_due(hub: &Hub, batch: &mut Batch, session: &SharedSession, is_due: impl FnOnce(u64) -> bool) {
-    let due = {
-        let mut state = session.lock();
-        if state.connected.is_some() || !is_due(state.will_due_ms) { None } else { state.take_will() }
-    };
-    if let Some((will, store)) = due {
-        Due { client_id: Arc::clone(&session.client_id), will: Some(will), store }.publish(hub, batch);
     }
 }

@@ -29,6 +29,29 @@ counters! {
     shed_connections: "Connections closed unread because a limit was reached.",
     violations: "Connections that ended because the client broke the protocol.",
     slow_closed: "Connections closed because the client did not read.",
+    short: "Messages of sessions that were accepted with too few copies.",
+    repaired: "Messages of sessions that this node has taken in after their publish.",
+    sessions_moved: "Sessions that have followed their clients to this node.",
+    sessions_adopted: "Sessions taken over from a lost or draining node.",
+    wills_adopted: "Wills taken over from a lost or draining node.",
+    wills_withdrawn: "Retained wills of connected clients that were replaced by the earlier message.",
+    conflicts: "Connections closed after a partition because their client had connected on the other side.",
+}
+
+impl Counters {
+    /// Returns the counters of the replication, with their public names.
+    pub(crate) fn of_cluster(&self) -> [(&'static str, u64); 7] {
+        [
+            ("short", &self.short),
+            ("merged", &self.repaired),
+            ("sessions_moved", &self.sessions_moved),
+            ("sessions_adopted", &self.sessions_adopted),
+            ("wills_adopted", &self.wills_adopted),
+            ("wills_withdrawn", &self.wills_withdrawn),
+            ("conflicts", &self.conflicts),
+        ]
+        .map(|(name, count)| (name, count.get()))
+    }
 }
 
 /// One counter.

@@ -83,6 +83,8 @@ pub struct Snapshot {
     pub store: Option<Figures>,
     /// Description of the store's problems; `None` if there are none.
     pub alarm: Option<String>,
+    /// Counters of the replication of sessions, by name; empty without a cluster.
+    pub cluster: Vec<(&'static str, u64)>,
 }
 
 impl Snapshot {
@@ -138,6 +140,7 @@ impl Snapshot {
             queues: hub.plane.node.infos(),
             store: hub.plane.journal().map(|journal| journal.store().figures()),
             alarm: store::alarm(hub),
+            cluster: hub.plane.node.cluster().map(|_| c.of_cluster().into()).unwrap_or_default(),
         }
     }
 

@@ -52,6 +52,8 @@ impl Sys {
         values.extend(store::values(hub, &snapshot));
         values.extend(queues::values(&snapshot));
         values.extend(emqx(hub, &snapshot));
+        values
+            .extend(snapshot.cluster.iter().map(|(name, count)| (format!("broker/cluster/{name}"), count.to_string())));
         values.extend(self.loads(&snapshot, batch.now_ms));
         for (topic, value) in values {
             if self.published.get(&topic) != Some(&value) {

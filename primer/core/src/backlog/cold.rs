@@ -237,7 +237,7 @@ impl<T: Item> Backlog<T> {
             Left::Item(item) => item.is_durable(),
             Left::Stub(_) => true,
         };
-        if is_durable {
+        if is_durable || self.reports_all {
             self.cold.get_or_insert_default().left.push((position, left));
         }
     }

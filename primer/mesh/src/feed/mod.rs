@@ -39,6 +39,11 @@ pub type Seen = BTreeMap<Origin, u64>;
 pub trait RowValue: Clone {
     /// Returns the approximate length of the encoded value, in bytes.
     fn bytes(&self) -> usize;
+
+    /// Returns false if the stamp has a meaning for the host, so that the feed must not write the value again.
+    fn may_be_restamped(&self) -> bool {
+        true
+    }
 }
 
 impl RowValue for &str {
@@ -279,7 +284,7 @@ impl<V: RowValue> Feed<V> {
         }));
         // Rows that the sender has not seen may be older than a forgotten deletion.
         for row in unknown.iter().filter_map(|mark| self.by_mark.get(mark).cloned()).collect::<Vec<_>>() {
-            if row.value.is_some() && row.stamp.unix_ms <= theirs.forgotten_ms {
+            if row.value.as_ref().is_some_and(V::may_be_restamped) && row.stamp.unix_ms <= theirs.forgotten_ms {
                 let stamp = self.stamp_after(theirs.forgotten_ms);
                 merged.written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }
@@ -355,7 +360,10 @@ impl<V: RowValue> Feed<V> {
             }
             changed.push(Arc::clone(row));
             // The row may be older than a forgotten deletion.
-            if is_absent && row.value.is_some() && row.stamp.unix_ms <= self.forgotten_ms {
+            if is_absent
+                && row.value.as_ref().is_some_and(V::may_be_restamped)
+                && row.stamp.unix_ms <= self.forgotten_ms
+            {
                 let stamp = self.stamp_after(self.forgotten_ms);
                 written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }

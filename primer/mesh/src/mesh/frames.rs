@@ -1,8 +1,6 @@
 //! Handling of connections and of received frames.
 
-use super::{
-    Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, Value, read_key,
-};
+use super::{Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, Peer, Presence, Value, read_key};
 use crate::{
     feed::{Batch, Difference, Known, Merged, Row, RowValue},
     forwards::{Arrival, Forward},
@@ -282,7 +280,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Tells a node which of its rows this node uses. Rows are complete only after the last part of a difference.
     fn confirm(&mut self, writer: NodeId) {
-        if self.peers.values().any(|peer| peer.life.is_partial) {
+        if self.is_partial() {
             return;
         }
         let Some(peer) = self.peers.get(&writer) else {
@@ -320,28 +318,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    fn on_route(&mut self, now_ms: u64, row: &Row<Value<V>>) {
-        let Some((ROUTE, node, filter)) = read_key(row) else {
-            return;
-        };
-        let is_there = row.value.is_some();
-        if node != self.origin.node {
-            match is_there {
-                true => {
-                    // A node that was removed from the cluster may have subscribers before it has its member row again.
-                    self.add_peer(now_ms, node);
-                    let _a_full_table_takes_no_more = self.routes.add(node, filter);
-                }
-                false => self.routes.remove(node, filter),
-            }
-        } else if is_there && !self.own_routes.has(filter) {
-            self.delete_row(now_ms, &row.key); // a route of an earlier term
-        } else if !is_there && self.own_routes.has(filter) {
-            self.write_row(now_ms, &row.key, Value::Route);
-        }
-    }
-
-    fn add_peer(&mut self, now_ms: u64, node: NodeId) {
+    pub(super) fn add_peer(&mut self, now_ms: u64, node: NodeId) {
         let former = &mut self.former;
         self.peers.entry(node).or_insert_with(|| Peer::new(now_ms, former.remove(&node).unwrap_or_default()));
     }

@@ -13,18 +13,19 @@ use crate::{
 /// Knowledge of a node for the choice of a share group's next member.
 pub(super) struct View<'m, C> {
     own: &'m OwnRoutes,
+    absent: &'m OwnRoutes,
     peers: &'m BTreeMap<NodeId, Peer<C>>,
 }
 
 impl<'m, C> View<'m, C> {
     pub(super) const fn of<V>(mesh: &'m Mesh<V, C>) -> Self {
-        Self { own: &mesh.own_routes, peers: &mesh.peers }
+        Self { own: &mesh.own_routes, absent: &mesh.absent_members, peers: &mesh.peers }
     }
 }
 
 impl<C> Choice for View<'_, C> {
     fn is_here(&self, group: &str) -> bool {
-        self.own.has(group)
+        self.own.has(group) || self.absent.has(group)
     }
 
     fn is_steady(&self, node: NodeId) -> bool {
@@ -33,10 +34,10 @@ impl<C> Choice for View<'_, C> {
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Returns true if other nodes have members of a share group.
+    /// Returns true if other reachable nodes have members of a share group.
     #[must_use]
     pub fn has_members(&self, group: &str) -> bool {
-        self.routes.members(group).next().is_some()
+        self.routes.members(group).any(|node| self.is_steady(node))
     }
 
     /// Sends a message to a node with members of a share group. Returns `None` if there is no such node, and
@@ -52,7 +53,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.turn = self.turn.wrapping_add(1);
         let in_turn = self.turn.checked_rem(steady.len()).and_then(|at| steady.get(at).copied());
         let next = in_turn.or_else(|| self.routes.members(group).next())?;
-        let audience = Audience { has_subscribers: false, groups: vec![group.into()], is_final: true };
+        let audience = Audience { groups: vec![group.into()], is_final: true, ..Audience::default() };
         if needs_answer {
             return self.forward(next, Parcel::new(bytes, audience, content.clone())).map(Some);
         }
@@ -87,7 +88,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let own = Some(self.origin.node).filter(|_| self.own_routes.has(group));
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
         let all = || own.into_iter().chain(self.routes.members(group)).filter(is_new);
-        all().find(|node| self.takes_more(*node)).or_else(|| all().next())
+        let absent = Some(self.origin.node).filter(|own| self.absent_members.has(group) && is_new(own));
+        all().chain(absent).find(|node| self.takes_more(*node)).or_else(|| all().next())
     }
 
     fn redirect(&mut self, (from, number): (NodeId, u64), to: NodeId, parcel: Parcel<C>) {

@@ -1,12 +1,7 @@
 //! Members of the cluster: what a node knows about the others, and how a node leaves.
 
-use super::{Connection, Event, Former, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of};
-use crate::{
-    feed::RowValue,
-    id::NodeId,
-    mesh::peer::Life,
-    routes::{Audience, RoutingTable},
-};
+use super::{Connection, Event, Former, LIVE_ROUTE, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of};
+use crate::{feed::RowValue, id::NodeId, mesh::peer::Life, routes::RoutingTable};
 
 /// Another node, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +16,10 @@ pub struct PeerInfo {
     pub misses: Vec<NodeId>,
     /// Time for which the node has been steady, in milliseconds; 0 if it is not.
     pub steady_ms: u64,
+    /// Time at which the node has become steady; 0 if it is not.
+    pub steady_since_ms: u64,
+    /// Term of the node.
+    pub term: u64,
     /// Time since the last frame from the node, in milliseconds.
     pub heard_ms_ago: u64,
     /// Time since the node has last heard this one, in milliseconds.
@@ -42,6 +41,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             },
             misses: peer.life.misses.iter().copied().collect(),
             steady_ms: peer.steady_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+            steady_since_ms: peer.steady_since_ms.unwrap_or(0),
+            term: peer.life.term,
             heard_ms_ago: now_ms.saturating_sub(peer.heard_ms),
             answered_ms_ago: now_ms.saturating_sub(peer.answered_ms),
             waiting_bytes: peer.outgoing.bytes(),
@@ -65,18 +66,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Forgets all other nodes, so that nothing waits for them any more.
     pub fn end(&mut self) {
         self.routes = RoutingTable::default();
+        self.live_routes = RoutingTable::default();
         self.peers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|node| self.remove_peer(node));
         self.close_all(|_| true);
     }
 
     fn delete_rows_of(&mut self, now_ms: u64, node: NodeId) {
-        for table in [ROUTE, MEMBER] {
+        for table in [ROUTE, LIVE_ROUTE, MEMBER] {
             let prefix = key_of(table, node, "");
             let keys: Vec<_> = self.feed.with_prefix(&prefix).map(|row| row.key.clone()).collect();
             for key in keys {
                 self.delete_row(now_ms, &key);
                 if let Some(route) = key.get(prefix.len()..).and_then(|route| std::str::from_utf8(route).ok()) {
-                    self.routes.remove(node, route);
+                    self.routes_of(table).1.remove(node, route);
                 }
             }
         }
@@ -99,8 +101,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.former.insert(node, Former { last: peer.outgoing.last(), term, incoming });
         self.close_all_of(node);
         self.tell(Event::Left(node));
-        // Messages without an audience are of the node itself.
-        let dropped = peer.outgoing.unanswered().filter(|forward| forward.audience != Audience::default()).count();
+        // All other messages are of the node itself, or have a copy here.
+        let dropped = peer
+            .outgoing
+            .unanswered()
+            .filter(|one| one.audience.has_subscribers || !one.audience.groups.is_empty())
+            .count();
         if dropped > 0 {
             self.tell(Event::Dropped(dropped as u64));
         }

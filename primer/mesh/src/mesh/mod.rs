@@ -9,6 +9,7 @@
 
 mod frames;
 mod groups;
+mod interests;
 mod members;
 mod peer;
 mod turn;
@@ -29,7 +30,7 @@ use crate::{
     frame::Frame,
     id::{NodeId, Origin, Stamp},
     limits::{EXCHANGE_MS, LOST_MS},
-    routes::{Audience, OwnRoutes, RouteChange, RoutingTable},
+    routes::{Audience, Interest, OwnRoutes, RoutingTable},
 };
 
 /// Value of a row.
@@ -50,10 +51,16 @@ impl<V: RowValue> RowValue for Value<V> {
             Self::Member(value) | Self::Host(value) => value.bytes(),
         }
     }
+
+    fn may_be_restamped(&self) -> bool {
+        !matches!(self, Self::Host(value) if !value.may_be_restamped())
+    }
 }
 
 /// First byte of the keys of routes. The identifier of the node and the filter follow.
 const ROUTE: u8 = b'r';
+/// First byte of the keys of routes for messages with QoS 0 alone.
+const LIVE_ROUTE: u8 = b'l';
 /// First byte of the keys of members. The identifier of the node follows.
 const MEMBER: u8 = b'm';
 /// First byte of the keys of the host.
@@ -152,6 +159,10 @@ pub struct Mesh<V, C> {
     feed: Feed<Value<V>>,
     own_routes: OwnRoutes,
     routes: RoutingTable,
+    /// Routes of [`Interest::Live`].
+    own_live_routes: OwnRoutes,
+    live_routes: RoutingTable,
+    absent_members: OwnRoutes,
     peers: BTreeMap<NodeId, Peer<C>>,
     /// Nodes that have left.
     former: BTreeMap<NodeId, Former>,
@@ -192,6 +203,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             feed: Feed::new(origin),
             own_routes: OwnRoutes::default(),
             routes: RoutingTable::default(),
+            own_live_routes: OwnRoutes::default(),
+            live_routes: RoutingTable::default(),
+            absent_members: OwnRoutes::default(),
             peers: BTreeMap::new(),
             former: BTreeMap::new(),
             own: Outgoing::default(),
@@ -225,8 +239,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Adds a subscription of a client. Returns the number of the row that the other nodes have to know before the
     /// client gets its SUBACK.
     pub fn subscribe(&mut self, now_ms: u64, filter: &str) -> u64 {
-        let changes = self.own_routes.subscribe(filter);
-        self.change_routes(now_ms, changes);
+        self.add_interest(now_ms, Interest::All, filter);
         self.written()
     }
 
@@ -238,8 +251,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Removes a subscription of a client.
     pub fn unsubscribe(&mut self, now_ms: u64, filter: &str) {
-        let changes = self.own_routes.unsubscribe(filter);
-        self.change_routes(now_ms, changes);
+        self.remove_interest(now_ms, Interest::All, filter);
     }
 
     /// Writes a value for all nodes. Returns the number of the row.
@@ -319,7 +331,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Returns true if any other node has subscribers.
     #[must_use]
     pub fn has_routes(&self) -> bool {
-        !self.routes.is_empty()
+        !self.routes.is_empty() || !self.live_routes.is_empty()
     }
 
     /// Returns the rows of all nodes.
@@ -337,6 +349,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         now_ms >= self.started_ms + LOST_MS || (has_met_all && !is_alone)
     }
 
+    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.peers.values().any(|peer| peer.life.is_partial)
+    }
+
     /// Returns the other nodes.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, Presence)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.presence))
@@ -346,7 +364,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// answer: at QoS 0 none.
     pub fn publish(&mut self, topic: &str, needs_answer: bool, bytes: usize, content: &C) -> Vec<Sent> {
         let mut all = Vec::new();
-        for (node, audience) in self.routes.find(topic, &View::of(self)) {
+        let mut nodes = self.routes.find(topic, &View::of(self));
+        if !needs_answer && !self.live_routes.is_empty() {
+            for node in self.live_routes.find(topic, &View::of(self)).into_keys() {
+                nodes.entry(node).or_default().has_subscribers = true;
+            }
+        }
+        for (node, audience) in nodes {
             if needs_answer {
                 // Each share group gets a message of its own, which can move to another node.
                 let parcels = audience.split().map(|audience| Parcel::new(bytes, audience, content.clone()));
@@ -363,6 +387,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             let _nobody_waits = self.forward(node, Parcel::new(bytes, Audience::default(), content.clone()));
         }
+    }
+
+    /// Sends a message to one node, and returns its number. Sends nothing, and returns `None`, if the node is not
+    /// steady or too many messages wait.
+    pub fn send_to(&mut self, node: NodeId, parcel: Parcel<C>) -> Option<u64> {
+        if self.is_steady(node) { self.forward(node, parcel)?.number } else { None }
     }
 
     /// Makes all later times of this node later than `stamp`.
@@ -424,19 +454,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for same in due.chunk_by(|(number, answer), next| *next == (number + 1, *answer)) {
             if let ([(first, answer), ..], Some((last, _))) = (same, same.last()) {
                 self.send(from.node, Frame::Answer { first: *first, last: *last, answer: *answer });
-            }
-        }
-    }
-
-    fn change_routes(&mut self, now_ms: u64, changes: Vec<RouteChange>) {
-        for change in changes {
-            match change {
-                RouteChange::Add(route) => {
-                    self.write_row(now_ms, &key_of(ROUTE, self.origin.node, &route), Value::Route);
-                }
-                RouteChange::Remove(route) => {
-                    self.delete_row(now_ms, &key_of(ROUTE, self.origin.node, &route));
-                }
             }
         }
     }

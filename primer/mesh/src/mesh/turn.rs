@@ -98,6 +98,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         peer.dialled_ms = now_ms;
+        if peer.presence == Presence::Lost {
+            self.redirect_all(node); // members of its share groups may have connected elsewhere
+        }
         self.outputs.push(Output::Dial(node));
         if !is_silent {
             return self.repeat_over_relay(node);

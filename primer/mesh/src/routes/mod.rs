@@ -18,6 +18,17 @@ pub use self::{
     table::{Choice, RoutingTable},
 };
 
+/// Messages that a node wants for a filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interest {
+    /// All messages.
+    All,
+    /// Messages with QoS 0. The publisher's node addresses all others by name.
+    Live,
+    /// None, but the node knows a member of this share group, and chooses the receiver of its own publishes by itself.
+    AbsentMember,
+}
+
 /// Subscribers at the receiving node that get a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Audience {
@@ -28,19 +39,21 @@ pub struct Audience {
     /// True if another node has passed the message on because its members had no room. The receiver then keeps the
     /// message even without room, or two full nodes would send it to each other again and again.
     pub is_final: bool,
+    /// Receivers that the sender has chosen by name, in the encoding of the host.
+    pub addressees: Option<Arc<[u8]>>,
 }
 
 impl Audience {
     /// Returns the audience of a message without share groups.
     #[must_use]
     pub const fn subscribers() -> Self {
-        Self { has_subscribers: true, groups: Vec::new(), is_final: false }
+        Self { has_subscribers: true, groups: Vec::new(), is_final: false, addressees: None }
     }
 
     /// Returns one audience for the subscribers and one for each share group.
     pub fn split(self) -> impl Iterator<Item = Self> {
         let subscribers = self.has_subscribers.then(Self::subscribers);
-        let group = move |group| Self { has_subscribers: false, groups: vec![group], is_final: self.is_final };
+        let group = move |group| Self { groups: vec![group], is_final: self.is_final, ..Self::default() };
         subscribers.into_iter().chain(self.groups.into_iter().map(group))
     }
 }

@@ -113,9 +113,15 @@ pub(super) fn decode<V: Content, C: Content>(
         COMPARE => Frame::Compare(known_of(take(*kind, &mut rest)?)),
         KNOWS => Frame::Knows(take::<NumberHead>(*kind, &mut rest)?.number),
         MESSAGE => {
-            let MessageHead { number, after, oldest, is_for_groups_only, groups, is_final } = take(*kind, &mut rest)?;
+            let MessageHead { number, after, oldest, is_for_groups_only, groups, is_final, addressees } =
+                take(*kind, &mut rest)?;
             let groups = groups.into_iter().map(Arc::from).collect();
-            let audience = Audience { has_subscribers: !is_for_groups_only, groups, is_final };
+            let audience = Audience {
+                has_subscribers: !is_for_groups_only,
+                groups,
+                is_final,
+                addressees: addressees.map(Arc::from),
+            };
             let content = C::decode(now_ms, rest).ok_or(damaged)?;
             match number {
                 0 => Frame::Live(audience, content),
@@ -166,7 +172,8 @@ fn take<H: Message + Default>(kind: u8, rest: &mut &[u8]) -> Result<H, WireError
 fn message_head(audience: &Audience) -> MessageHead {
     let groups = audience.groups.iter().map(|group| (**group).to_owned()).collect();
     let (is_for_groups_only, is_final) = (!audience.has_subscribers, audience.is_final);
-    MessageHead { is_for_groups_only, groups, is_final, ..MessageHead::default() }
+    let addressees = audience.addressees.as_deref().map(Vec::from);
+    MessageHead { is_for_groups_only, groups, is_final, addressees, ..MessageHead::default() }
 }
 
 fn seen_heads(seen: &Seen) -> Vec<SeenHead> {

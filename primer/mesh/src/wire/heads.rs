@@ -152,6 +152,8 @@ pub(super) struct MessageHead {
     /// True if the receiver must not pass the message on to another node.
     #[prost(bool, tag = "6")]
     pub(super) is_final: bool,
+    #[prost(bytes = "vec", optional, tag = "7")]
+    pub(super) addressees: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -45,7 +45,7 @@ pub enum WireError {
 }
 
 /// Version of the protocol. A new version is needed only for changes that older nodes cannot ignore.
-pub const VERSION: u8 = 1;
+pub const VERSION: u8 = 2;
 
 /// First bytes of each direction of a connection. The version follows.
 const NAME: &[u8; 7] = b"PrimerM";

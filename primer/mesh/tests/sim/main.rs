@@ -12,6 +12,7 @@ mod clients;
 mod faults;
 mod network;
 mod random;
+mod replicas;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,6 +1,9 @@
 //! Answers of other nodes that a publish or a subscription waits for.
 
-use std::{sync::Arc, task::Waker};
+use std::{
+    sync::Arc,
+    task::{Wake, Waker},
+};
 
 use parking_lot::Mutex;
 use primer_core::commit::{Durable, Refused};
@@ -13,13 +16,54 @@ pub struct Confirmation(Mutex<Answers>);
 struct Answers {
     missing: usize,
     refused: Option<Refused>,
+    is_unanswered: bool,
     waker: Option<Waker>,
 }
 
 impl Confirmation {
     /// Creates a confirmation that waits for `answers` answers.
-    pub(super) fn of(answers: usize) -> Arc<Self> {
+    #[must_use]
+    pub fn of(answers: usize) -> Arc<Self> {
         Arc::new(Self(Mutex::new(Answers { missing: answers, ..Answers::default() })))
+    }
+
+    /// Creates a confirmation that is complete once all of `parts` are. Returns `None` without parts.
+    pub fn all(parts: impl IntoIterator<Item = Arc<Self>>) -> Option<Arc<Self>> {
+        let mut parts: Vec<Arc<Self>> = parts.into_iter().collect();
+        if parts.len() < 2 {
+            return parts.pop();
+        }
+        let all = Self::of(parts.len());
+        for part in parts {
+            let all = Arc::clone(&all);
+            part.then(move |answer| all.confirm(answer.unwrap_or(Ok(()))));
+        }
+        Some(all)
+    }
+
+    /// Records an answer, and wakes the waiting task after the last answer.
+    pub fn confirm(&self, answer: Result<(), Refused>) {
+        self.answer(answer).into_iter().for_each(Waker::wake);
+    }
+
+    /// Calls `next` with the result, at once or on the thread of the last answer. The result is `None` if a node has
+    /// fallen silent instead of answering. Replaces any other waiter.
+    pub fn then(self: Arc<Self>, next: impl FnOnce(Option<Result<(), Refused>>) + Send + 'static) {
+        let own = Arc::clone(&self);
+        let call = move || {
+            let is_unanswered = own.0.lock().is_unanswered;
+            next(own.outcome(()).filter(|_| !is_unanswered));
+        };
+        let waker = Waker::from(Arc::new(Callback(Mutex::new(Some(call)))));
+        if !self.wake_when_complete(&waker) {
+            waker.wake();
+        }
+    }
+
+    /// Stops waiting for a node that does not answer.
+    pub(super) fn give_up(&self) -> Option<Waker> {
+        self.0.lock().is_unanswered = true;
+        self.answer(Ok(()))
     }
 
     /// Records an answer. Returns the waker of the connection that waits, if this was the last one.
@@ -70,6 +114,16 @@ impl Durable for Confirmation {
     fn outcome(&self, (): ()) -> Option<Result<(), Refused>> {
         let answers = self.0.lock();
         (answers.missing == 0).then(|| answers.refused.map_or(Ok(()), Err))
+    }
+}
+
+/// Function that takes the place of a waiting task.
+struct Callback<F>(Mutex<Option<F>>);
+
+impl<F: FnOnce() + Send> Wake for Callback<F> {
+    fn wake(self: Arc<Self>) {
+        let call = self.0.lock().take();
+        call.into_iter().for_each(|call| call());
     }
 }
 

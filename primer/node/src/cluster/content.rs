@@ -3,8 +3,8 @@
 //! ```text
 //! message   u8 flags (QoS in the two lowest bits, 4 retain, 8 an expiry follows), u64 milliseconds until the expiry,
 //!           content as in `primer_core::message_bytes`
-//! value     u8 table, content: "m" JSON of `Member`; "t" a retained message; "c" a value of a component; others are
-//!           passed on
+//! value     u8 table, content: "m" JSON of `Member`; "t" a retained message; "c" a value of a component; "s" a row
+//!           about a session; others are passed on
 //! ```
 
 use primer_core::{
@@ -77,6 +77,8 @@ pub struct Member {
     pub addresses: Vec<String>,
     /// Version of Primer.
     pub version: String,
+    /// True if the node is about to stop, and hands its sessions to other nodes.
+    pub is_draining: bool,
 }
 
 /// Value that all nodes of a cluster have.
@@ -86,6 +88,8 @@ pub(crate) enum Common {
     Retained(Forwarded),
     /// Value of a component; see [`CommonValues`](super::CommonValues).
     Text(Box<[u8]>),
+    /// Row about a session, whose stamp is a claim.
+    Session(Box<[u8]>),
     /// Value of a newer version, for other nodes.
     Unknown(Box<[u8]>),
 }
@@ -93,12 +97,16 @@ pub(crate) enum Common {
 impl RowValue for Common {
     fn bytes(&self) -> usize {
         match self {
-            Self::Member(Member { name, zone, addresses, version }) => {
+            Self::Member(Member { name, zone, addresses, version, .. }) => {
                 name.len() + zone.len() + version.len() + addresses.iter().map(String::len).sum::<usize>()
             }
             Self::Retained(forwarded) => forwarded.message.len(),
-            Self::Text(bytes) | Self::Unknown(bytes) => bytes.len(),
+            Self::Session(bytes) | Self::Text(bytes) | Self::Unknown(bytes) => bytes.len(),
         }
+    }
+
+    fn may_be_restamped(&self) -> bool {
+        !matches!(self, Self::Session(_))
     }
 }
 
@@ -115,6 +123,9 @@ pub(super) fn read_common_key(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key.strip_prefix(&[COMMON])?).ok()?.split_once('\0')
 }
 
+/// First byte of an encoded row about a session, and of its key.
+pub(super) const SESSION: u8 = b's';
+
 const MEMBER: u8 = b'm';
 /// First byte of an encoded retained message, and of its key.
 pub(super) const RETAINED: u8 = b't';
@@ -130,6 +141,10 @@ impl Content for Common {
                 out.push(RETAINED);
                 message.encode(now_ms, out);
             }
+            Self::Session(row) => {
+                out.push(SESSION);
+                out.extend_from_slice(row);
+            }
             Self::Text(text) => {
                 out.push(COMMON);
                 out.extend_from_slice(text);
@@ -142,6 +157,7 @@ impl Content for Common {
         let (table, rest) = bytes.split_first()?;
         match *table {
             MEMBER => serde_json::from_slice(rest).ok().map(Self::Member),
+            SESSION => Some(Self::Session(rest.into())),
             COMMON => Some(Self::Text(rest.into())),
             RETAINED => Forwarded::decode(now_ms, rest).map(Self::Retained),
             _ => Some(Self::Unknown(bytes.into())),
@@ -181,5 +197,26 @@ mod tests {
         assert_eq!(round_trip(&newer, 0), newer);
         assert_eq!(Common::decode(0, b"m{}"), Some(Common::Member(Member::default())), "new fields may be missing");
         assert_eq!(Common::decode(0, b"m{"), None);
+    }
+
+    /// Regression: a week after the first deletion, the restart of one node gave old rows new stamps. Other nodes took
+    /// these for new connections, and disconnected their clients.
+    #[test]
+    fn rows_about_sessions_keep_their_stamps() {
+        use primer_mesh::{
+            feed::Feed,
+            id::{NodeId, Origin},
+            limits::DELETIONS_KEPT_MS,
+            mesh::Value,
+        };
+        let [mut old, mut restarted] = [1, 2].map(|node| Feed::new(Origin { node: NodeId(node), term: 1 }));
+        old.write(100, b"gone", Value::Route);
+        old.delete(100, b"gone");
+        old.forget_deletions(2 * DELETIONS_KEPT_MS);
+        restarted.write(5, b"session", Value::Host(Common::Session([1].into())));
+        restarted.write(6, b"text", Value::Host(Common::Text([1].into())));
+        restarted.apply(0, old.difference(restarted.known()));
+        let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.unix_ms);
+        assert_eq!((time(b"session"), time(b"text")), (Some(5), Some(102)));
     }
 }

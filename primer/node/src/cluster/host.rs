@@ -15,6 +15,12 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Takes over the retained messages of these topics.
     fn retain(&self, topics: &[Box<str>]);
 
+    /// Carries out changed rows about sessions.
+    fn change_sessions(&self, keys: &[Box<str>]);
+
+    /// Notes that a node has begun or ceased to answer.
+    fn change_nodes(&self);
+
     /// Takes over a value that all nodes have.
     fn change(&self, cluster: &Cluster, table: &str, key: &str);
 }

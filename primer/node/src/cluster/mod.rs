@@ -9,6 +9,7 @@ mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
+mod sessions;
 mod state;
 mod transport;
 
@@ -25,9 +26,10 @@ use parking_lot::Mutex;
 use primer_mesh::id::Origin;
 pub use primer_mesh::{
     id::Stamp,
-    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, SILENT_MS},
+    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, LOST_MS, QUIET_MS, SILENT_MS},
     mesh::{PeerInfo, Presence},
-    routes::Audience,
+    replica,
+    routes::{Audience, Interest},
 };
 use tokio::sync::Notify;
 
@@ -103,6 +105,8 @@ impl Drop for Change<'_> {
 pub struct Peer {
     /// Identifier.
     pub id: NodeId,
+    /// Number rising with each start of the node.
+    pub term: u64,
     /// Name, zone, addresses and version of the node.
     pub member: Member,
     /// Connection to the node; `None` for this node.
@@ -242,10 +246,14 @@ impl Cluster {
     /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
     /// deletion.
     pub(crate) fn value(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.text(&common_key(table, key))
+    }
+
+    fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
         let state = self.0.state.lock();
-        let (value, stamp) = state.mesh.row(&common_key(table, key))?;
+        let (value, stamp) = state.mesh.row(key)?;
         let text = match value {
-            Some(Common::Text(text)) => Some(text.clone()),
+            Some(Common::Text(text) | Common::Session(text)) => Some(text.clone()),
             _ => None,
         };
         Some((text, stamp))
@@ -333,8 +341,15 @@ impl Cluster {
         };
         let own = self.0.transport.node();
         let links = state.mesh.infos(self.0.started_unix_ms + self.0.clock.now_ms());
-        let others = links.into_iter().map(|link| Peer { id: link.node, member: member(link.node), link: Some(link) });
-        std::iter::once(Peer { id: own, member: member(own), link: None }).chain(others).collect()
+        let others = links.into_iter().map(|link| Peer {
+            id: link.node,
+            term: link.term,
+            member: member(link.node),
+            link: Some(link),
+        });
+        std::iter::once(Peer { id: own, term: state.mesh.feed().origin().term, member: member(own), link: None })
+            .chain(others)
+            .collect()
     }
 }
 
@@ -348,7 +363,8 @@ impl Shared {
         let started_unix_ms = clock.unix_ms().saturating_sub(clock.now_ms());
         let ClusterOptions { name, zone, addresses, seeds, is_first } = options;
         let own_name = Box::from(name.as_str());
-        let member = Member { name, zone, addresses, version: env!("CARGO_PKG_VERSION").to_owned() };
+        let member =
+            Member { name, zone, addresses, version: env!("CARGO_PKG_VERSION").to_owned(), is_draining: false };
         let origin = Origin { node: transport.node(), term };
         let state = State::new(started_unix_ms + clock.now_ms(), origin, member, seeds.len());
         Self {
@@ -397,13 +413,25 @@ impl Shared {
 
     /// Carries out what must not happen under the lock.
     fn carry_out(self: &Arc<Self>, todo: Todo) {
-        let Todo { dials, arrived, presences, left, retained, common, number, is_copied, dropped } = todo;
+        let Todo {
+            dials,
+            arrived,
+            presences,
+            left,
+            retained,
+            sessions,
+            has_new_view,
+            common,
+            number,
+            is_copied,
+            dropped,
+        } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
         for (name, presence) in presences {
             match presence {
                 Presence::Steady => tracing::info!("Connected to {name}"),
                 Presence::Quiet => tracing::debug!("No answer from {name}"),
-                Presence::Lost => tracing::warn!("Lost {name}: messages for its subscribers wait"),
+                Presence::Lost => tracing::warn!("Lost {name}: other nodes take over its sessions"),
             }
         }
         left.iter().for_each(|name| tracing::info!("Removed {name} from the cluster"));
@@ -416,6 +444,9 @@ impl Shared {
                  two with an empty data directory"
             );
         }
+        if has_new_view {
+            self.host.change_nodes();
+        }
         if arrived.is_empty() && number.is_none() && common.is_empty() {
             return;
         }
@@ -424,6 +455,7 @@ impl Shared {
         common.iter().for_each(|(table, key)| host.change(&cluster, table, key));
         if let Some(number) = number {
             let _noted_at_the_end = Change { shared: self, number };
+            host.change_sessions(&sessions);
             host.retain(&retained);
         }
         if !arrived.is_empty() {

@@ -8,7 +8,7 @@ use std::{
 
 use primer_core::commit::Refused;
 use primer_mesh::{
-    forwards::{NO_MEMBERS, QUOTA_EXCEEDED},
+    forwards::{NO_MEMBERS, Parcel, QUOTA_EXCEEDED},
     frame::Frame,
     id::{NodeId, Origin, Stamp},
     limits::{LOST_MS, OUTGOING_BYTES_MAX},
@@ -19,7 +19,7 @@ use primer_mesh::{
 
 use super::{
     confirmation::Confirmation,
-    content::{Common, Forwarded, Member, RETAINED, read_common_key},
+    content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
 };
 
 /// Maximum number of addresses that a node finds by itself.
@@ -78,9 +78,13 @@ pub(super) struct Todo {
     pub(super) left: Vec<String>,
     /// Topics whose retained messages another node has changed.
     pub(super) retained: Vec<Box<str>>,
+    /// Keys of the rows about sessions that another node has changed.
+    pub(super) sessions: Vec<Box<str>>,
+    /// True if a node has begun or ceased to answer.
+    pub(super) has_new_view: bool,
     /// Values of components that another node has changed, as table and key.
     pub(super) common: Vec<(String, String)>,
-    /// Number of the changes in `retained`, for [`State::changed`]. New subscribers wait for these changes.
+    /// Number of the changes in `retained` and `sessions`, for [`State::changed`]. New subscribers wait for them.
     pub(super) number: Option<u64>,
     pub(super) is_copied: bool,
     /// Number of messages that were dropped because too many waited for another node.
@@ -163,6 +167,16 @@ impl State {
         }
     }
 
+    /// Sends a message to one node.
+    pub(super) fn send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Arc<Confirmation> {
+        let confirmation = Confirmation::of(1);
+        match self.mesh.send_to(node, parcel) {
+            Some(number) => drop(self.publishes.insert((node, number), Arc::clone(&confirmation))),
+            None => drop(confirmation.give_up()),
+        }
+        confirmation
+    }
+
     fn await_answers(&mut self, sent: Vec<Sent>) -> Receivers {
         if sent.is_empty() {
             return Receivers::None;
@@ -213,7 +227,7 @@ impl State {
             }
         }
         todo.dropped = std::mem::take(&mut self.dropped);
-        if !todo.retained.is_empty() {
+        if !todo.retained.is_empty() || !todo.sessions.is_empty() {
             self.next_change += 1;
             self.changing.insert(self.next_change);
             todo.number = Some(self.next_change);
@@ -253,10 +267,12 @@ impl State {
     }
 
     fn on_event(&mut self, event: Event<Common, Forwarded>, todo: &mut Todo, wakers: &mut Vec<Waker>) {
+        todo.has_new_view |= matches!(event, Event::Presence(..) | Event::Left(_));
         match event {
             Event::Changed { key, .. } => {
-                let topic = key.strip_prefix(&[RETAINED]).and_then(|topic| std::str::from_utf8(topic).ok());
-                todo.retained.extend(topic.map(Box::from));
+                let rest = |kind: u8| std::str::from_utf8(key.strip_prefix(&[kind])?).ok().map(Box::from);
+                todo.retained.extend(rest(RETAINED));
+                todo.sessions.extend(rest(SESSION));
                 todo.common.extend(read_common_key(&key).map(|(table, key)| (table.to_owned(), key.to_owned())));
             }
             Event::Known(_) => {} // see `answer_rows`
@@ -304,7 +320,7 @@ impl State {
     /// Answers the publishes that wait for a node. Nobody waits for a node that does not answer.
     fn answer_publishes_to(&mut self, node: NodeId, wakers: &mut Vec<Waker>) {
         let waiting = self.publishes.extract_if((node, 0)..=(node, u64::MAX), |_, _| true);
-        wakers.extend(waiting.filter_map(|(_, confirmation)| confirmation.answer(Ok(()))));
+        wakers.extend(waiting.filter_map(|(_, confirmation)| confirmation.give_up()));
     }
 
     /// Completes the confirmations of rows that all steady nodes know. A confirmation first waits until the face has

@@ -54,6 +54,11 @@ pub(crate) struct Consuming {
 }
 
 impl Consuming {
+    /// Returns the QoS and the identifier of a subscription.
+    pub(crate) fn get(&self, whole: &str) -> Option<(QoS, Option<u32>)> {
+        self.subscriptions.iter().find(|known| *known.whole == *whole).map(|known| (known.qos, known.id))
+    }
+
     /// Adds a subscription, or replaces the earlier one with the same filter. Consuming starts when a
     /// client is connected.
     pub(crate) fn add(&mut self, whole: &str, qos: QoS, id: Option<u32>) {

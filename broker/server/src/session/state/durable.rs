@@ -60,6 +60,14 @@ impl Durable {
         }
     }
 
+    /// Creates the stored part of a new session.
+    pub(crate) fn define(journal: &Journal, session: &Arc<SharedSession>) -> Self {
+        let queue = journal.store().new_queue();
+        let mut durable = Self::new(queue, session);
+        durable.change(Change::Define { queue, name: schema::session_name(&session.client_id) });
+        durable
+    }
+
     pub(crate) fn change(&mut self, change: Change) {
         self.changes.push(change);
     }
@@ -312,6 +320,9 @@ fn take_loaded(hub: Option<&Hub>, session: &SharedSession, wanted: &[Wanted], lo
     let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
     let mut state = session.lock();
     for (wanted, item) in read {
+        if let Some(hub) = hub.filter(|_| item.is_none()) {
+            state.lose(hub, wanted.place().0); // another node may have a sound copy
+        }
         match (wanted, item) {
             (Wanted::Ready(stub), Some(item)) => state.queue.fill(stub.position, item),
             (Wanted::Ready(stub), None) => {
@@ -354,7 +365,7 @@ fn read(hub: Option<&Hub>, session: &SharedSession, wanted: &Wanted, note: &[u8]
 }
 
 /// Returns the identifiers of the session's subscriptions that match a topic.
-fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
+pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
     let (trie, mut ids) = (hub.plane.routes.read(), Vec::new());
     trie.matching(topic, |node| {
         let its = node.direct().filter(|(key, _)| *key == session.key);

@@ -27,7 +27,7 @@ use crate::{
 
 impl SessionState {
     /// Writes QoS 0 messages into the connection's buffer, or drops them without a connection.
-    pub(super) fn send_now(
+    pub(crate) fn send_now(
         &mut self,
         hub: &Hub,
         batch: &mut Batch<'_>,

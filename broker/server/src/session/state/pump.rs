@@ -6,7 +6,11 @@ use primer::{
     journal::{Change, CommitId},
 };
 use primer_core::backlog::{Item, Position};
-use primer_mqtt::{ReasonCode, codec::packet::QoS, session::Sent};
+use primer_mqtt::{
+    ReasonCode,
+    codec::packet::{PacketId, QoS},
+    session::Sent,
+};
 
 use super::{SessionState, rights};
 use crate::{
@@ -115,8 +119,16 @@ impl SessionState {
                 break;
             };
             let at_most_once = item.qos == QoS::AtMostOnce;
-            let sent = match item.qos {
-                QoS::AtMostOnce => self.machine.send_at_most_once(&delivery, &mut self.outbox),
+            let resumed = self
+                .replica
+                .as_mut()
+                .and_then(|replica| replica.sends(position, item.qos).filter(|id| self.machine.is_free(*id)));
+            let sent = match (item.qos, resumed) {
+                (QoS::AtMostOnce, _) => self.machine.send_at_most_once(&delivery, &mut self.outbox),
+                (_, Some(id)) => {
+                    let out = if is_held { &mut held } else { &mut self.outbox };
+                    self.machine.send_resumed(&delivery, (position, id), is_held, out)
+                }
                 _ if is_held => self.machine.send_held(&delivery, position, &mut held),
                 _ => self.machine.send(&delivery, position, &mut self.outbox),
             };
@@ -139,10 +151,15 @@ impl SessionState {
                     None => {}
                 }
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
-                let tag = self.machine.last_packet_id();
+                let tag = resumed.map_or(self.machine.last_packet_id(), PacketId::get);
                 durable.change(Change::Lease { queue: durable.queue, position: position.0, tag });
             }
         }
+        self.hold_packets(hub, held);
+    }
+
+    /// Holds packets back until the changes of the session are durable.
+    fn hold_packets(&mut self, hub: &Hub, held: Vec<u8>) {
         if !held.is_empty()
             && let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal())
         {
@@ -165,6 +182,9 @@ impl SessionState {
     /// Removes a message from the queue for good.
     pub(crate) fn take_out(&mut self, position: Position) -> Option<Queued> {
         let item = self.queue.ack(position)?;
+        if let Some(replica) = &mut self.replica {
+            replica.messages.finish(position.0);
+        }
         if let Some(durable) = self.durable.as_mut().filter(|_| item.lease.is_none()) {
             durable.gone(position, self.queue.floor(), item.at.clone());
         }
@@ -201,6 +221,9 @@ impl SessionState {
         self.count_drops(hub, Reason::Evicted, dropped.evicted);
         let damaged = self.durable.as_mut().map_or(0, |durable| durable.take_damaged());
         self.count_drops(hub, Reason::Damaged, damaged);
+        if self.replica.is_some() {
+            self.note_left(hub);
+        }
         if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
             let floor = self.queue.floor();
             for (position, left) in self.queue.take_left() {

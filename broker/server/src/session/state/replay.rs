@@ -175,8 +175,8 @@ impl SessionState {
     /// message that the client has acknowledged by then. Returns false if the queue has refused the message.
     fn push_retained(&mut self, hub: &Hub, kept: &RetainedMessage, (qos, ids): (QoS, Ids), now_ms: u64) -> bool {
         let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
-        let (Some(durable), Some(journal)) = (&self.durable, hub.plane.journal()) else {
-            return self.queue.push(now_ms, item).is_ok();
+        let (Some(queue), Some(journal)) = (self.durable.as_ref().map(|one| one.queue), hub.plane.journal()) else {
+            return self.queue.push(now_ms, item).map(|_| self.number_last(now_ms)).is_ok();
         };
         if let Err(why) = journal.admits() {
             hub.plane.drops.add(primer::drops::reason_of(why), 1);
@@ -190,8 +190,9 @@ impl SessionState {
         if self.queue.push(now_ms, item).is_err() {
             return false;
         }
+        self.number_last(now_ms).into_iter().for_each(|dot| schema::add_dot(&mut note, dot));
         let (mut draft, mut destinations) = (Draft::default(), Destinations::default());
-        destinations.push(durable.queue, self.queue.last_position().0, &note);
+        destinations.push(queue, self.queue.last_position().0, &note);
         let message = &kept.message;
         let head = schema::content_head(message.topic(), message.properties());
         let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];

@@ -97,7 +97,7 @@ impl SessionState {
             && !will.is_allowed(hub, reader)
         {
             will.give_up(hub, &self.client_id);
-            self.will = None;
+            self.cancel_will(hub);
             if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
                 durable.remove(schema::WILL.into());
                 durable.note(journal);

@@ -1,0 +1,234 @@
+//! State of a node that all replicated sessions share: the view of the cluster, and the work for the next turn.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    hash::{BuildHasher, RandomState},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::{Mutex, ReentrantMutex, RwLock};
+use primer::{
+    cluster::{
+        Cluster, LOST_MS, NodeId, Peer, QUIET_MS, Stamp,
+        replica::{Candidate, View},
+    },
+    face::{Clock, RetainedMessage},
+    journal::QueueId,
+};
+use primer_core::{deadlines::Deadlines, message::Message};
+use tokio::sync::{Notify, Semaphore};
+
+use crate::limits::{ASLEEP_MS, FETCHES_MAX, HEALING_MS, REPLICA_TURN, WAKING_MS};
+
+/// State of the replication at one node.
+#[derive(Debug)]
+pub(crate) struct Replication {
+    /// Keeps the rows about sessions and the sessions themselves in the same order. Taken before all other locks.
+    pub(super) order: ReentrantMutex<()>,
+    pub(super) stored: Mutex<StoredRows>,
+    pub(super) work: Mutex<Work>,
+    pub(super) has_work: Notify,
+    /// Permits for serving the requests of other nodes for messages.
+    pub(super) fetches: Semaphore,
+    pub(super) retained_wills: Mutex<RetainedWills>,
+    /// Latest reports of healed partitions, oldest first.
+    pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
+    /// True if at the last look all holders had their messages.
+    pub(super) is_in_step: AtomicBool,
+    view: RwLock<Arc<View>>,
+    view_number: AtomicU64,
+    times: Mutex<Times>,
+}
+
+/// Rows about sessions in the store.
+#[derive(Debug, Default)]
+pub(super) struct StoredRows {
+    pub(super) queue: Option<QueueId>,
+    pub(super) stamps: HashMap<Box<str>, Stamp>,
+    /// Deleted keys, with the steady time at which they are forgotten.
+    pub(super) deletions: Deadlines<Box<str>>,
+}
+
+/// Work for later turns.
+#[derive(Debug, Default)]
+pub(super) struct Work {
+    /// Sessions whose replicas have reports to send, now or later.
+    pub(super) busy: Vec<Arc<str>>,
+    /// Sessions whose rows have to be carried out again.
+    pub(super) deferred: BTreeSet<Box<str>>,
+    /// Time of the next look at all sessions.
+    pub(super) sweep_at_ms: Option<u64>,
+}
+
+/// Retained wills of the connected clients.
+#[derive(Debug, Default)]
+pub(super) struct RetainedWills {
+    /// Wills by topic, each with its client identifier.
+    pub(super) by_topic: HashMap<Box<str>, (Arc<str>, Message)>,
+    /// Retained messages that another node has replaced by such a will.
+    pub(super) replaced: BTreeMap<Box<str>, RetainedMessage>,
+}
+
+/// Times in the node's milliseconds.
+#[derive(Debug, Default)]
+struct Times {
+    /// Time at which each absent node has left the view.
+    absent: BTreeMap<NodeId, u64>,
+    /// Time since which the local node has been running without a pause.
+    awake_since_ms: u64,
+    /// Last turn; `None` while no turns are made.
+    turn_ms: Option<u64>,
+    waking_until_ms: u64,
+    healing_until_ms: u64,
+}
+
+impl Replication {
+    pub(crate) fn new(copies: usize) -> Self {
+        Self {
+            order: ReentrantMutex::new(()),
+            stored: Mutex::default(),
+            work: Mutex::default(),
+            has_work: Notify::new(),
+            fetches: Semaphore::new(FETCHES_MAX),
+            retained_wills: Mutex::default(),
+            heals: Mutex::default(),
+            is_in_step: AtomicBool::new(true),
+            view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
+            view_number: AtomicU64::new(0),
+            times: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.read())
+    }
+
+    /// Returns a number that changes with the view.
+    pub(crate) fn view_number(&self) -> u64 {
+        self.view_number.load(Ordering::Acquire)
+    }
+
+    /// Returns true once the broker has joined a cluster of brokers. In a cluster that the host program has formed with
+    /// [`Node::join`](primer::Node::join), other nodes may know nothing of sessions, and sessions stay at their nodes.
+    pub(crate) fn is_on(&self) -> bool {
+        self.view_number() > 0
+    }
+
+    /// Updates the view.
+    pub(crate) fn look(&self, cluster: &Cluster, now_ms: u64) {
+        let mut times = self.times.lock();
+        let candidate = |Peer { id, term, member, link }| Candidate {
+            node: id,
+            term,
+            steady_since_ms: link.map_or(0, |link| link.steady_since_ms),
+            zone: member.zone,
+            is_draining: member.is_draining,
+        };
+        let (nodes, before) = (cluster.peers().into_iter().filter(Peer::is_steady).map(candidate), self.view());
+        let view = View { own: cluster.node(), nodes: nodes.collect(), copies: before.copies };
+        if view == *before {
+            return;
+        }
+        if before.nodes.is_empty() {
+            times.awake_since_ms = now_ms;
+        }
+        times.absent.extend(before.others().filter(|node| view.get(*node).is_none()).map(|node| (node, now_ms)));
+        if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 {
+            times.healing_until_ms = now_ms + HEALING_MS;
+        }
+        *self.view.write() = Arc::new(view);
+        self.view_number.fetch_add(1, Ordering::AcqRel);
+        self.is_in_step.store(false, Ordering::Release);
+        self.sweep_at(now_ms);
+    }
+
+    /// Returns true if the local node hands its sessions to other nodes.
+    pub(crate) fn is_draining(&self) -> bool {
+        let view = self.view();
+        view.get(view.own).is_some_and(|own| own.is_draining)
+    }
+
+    /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
+    pub(crate) fn new_actor(&self, cluster: &Cluster) -> u64 {
+        cluster.next_stamp().unix_ms << 22 | RandomState::new().hash_one(cluster.node()) >> 42
+    }
+
+    /// Lists a session whose replica has work.
+    pub(crate) fn schedule(&self, client_id: &Arc<str>) {
+        self.work.lock().busy.push(Arc::clone(client_id));
+        self.has_work.notify_one();
+    }
+
+    /// Lists a session whose row cannot be carried out now.
+    pub(super) fn defer(&self, client_id: &str) {
+        self.work.lock().deferred.insert(client_id.into());
+        self.has_work.notify_one();
+    }
+
+    /// Schedules a look at all sessions.
+    pub(super) fn sweep_at(&self, at_ms: u64) {
+        let mut work = self.work.lock();
+        work.sweep_at_ms = Some(work.sweep_at_ms.map_or(at_ms, |known| known.min(at_ms)));
+        self.has_work.notify_one();
+    }
+
+    /// Returns the time from which an absent node counts as lost. Silence counts only while the local node was running.
+    pub(super) fn lost_at_ms(&self, node: NodeId) -> u64 {
+        let times = self.times.lock();
+        let heard_ms = times.absent.get(&node).map_or(0, |left_ms| left_ms.saturating_sub(QUIET_MS));
+        heard_ms.max(times.awake_since_ms) + LOST_MS
+    }
+
+    /// Records a turn, or with `None` the end of all turns.
+    pub(super) fn note_turn(&self, now_ms: Option<u64>) {
+        let mut times = self.times.lock();
+        if let Some(now_ms) = now_ms.filter(|now_ms| times.has_slept(*now_ms)) {
+            (times.awake_since_ms, times.waking_until_ms) = (now_ms, now_ms + WAKING_MS);
+            times.healing_until_ms = now_ms + HEALING_MS;
+        }
+        times.turn_ms = now_ms;
+    }
+
+    /// Returns true shortly after the return of a node, or after a pause of the local node. News may then be old.
+    pub(crate) fn is_healing(&self, now_ms: u64) -> bool {
+        let times = self.times.lock();
+        now_ms < times.healing_until_ms || times.has_slept(now_ms)
+    }
+
+    /// After a pause of the process, waits until the other nodes have had the time to say what they have taken over.
+    pub(crate) async fn awake(&self, clock: &Clock) {
+        let is_waking = |now_ms| {
+            let times = self.times.lock();
+            now_ms < times.waking_until_ms || times.has_slept(now_ms)
+        };
+        while is_waking(clock.now_ms()) {
+            Box::pin(tokio::time::sleep(REPLICA_TURN)).await; // boxed, because every connection has this future
+        }
+    }
+
+    /// Forgets the retained will of a client whose connection ends.
+    pub(crate) fn forget_will(&self, client_id: &str, will: &Message) {
+        let mut wills = self.retained_wills.lock();
+        if wills.by_topic.get(will.topic()).is_some_and(|(known, _)| **known == *client_id) {
+            wills.by_topic.remove(will.topic());
+        }
+    }
+
+    /// Remembers a retained message if another node has replaced it by the will of a client that is connected here.
+    pub(super) fn note_replaced(&self, now_ms: u64, before: RetainedMessage, new: &Message) {
+        let mut wills = self.retained_wills.lock();
+        let is_will = wills.by_topic.get(new.topic()).is_some_and(|(_, will)| will.payload() == new.payload());
+        if is_will && before.message.payload() != new.payload() && self.is_healing(now_ms) {
+            wills.replaced.insert(new.topic().into(), before);
+        }
+    }
+}
+
+impl Times {
+    fn has_slept(&self, now_ms: u64) -> bool {
+        self.turn_ms.is_some_and(|turn_ms| now_ms >= turn_ms + ASLEEP_MS)
+    }
+}

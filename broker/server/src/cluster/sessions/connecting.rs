@@ -1,0 +1,169 @@
+//! CONNECT in a cluster: moves the session to the node of the client, and tells all nodes about the connection.
+//!
+//! 1. The node claims the session. From then on new messages come to the local node, and are parked.
+//! 2. All steady nodes answer the claim; the former home answers after its connection has ended.
+//! 3. All steady nodes report which messages are done, and which exchanges are open.
+//! 4. The session is opened as without a cluster. Older messages are fetched meanwhile, and go before the parked ones.
+
+use std::sync::Arc;
+
+use primer::cluster::{
+    Confirmation,
+    replica::{
+        DotSet, claim,
+        wire::{Message as _, SessionRow},
+    },
+};
+use primer_core::address::SHARE;
+use primer_mqtt::session::Terms;
+use tokio::time::timeout;
+
+use super::{reconcile, reports, rows::Rows};
+use crate::{
+    access::Identity,
+    cluster::client_ids,
+    hub::Hub,
+    limits::MOVE_PATIENCE,
+    session::{SessionState, SharedSession, replica::Moving, will::Will},
+};
+
+/// Moves the persistent session of a client to the local node, if there is such a session elsewhere.
+pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {
+    hub.replication.awake(&hub.plane.clock).await;
+    let Some(session) = begin_move(hub, identity) else { return };
+    session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.moving.is_none())).await;
+    if terms.clean_start && session.lock().subscriptions.any(|filter| filter.starts_with(SHARE)) {
+        // The session is about to end, and hands its messages to other members.
+        let has_all = session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.is_parking()));
+        let _the_rest_ends_with_the_session = timeout(MOVE_PATIENCE, has_all).await;
+    }
+}
+
+/// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
+fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
+    let (rows, client_id) = (Rows::lock(hub)?, &*identity.client_id);
+    let (row, stamp) = rows.session(client_id)?;
+    reconcile::session(&rows, client_id);
+    let (row, session) = (row.filter(|row| row.is_persistent)?, hub.registry.get(client_id)?);
+    let mut state = session.lock();
+    let may_move = state.reader().is_none_or(|owner| hub.authenticator.may_take_over(owner, identity));
+    let replica = state.replica.as_mut().filter(|_| may_move)?;
+    let is_here = row.home == rows.own.0 && claim::is_by(stamp, rows.own) && replica.note.served_ms == stamp.unix_ms;
+    if !is_here && replica.moving.is_none() {
+        replica.moving = Some(Moving::Claiming);
+        replica.messages.catch_up();
+        // A will without a delay is the business of the former home. If that node is dead, the client is back in time.
+        let is_pending =
+            |will: &Vec<u8>| row.expiry_s > 0 && Will::from_stored(will).is_some_and(|one| one.delay_s > 0);
+        let will = row.will.clone().filter(is_pending);
+        let claim = rows.new_claim();
+        client_ids::tell(rows.cluster, claim, identity);
+        rows.write(
+            client_id,
+            Some(&SessionRow { home: rows.own.0, is_connected: false, will, ..row }.encode_to_vec()),
+            claim,
+        );
+        // A task of its own, because the client may give up.
+        tokio::spawn(finish_move(Arc::clone(hub), Arc::clone(&session), rows.barrier([client_id.to_owned()])));
+    }
+    drop(state);
+    reconcile::session(&rows, client_id);
+    Some(session)
+}
+
+async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>) {
+    if let Some(claimed) = claimed {
+        let _a_slow_node_merges_later = timeout(MOVE_PATIENCE, claimed.wait()).await;
+    }
+    let _an_earlier_connection_here = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
+    reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
+    session.lock().replica.iter_mut().for_each(|replica| replica.moving = Some(Moving::Asking));
+    reports::poll(&hub, [Arc::clone(&session)]);
+    let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
+    let _a_slow_node_merges_later = timeout(MOVE_PATIENCE, all_have_answered).await;
+    let mut state = session.lock();
+    let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
+    let is_free = state.connected.is_none();
+    if let Some(replica) = &mut state.replica {
+        replica.moving = None;
+        if replica.is_home && is_free {
+            replica.note.served_ms = claim_ms;
+            state.adopt_exchanges();
+            state.store_note();
+            hub.counters.sessions_moved.add(1);
+        }
+    }
+    drop(state);
+    session.changed.notify_waiters();
+}
+
+/// Tells all nodes about a new connection. The CONNACK waits until the nodes know the session and the will.
+pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
+    let Some(rows) = Rows::lock(hub) else {
+        if let Some(cluster) = hub.plane.node.cluster() {
+            let claim = cluster.next_stamp();
+            session.lock().claim = Some(Box::new(claim));
+            client_ids::tell(cluster, claim, identity);
+        }
+        return;
+    };
+    let client_id = &*session.client_id;
+    let before = rows.session(client_id);
+    let row = before.as_ref().and_then(|(row, _)| row.as_ref());
+    let mut state = session.lock();
+    if state.replica.is_some() && row.is_none_or(|row| row.home != rows.own.0) {
+        // The client has connected to another node since the move.
+        state.will = None;
+        state.yield_to_later(hub);
+        return hub.replication.defer(client_id);
+    }
+    let claim = rows.new_claim();
+    state.claim = Some(Box::new(claim));
+    let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
+    if is_new {
+        state.replicate(hub, None, DotSet::default(), |_| None);
+    }
+    if let Some(replica) = &mut state.replica {
+        // Two nodes that begin a session without hearing each other choose the same epoch, and merge later.
+        replica.note.epoch = match &before {
+            _ if !is_new => replica.note.epoch,
+            _ if terms.clean_start => claim.unix_ms,
+            Some((Some(row), _)) if row.is_persistent => row.epoch,
+            Some((_, ended)) => ended.unix_ms + 1,
+            None => 0,
+        };
+        (replica.note.served_ms, replica.gone_at_ms, replica.foreign) = (claim.unix_ms, None, None);
+        state.store_note();
+        state.count_dropped(hub); // also notifies the store
+        state.announce_all(hub);
+    }
+    if let Some(will) = state.will.as_ref().and_then(|will| will.retained()) {
+        let entry = (Arc::clone(&session.client_id), will.clone());
+        hub.replication.retained_wills.lock().by_topic.insert(will.topic().into(), entry);
+    }
+    client_ids::tell(rows.cluster, claim, identity);
+    let new = rows.row_of(&state);
+    if new.is_some() || row.is_some() {
+        rows.write(client_id, new.as_deref(), claim);
+    }
+    if new.is_some() || before.is_some() {
+        // After a crash, the stored end of an earlier session would end this one.
+        let stored = (is_new && before.is_some()).then(|| when_stored(hub));
+        state.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
+    }
+    drop(state);
+    if is_new {
+        reconcile::subscriptions(&rows, session);
+    }
+}
+
+/// Returns a confirmation that is complete once all earlier changes are stored.
+fn when_stored(hub: &Hub) -> Arc<Confirmation> {
+    let (node, stored) = (hub.plane.node.clone(), Confirmation::of(1));
+    let confirmation = Arc::clone(&stored);
+    tokio::spawn(async move {
+        let _a_later_commit_repeats_the_changes = node.sync().await;
+        stored.confirm(Ok(()));
+    });
+    confirmation
+}

@@ -1,0 +1,197 @@
+//! Messages for replicated sessions, on their way from the publisher's node to the holders.
+//!
+//! The publisher waits for all holders. If a holder falls silent or has no room, the publisher's node holds the message
+//! instead, and offers it until the holders have it (hinted handoff; DeCandia et al., Dynamo, 2007).
+
+use std::{
+    sync::Arc,
+    task::{Wake, Waker},
+};
+
+use primer::{
+    cluster::{
+        Confirmation, Forwarded, NodeId, Receivers,
+        replica::{
+            Dot, DotSet, Purpose, Report, Supply,
+            wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
+        },
+    },
+    drops::{Reason, reason_of},
+    journal::CommitId,
+};
+use primer_core::{
+    commit::{Durable as _, Refused},
+    message::Message,
+};
+use primer_mqtt::codec::packet::QoS;
+
+use crate::{
+    cluster::notice,
+    hub::Hub,
+    publish::batch::{Batch, Burst, Publication},
+    schema::{self, Ids},
+    session::{
+        delivery::{Delivered, Wish},
+        state::{copy_intake::Held, durable::ids_of},
+    },
+};
+
+/// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
+const NOT_HELD: Refused = Refused::ByNode(0x11);
+
+/// Result of holding one message for several sessions.
+#[derive(Debug, Default)]
+pub(crate) struct Holding {
+    /// Refusal by a session for which the local node is the first holder.
+    refused: Option<Refused>,
+    /// True if any other session does not have the message.
+    is_partial: bool,
+    /// True if the answer has to wait for the store.
+    pub(crate) awaits_store: bool,
+    /// Number of sessions that had the message already.
+    known: u64,
+}
+
+impl Holding {
+    /// Returns the answer to the sender.
+    pub(crate) fn answer(&self) -> Result<(), Refused> {
+        self.refused.or(self.is_partial.then_some(NOT_HELD)).map_or(Ok(()), Err)
+    }
+}
+
+/// Sends the publications of a burst to the holders that the sessions have [named](Batch::address).
+#[cold]
+pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
+    let addressed = batch.take_addressed();
+    let (Some(cluster), Some(hub)) = (hub.plane.node.cluster(), hub.me()) else { return };
+    for ((index, node), all) in addressed {
+        let (message, addressees) = (batch.own_message(burst, index), Addressees { all, is_repair: false });
+        let forwarded = Forwarded { message: message.clone(), qos: 1, retain: false };
+        let sent = cluster.send_to(node, forwarded, Some(addressees.encode_to_vec().into()), &mut batch.wakers);
+        let (hub, settled) = (Arc::clone(&hub), Confirmation::of(1));
+        answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
+        sent.then(move |result| match result {
+            Some(Ok(())) => settled.confirm(Ok(())),
+            Some(Err(why)) if why != NOT_HELD => {
+                withdraw(&hub, node, &addressees);
+                settled.confirm(Err(why));
+            }
+            _ => stand_in(&hub, &message, addressees, settled),
+        });
+    }
+}
+
+/// Lets the first holder end a refused message at the followers, which have accepted it.
+fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
+    let report = |one: &Addressee| {
+        let mut report = Report { purpose: Purpose::Withdraw, done: DotSet::default(), held: DotSet::default() };
+        report.held.insert(Dot { actor: one.actor, number: one.number });
+        SessionReport::new(&one.client_id, one.epoch, &report, None)
+    };
+    let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
+    if let Some(cluster) = hub.plane.node.cluster() {
+        let _nobody_waits = notice::send(cluster, node, Notice { reports, ..Notice::default() });
+    }
+}
+
+/// Holds a message in place of a holder, and answers the publisher once the message is stored.
+fn stand_in(hub: &Arc<Hub>, message: &Message, mut addressees: Addressees, settled: Arc<Confirmation>) {
+    hub.plane.drops.add(Reason::NodeBehind, addressees.all.extract_if(.., |one| one.number == 0).count() as u64);
+    if hub.options.cluster.rejects_short && !addressees.all.is_empty() {
+        hub.plane.drops.add(Reason::TooFewCopies, 1);
+        return settled.confirm(Err(Refused::TooFewCopies));
+    }
+    let mut batch = Batch::begin(hub);
+    let holding = hold_all(hub, &mut batch, message, &addressees.all, (Supply::Repaired, true));
+    let commit = batch.submit_all(hub).filter(|_| holding.awaits_store);
+    batch.finish(hub);
+    hub.counters.short.add(holding.known + u64::from(holding.is_partial));
+    match (holding.refused, commit) {
+        (Some(why), _) => {
+            hub.plane.drops.add(reason_of(why), 1);
+            settled.confirm(Err(why));
+        }
+        (None, Some(commit)) => confirm_when_stored(hub, commit, settled),
+        (None, None) => settled.confirm(Ok(())),
+    }
+}
+
+/// Confirms with the outcome of a commit. Needs no runtime, because the host program may publish from any thread.
+fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmation>) {
+    struct Stored(Arc<Hub>, CommitId, Arc<Confirmation>);
+    impl Wake for Stored {
+        fn wake(self: Arc<Self>) {
+            let Self(hub, commit, settled) = &*self;
+            settled.confirm(
+                hub.plane.journal().and_then(|journal| journal.outcome(*commit)).unwrap_or(Err(Refused::DiskFailed)),
+            );
+        }
+    }
+    let waker = Waker::from(Arc::new(Stored(Arc::clone(hub), commit, settled)));
+    if !hub.plane.journal().is_some_and(|journal| journal.store().wake_when(commit, &waker)) {
+        waker.wake();
+    }
+}
+
+/// Holds a message of another node for the sessions that the node has named.
+pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
+    let Ok(Addressees { all, is_repair }) = Addressees::decode(addressees) else {
+        return Holding { is_partial: true, ..Holding::default() };
+    };
+    let mut holding =
+        hold_all(hub, batch, message, &all, (if is_repair { Supply::Repaired } else { Supply::Published }, false));
+    holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
+    holding
+}
+
+fn hold_all(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    message: &Message,
+    addressees: &[Addressee],
+    (supply, stands_in): (Supply, bool),
+) -> Holding {
+    let publication = Publication::of_message(message, QoS::ExactlyOnce, false, batch.now_ms);
+    let (burst, mut holding) = (Burst::one(&publication), Holding::default());
+    batch.next_burst();
+    for one in addressees {
+        let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
+            holding.is_partial |= one.number > 0;
+            continue;
+        };
+        if schema::has_many_ids(&one.note) {
+            note.ids = Ids::from_slice(&ids_of(hub, &session, message.topic()));
+        }
+        let (ids, share) = (note.ids.as_slice(), note.share.as_ref());
+        let wish = Wish { qos: note.qos, retain: note.retain, ids, share, is_direct: false };
+        let (dot, is_first) = (Dot { actor: one.actor, number: one.number }, one.is_first);
+        let mut state = session.lock();
+        state.place(hub);
+        let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
+            holding.is_partial |= one.number > 0;
+            continue;
+        };
+        holding.known += u64::from(replica.messages.has_seen(dot));
+        if stands_in {
+            replica.messages.offer(batch.now_ms);
+        } else if dot.number > 0 && supply == Supply::Published {
+            replica.messages.check_placement(batch.now_ms, one.placement);
+        }
+        state.ensure_buffer();
+        if dot.number > 0 {
+            match state.hold(hub, batch, &Held { burst, index: 0, wish, dot, supply, is_first }) {
+                Delivered::Queued(Err(why)) if is_first => holding.refused = Some(why),
+                Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
+                Delivered::Stored => holding.awaits_store |= is_first || hub.options.cluster.syncs_copies,
+                _ => {}
+            }
+        } else if !state.is_restricted || state.may_read(hub, message.topic()) {
+            state.send_now(hub, batch, &wish, burst, 0..1);
+        }
+        state.schedule(hub);
+        session.note_room(&state);
+        state.touch(hub, &mut batch.wakers);
+    }
+    batch.store(hub, burst);
+    holding
+}

@@ -1,0 +1,129 @@
+//! Service of another node's request for messages of a session: one page at a time, from memory or from the store.
+
+use std::{sync::Arc, task::Waker};
+
+use primer::{
+    cluster::{
+        Forwarded, NodeId,
+        replica::{
+            Dot, DotSet, Purpose,
+            wire::{Addressee, Addressees, Message as _, Notice},
+        },
+    },
+    drops::Reason,
+    journal::{Loaded, Want},
+};
+use primer_core::{
+    backlog::{Item, Left, Position},
+    message::Message,
+};
+use tokio::sync::oneshot;
+
+use crate::{
+    cluster::notice,
+    hub::Hub,
+    limits::{FETCH_BYTES_MAX, FETCH_TRIES_MAX, REPLICA_TURN},
+    schema,
+    session::{SessionState, SharedSession, delivery::Queued},
+};
+
+/// Place of a requested message.
+enum Source {
+    /// Message and note.
+    Memory(Message, Vec<u8>),
+    /// Record, and deadline of the message.
+    Store(Want, u64),
+}
+
+/// Sends the oldest of the wanted messages, and then the report that ends the page.
+pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId, wanted: DotSet) {
+    let (Some(cluster), Ok(_permit)) = (hub.plane.node.cluster(), hub.replication.fetches.acquire().await) else {
+        return;
+    };
+    let mut page = None;
+    for _ in 0..FETCH_TRIES_MAX {
+        page = next_page(&session.lock(), &wanted);
+        if page.is_some() {
+            break;
+        }
+        let _a_failed_message_is_left_out = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TURN));
+    }
+    let messages = read(&hub, &session, page.unwrap_or_default()).await;
+    let report = {
+        let mut state = session.lock();
+        let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
+        state.encode(&hub, &report)
+    };
+    let (mut wakers, mut last) = (Vec::new(), None);
+    for (Dot { actor, number }, message, note) in messages {
+        let (client_id, epoch) = (report.client_id.clone(), report.epoch);
+        let all = vec![Addressee { client_id, epoch, actor, number, note, ..Addressee::default() }];
+        let addressees = Addressees { all, is_repair: true }.encode_to_vec().into();
+        last = Some(cluster.send_to(to, Forwarded { message, qos: 1, retain: false }, Some(addressees), &mut wakers));
+    }
+    wakers.into_iter().for_each(Waker::wake);
+    // The next page is requested once this page is stored, which leaves the link and the disk to publishers in between.
+    if let Some(last) = last {
+        let _the_report_shows_what_is_missing = last.wait().await;
+    }
+    let _nobody_waits = notice::send(cluster, to, Notice { reports: vec![report], ..Notice::default() });
+}
+
+/// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.
+fn next_page(state: &SessionState, wanted: &DotSet) -> Option<Vec<(Dot, Source)>> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for (position, dot) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
+        let stored = |sequence, expires_at_ms| {
+            Some(Source::Store(Want { sequence, queue: state.durable.as_ref()?.queue, position }, expires_at_ms))
+        };
+        let (source, cost) = match state.peek(Position(position)) {
+            Some(Left::Item(Queued { message: Some(message), qos, retain, ids, share, cost, .. })) => {
+                let mut note = Vec::new();
+                schema::note(&mut note, *qos, *retain, ids.as_slice(), share.as_deref());
+                (Some(Source::Memory(message.clone(), note)), *cost)
+            }
+            Some(Left::Item(item)) if !item.is_withdrawn() => {
+                (item.stub().and_then(|(sequence, _)| stored(sequence, item.expires_at_ms)), item.cost)
+            }
+            Some(Left::Stub(stub)) => (stored(stub.reference, stub.expires_at_ms), stub.cost),
+            _ => continue,
+        };
+        let Some(source) = source else { return Some(page).filter(|page| !page.is_empty()) };
+        page.push((dot, source));
+        bytes += cost as usize;
+        if bytes >= FETCH_BYTES_MAX {
+            break;
+        }
+    }
+    Some(page)
+}
+
+/// Returns the messages of a page with their notes. Drops messages whose records are damaged.
+async fn read(hub: &Hub, session: &SharedSession, page: Vec<(Dot, Source)>) -> Vec<(Dot, Message, Vec<u8>)> {
+    let want = |(_, source): &(Dot, Source)| if let Source::Store(want, _) = source { Some(*want) } else { None };
+    let (wants, mut loaded) = (page.iter().filter_map(want).collect::<Vec<_>>(), Vec::new());
+    if let Some(journal) = hub.plane.journal().filter(|_| !wants.is_empty()) {
+        let (sender, receiver) = oneshot::channel();
+        journal.store().load(wants, move |loaded| drop(sender.send(loaded)));
+        loaded = receiver.await.unwrap_or_default();
+    }
+    let (mut loaded, mut messages) = (loaded.into_iter(), Vec::new());
+    for (dot, source) in page {
+        match source {
+            Source::Memory(message, note) => messages.push((dot, message, note)),
+            Source::Store(Want { position, .. }, expires_at_ms) => {
+                let Some(Loaded { message, is_unreadable: false, .. }) = loaded.next() else { break };
+                match message.and_then(|one| Some((dot, schema::message(&one.content, expires_at_ms)?, one.note))) {
+                    Some(message) => messages.push(message),
+                    None => {
+                        let mut state = session.lock();
+                        state.count_drops(hub, Reason::Damaged, u64::from(state.peek(Position(position)).is_some()));
+                        state.lose(hub, Position(position));
+                        state.remove_all(&[position]);
+                    }
+                }
+            }
+        }
+    }
+    messages
+}

@@ -1,0 +1,104 @@
+//! End of a network partition: withdraws the wills of clients that were connected all the time, and writes a report.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+use primer::cluster::{Cluster, LOST_MS, NodeId, QUIET_MS};
+use serde_json::{Value, json};
+
+use crate::{
+    hub::Hub,
+    limits::{HEAL_PATIENCE_MS, HEALS_KEPT_MAX},
+    publish::{
+        batch::{Batch, Publication, qos_of},
+        pipeline::{self, Via},
+    },
+};
+
+/// Nodes that are absent, or have just returned.
+#[derive(Debug, Default)]
+pub(super) struct Heals {
+    /// Other nodes in the view of the last turn, with the time and the counters of that turn.
+    last: Option<(Vec<NodeId>, Absence)>,
+    absences: BTreeMap<NodeId, Absence>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Absence {
+    since_ms: u64,
+    until_ms: Option<u64>,
+    /// Counters at the beginning.
+    counters: [(&'static str, u64); 7],
+}
+
+impl Heals {
+    pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster, now_ms: u64) {
+        let view = hub.replication.view();
+        let now = Absence { since_ms: now_ms, until_ms: None, counters: hub.counters.of_cluster() };
+        if let Some((nodes, before)) = self.last.replace((view.others().collect(), now)) {
+            for node in nodes.into_iter().filter(|node| view.get(*node).is_none()) {
+                self.absences.entry(node).or_insert(before).until_ms = None;
+            }
+        }
+        self.absences.retain(|node, absence| {
+            view.get(*node).is_none()
+                || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= LOST_MS - QUIET_MS
+        });
+        if hub.replication.is_healing(now_ms) {
+            return; // wills may still be on their way to subscribers
+        }
+        withdraw_wills(hub);
+        let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
+        let is_complete = hub.replication.is_in_step.load(Ordering::Acquire);
+        if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
+            let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
+            report(hub, cluster, &returned, (until_ms, is_complete));
+        }
+    }
+}
+
+/// Publishes the retained messages again that the wills of connected clients have replaced.
+fn withdraw_wills(hub: &Hub) {
+    let replaced = std::mem::take(&mut hub.replication.retained_wills.lock().replaced);
+    for (topic, before) in replaced {
+        let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
+        if hub.plane.retained.get(&topic).as_ref().map_or(&[][..], |kept| kept.message.payload()) == will.payload() {
+            let mut batch = Batch::of_task(hub);
+            let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
+            pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
+            batch.finish(hub);
+            hub.counters.wills_withdrawn.add(1);
+        }
+    }
+}
+
+fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, (until_ms, is_complete): (u64, bool)) {
+    let Some(first) = returned.values().min_by_key(|absence| absence.since_ms) else { return };
+    let peers = cluster.peers();
+    let side = |has_returned: bool| -> Vec<&str> {
+        let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains_key(&peer.id) == has_returned);
+        its.map(|peer| &*peer.member.name).collect()
+    };
+    let clock = &hub.plane.clock;
+    let mut report = json!({
+        "id": clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
+        "this_side": side(false),
+        "other_side": side(true),
+        "duration_ms": until_ms - first.since_ms + QUIET_MS,
+        "is_complete": is_complete,
+    });
+    for ((name, before), (_, after)) in first.counters.into_iter().zip(hub.counters.of_cluster()) {
+        report[name] = (after - before).into();
+    }
+    tracing::info!("Merged with {}: {report}", side(true).join(", "));
+    let topic = |report: &Value| format!("$SYS/broker/cluster/heal/{}", report["id"]);
+    let mut batch = Batch::of_task(hub);
+    pipeline::publish_text(hub, &mut batch, &topic(&report), report.to_string().as_bytes(), true);
+    let mut heals = hub.replication.heals.lock();
+    heals.push_back(report);
+    if heals.len() > HEALS_KEPT_MAX
+        && let Some(oldest) = heals.pop_front()
+    {
+        pipeline::publish_text(hub, &mut batch, &topic(&oldest), &[], true);
+    }
+    batch.finish(hub);
+}

@@ -1,0 +1,79 @@
+//! A node that is about to stop, or to leave its cluster, and hands its sessions to the other nodes.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use primer::journal::{Change, Draft};
+use primer_mqtt::ReasonCode;
+use tokio::time::{Instant, sleep};
+
+use crate::{hub::Hub, limits::REPLICA_TURN, session::end};
+
+/// Returns true if another node answers and is not draining.
+pub(crate) fn has_successor(hub: &Hub) -> bool {
+    let view = hub.replication.view();
+    view.nodes.iter().any(|one| one.node != view.own && !one.is_draining)
+}
+
+/// Begins or ends the draining of the local node.
+pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
+    if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
+        cluster.set_draining(is_draining);
+        hub.replication.look(cluster, hub.plane.clock.now_ms());
+    }
+}
+
+/// Disconnects the clients with persistent sessions, and waits until other nodes have the sessions and their messages.
+/// Returns false if that takes longer than `patience`, or if there is no other node.
+pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
+    let end = Instant::now() + patience;
+    set_draining(hub, true);
+    while has_successor(hub) {
+        let mut is_drained = true;
+        for session in hub.registry.all() {
+            let mut state = session.lock();
+            let Some(replica) = &state.replica else { continue };
+            is_drained &=
+                !replica.is_home && replica.messages.is_idle() && replica.placed == Some(hub.replication.view_number());
+            if state.connected.is_some() && state.close.is_none() {
+                state.close = Some(ReasonCode::USE_ANOTHER_SERVER);
+                state.wake();
+            }
+        }
+        if is_drained || Instant::now() >= end {
+            return is_drained;
+        }
+        sleep(2 * REPLICA_TURN).await;
+    }
+    false
+}
+
+/// Returns the reasons why a stop of the local node would make messages unavailable.
+pub(crate) fn objections(hub: &Hub) -> Vec<String> {
+    let mut all = Vec::new();
+    if !has_successor(hub) {
+        all.push("no other node answers".to_owned());
+    } else if !hub.replication.is_in_step.load(Ordering::Acquire) {
+        all.push("messages of sessions are still being copied".to_owned());
+    } else if hub.options.cluster.copies < 2 && !hub.replication.is_draining() {
+        all.push("cluster.copies is 1: run `primer cluster drain` first".to_owned());
+    }
+    all
+}
+
+/// Drops the sessions and rows of a cluster that the local node has left.
+pub(crate) fn forget_all(hub: &Hub) {
+    let _in_order = hub.replication.order.lock();
+    for session in hub.registry.all() {
+        if session.lock().replica.as_ref().is_some_and(|replica| !replica.is_home) {
+            end::discard(hub, &session);
+        }
+        session.lock().stop_replicating();
+        session.changed.notify_waiters();
+    }
+    let stored = std::mem::take(&mut *hub.replication.stored.lock());
+    if let Some((journal, queue)) = hub.plane.journal().zip(stored.queue) {
+        let mut draft = Draft::default();
+        draft.change(Change::Drop(queue));
+        journal.store().note(draft);
+    }
+}

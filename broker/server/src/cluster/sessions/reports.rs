@@ -1,0 +1,108 @@
+//! Exchange of notices with other nodes: reports of replicas, and rows for which a client waits.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use primer::cluster::{
+    Confirmation, NodeId, Stamp,
+    replica::{
+        DotSet, Purpose, Report,
+        wire::{Message as _, Notice, SessionReport, UrgentRow},
+    },
+};
+use tokio::time::timeout;
+
+use super::{fetches, reconcile, rows::Rows};
+use crate::{
+    cluster::notice,
+    hub::Hub,
+    limits::{NODES_PATIENCE, SWEEP_PAUSE_MS},
+    session::{SessionState, SharedSession},
+};
+
+/// Lets replicas act, and sends each node its reports in one notice.
+pub(super) fn poll(hub: &Arc<Hub>, sessions: impl IntoIterator<Item = Arc<SharedSession>>) {
+    let mut all: BTreeMap<NodeId, Vec<SessionReport>> = BTreeMap::new();
+    for session in sessions {
+        let reports = session.lock().poll_replica(hub);
+        reports.into_iter().for_each(|(node, report)| all.entry(node).or_default().push(report));
+        session.changed.notify_waiters();
+    }
+    all.into_iter().for_each(|(node, reports)| send(hub, node, reports));
+}
+
+fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
+    let Some(cluster) = hub.plane.node.cluster().filter(|_| !reports.is_empty()) else { return };
+    let (hub, clients) = (Arc::clone(hub), reports.iter().map(|one| one.client_id.clone()).collect::<Vec<_>>());
+    notice::send(cluster, node, Notice { reports, ..Notice::default() }).then(move |answer| {
+        // An offer repeats everything that the node may have missed.
+        for session in clients.iter().filter(|_| answer.is_none()).filter_map(|id| hub.registry.get(id)) {
+            let (mut state, at_ms) = (session.lock(), hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
+            state.replica.iter_mut().for_each(|replica| replica.messages.offer(at_ms));
+            state.schedule(&hub);
+        }
+    });
+}
+
+/// Carries out a notice. Returns the confirmation that the answer has to wait for.
+pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>> {
+    let Ok(Notice { from, rows, reports }) = Notice::decode(payload) else {
+        tracing::warn!("Ignored a damaged notice from another node: run the same version of Primer on all nodes");
+        return None;
+    };
+    let (from, mut merged, mut unknown) = (NodeId(from), Vec::new(), Vec::new());
+    for one in reports {
+        let Some(report) = one.report() else { continue };
+        match merge(hub, from, &one, &report) {
+            Some(session) if report.purpose == Purpose::Fetch => {
+                drop(tokio::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
+            }
+            Some(session) => merged.push(session),
+            None => unknown.extend(answer_for_nothing(&one, report.purpose)),
+        }
+    }
+    send(hub, from, unknown);
+    poll(hub, merged);
+    Confirmation::all(rows.iter().filter_map(|row| carry_out(hub, row)))
+}
+
+fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Option<Arc<SharedSession>> {
+    let session = hub.registry.get(&whole.client_id)?;
+    let mut state = session.lock();
+    state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
+    whole.exchanges.clone().into_iter().for_each(|exchanges| state.learn_exchanges(exchanges));
+    state.merge(hub, from, report);
+    drop(state);
+    Some(session)
+}
+
+/// Returns the answer about a session that the local node does not have, so that the other node does not wait.
+fn answer_for_nothing(asked: &SessionReport, purpose: Purpose) -> Option<SessionReport> {
+    let purpose = match purpose {
+        Purpose::Ask(round) => Purpose::Answer(round),
+        Purpose::Fetch => Purpose::Fetched,
+        _ => return None,
+    };
+    let report = Report { purpose, done: DotSet::default(), held: DotSet::default() };
+    Some(SessionReport::new(&asked.client_id, asked.epoch, &report, None))
+}
+
+/// Carries out a row. If the row ends a connection here, returns a confirmation for the time at which all nodes have
+/// the will of that connection. The first publishes of the new connection then come after the will.
+fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
+    hub.plane.node.cluster()?.put_session_row(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
+    let keys = [Box::from(&*row.key)];
+    reconcile::changed(hub, &keys);
+    let is_ending = |state: &SessionState| !state.is_free() && state.close.is_some();
+    let session = hub.registry.get(&row.key).filter(|session| is_ending(&session.lock()))?;
+    let (hub, released) = (Arc::clone(hub), Confirmation::of(1));
+    let confirmation = Arc::clone(&released);
+    tokio::spawn(async move {
+        let _the_rest_merges_later = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
+        reconcile::changed(&hub, &keys);
+        match Rows::lock(&hub).and_then(|rows| rows.barrier([])) {
+            Some(sent) => sent.then(move |_| released.confirm(Ok(()))),
+            None => released.confirm(Ok(())),
+        }
+    });
+    Some(confirmation)
+}

@@ -1,0 +1,212 @@
+//! Rows about sessions, which every node has in memory and in its store.
+//!
+//! ```text
+//! client identifier               `SessionRow`
+//! client identifier, 0, filter    u64 epoch (little-endian), subscription as in `schema`
+//! ```
+//!
+//! Lock order: the rows, the routing table, a session.
+
+use std::sync::Arc;
+
+use parking_lot::ReentrantMutexGuard;
+use primer::{
+    cluster::{
+        Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, NodeId, Stamp,
+        replica::{
+            claim,
+            wire::{Message as _, Notice, SessionRow, UrgentRow},
+        },
+    },
+    journal::{Change, Draft, StoreState},
+};
+
+use crate::{
+    cluster::notice,
+    hub::Hub,
+    schema,
+    session::{SessionState, SharedSession},
+};
+
+/// Locked rows.
+pub(crate) struct Rows<'h> {
+    pub(super) hub: &'h Hub,
+    pub(super) cluster: &'h Cluster,
+    pub(super) own: NodeId,
+    _order: ReentrantMutexGuard<'h, ()>,
+}
+
+/// Returns the key of a subscription.
+pub(super) fn key_of(client_id: &str, whole: &str) -> String {
+    format!("{client_id}\0{whole}")
+}
+
+impl<'h> Rows<'h> {
+    /// Locks the rows; `None` without a cluster.
+    pub(crate) fn lock(hub: &'h Hub) -> Option<Self> {
+        let cluster = hub.plane.node.cluster().filter(|cluster| hub.replication.is_on() && !cluster.has_ended())?;
+        Some(Self { hub, cluster, own: cluster.node(), _order: hub.replication.order.lock() })
+    }
+
+    /// Returns the row of a session with its stamp; `None` in place of the row after the end of the session.
+    pub(crate) fn session(&self, client_id: &str) -> Option<(Option<SessionRow>, Stamp)> {
+        let (value, stamp) = self.cluster.session_row(client_id)?;
+        Some((value.and_then(|value| SessionRow::decode(&*value).ok()), stamp))
+    }
+
+    /// Returns a stamp that replaces every known row.
+    pub(super) fn new_claim(&self) -> Stamp {
+        let claim = claim::of(self.cluster.next_stamp());
+        self.cluster.observe(claim);
+        claim
+    }
+
+    pub(super) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        self.cluster.put_session_row(key, value, stamp);
+        self.store(key);
+    }
+
+    /// Changes or deletes a row without a new claim.
+    pub(super) fn revise(&self, key: &str, value: Option<&[u8]>) {
+        if let Some((_, stamp)) = self.cluster.session_row(key) {
+            self.write(key, value, claim::revise(stamp, self.own));
+        }
+    }
+
+    /// Returns the encoded row of a session whose home is this node; `None` if other nodes need not know the session.
+    pub(super) fn row_of(&self, state: &SessionState) -> Option<Vec<u8>> {
+        let row = || SessionRow {
+            home: self.own.0,
+            epoch: state.replica.as_ref().map_or(0, |replica| replica.note.epoch),
+            is_persistent: state.replica.is_some(),
+            is_connected: state.connected.is_some(),
+            expiry_s: state.session_expiry_s,
+            identity: state.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
+            will: state.will.as_ref().map(|will| will.to_stored().into()),
+        };
+        (state.replica.is_some() || state.will.is_some()).then(|| row().encode_to_vec())
+    }
+
+    /// Returns true if the row belongs to the last connection that this node knows of, and names this node as the home.
+    fn is_own(&self, session: &SharedSession) -> bool {
+        let Some((row, stamp)) = self.session(&session.client_id) else { return false };
+        let is_own =
+            row.is_some_and(|row| row.home == self.own.0) && session.lock().claim.as_deref() == Some(&claim::of(stamp));
+        if !is_own {
+            self.hub.replication.defer(&session.client_id);
+        }
+        is_own
+    }
+
+    /// Tells all nodes that the connection has ended, or that the will is gone.
+    pub(crate) fn update(&self, session: &SharedSession) {
+        if self.is_own(session) {
+            let state = session.lock();
+            if !state.ended {
+                self.revise(&session.client_id, self.row_of(&state).as_deref());
+            }
+        }
+    }
+
+    /// Tells all nodes that a session has ended.
+    pub(crate) fn end(&self, session: &SharedSession) {
+        if self.is_own(session) {
+            self.revise(&session.client_id, None);
+            self.cluster.session_keys(&key_of(&session.client_id, "")).iter().for_each(|key| self.revise(key, None));
+        }
+    }
+
+    /// Tells all nodes about changed subscriptions of a replicated session, each with its stored value; `None` after an
+    /// UNSUBSCRIBE. Returns the confirmation that the client waits for.
+    pub(crate) fn subscribe<'f>(
+        &self,
+        session: &SharedSession,
+        changes: impl Iterator<Item = (&'f str, Option<Box<[u8]>>)>,
+    ) -> Option<Arc<Confirmation>> {
+        let epoch = session.lock().replica.as_ref()?.note.epoch;
+        let mut keys = Vec::new();
+        for (whole, value) in changes {
+            let (key, value) = (key_of(&session.client_id, whole), value.map(|value| subscription_row(epoch, &value)));
+            if self.cluster.session_row(&key).and_then(|(known, _)| known).as_deref() != value.as_deref() {
+                self.write(&key, value.as_deref(), self.new_claim());
+            }
+            session.lock().announce(self.hub, whole);
+            keys.push(key);
+        }
+        self.barrier(keys)
+    }
+
+    /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all
+    /// earlier routes and messages of the local node.
+    pub(super) fn barrier(&self, keys: impl IntoIterator<Item = String>) -> Option<Arc<Confirmation>> {
+        let urgent = |key: String| {
+            let (value, stamp) = self.cluster.session_row(&key)?;
+            Some(UrgentRow { key, stamp: stamp.to_bytes().into(), value: value.map(Vec::from) })
+        };
+        let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };
+        let view = self.hub.replication.view();
+        let answers = view.others().map(|node| notice::send(self.cluster, node, notice.clone()));
+        Confirmation::all(answers.chain(self.cluster.subscribe(std::iter::empty())))
+    }
+
+    /// Brings the store up to date for one row. Wills of clients without a persistent session are stored only at their
+    /// home, to spare the flash of all other nodes.
+    pub(super) fn store(&self, key: &str) {
+        let (Some(journal), Some((value, stamp))) = (self.hub.plane.journal(), self.cluster.session_row(key)) else {
+            return;
+        };
+        let mut stored = self.hub.replication.stored.lock();
+        let lasts = |row: SessionRow| row.is_persistent || row.home == self.own.0;
+        let is_needed = match stored.stamps.get(key) {
+            Some(known) => *known != stamp,
+            None => {
+                value.as_deref().is_some_and(|value| key.contains('\0') || SessionRow::decode(value).is_ok_and(lasts))
+            }
+        };
+        if !is_needed {
+            return;
+        }
+        let mut draft = Draft::default();
+        let queue = *stored.queue.get_or_insert_with(|| {
+            let queue = journal.store().new_queue();
+            draft.change(Change::Define { queue, name: schema::SESSION_ROWS.into() });
+            queue
+        });
+        let now_ms = journal.to_steady_ms(self.hub.plane.clock.now_ms()).unwrap_or(0);
+        stored.stamps.insert(key.into(), stamp);
+        match value {
+            Some(_) => drop(stored.deletions.cancel(&key.into())),
+            None => stored.deletions.insert(now_ms + DELETIONS_KEPT_MS, key.into()),
+        }
+        let value = [&*schema::deletion(stamp, now_ms), value.as_deref().unwrap_or_default()].concat().into();
+        draft.change(Change::Put { queue, key: key.as_bytes().into(), value });
+        let due_ms = if stored.deletions.len() > DELETIONS_MAX { u64::MAX } else { now_ms };
+        if let Some(old) = stored.deletions.pop_due(due_ms) {
+            stored.stamps.remove(&old);
+            draft.change(Change::Remove { queue, key: old.as_bytes().into() });
+        }
+        journal.store().note(draft);
+    }
+
+    /// Writes the stored rows to the cluster, with their old stamps.
+    pub(crate) fn restore(&self, state: &StoreState) {
+        let Some((queue, known)) = state.queues().find(|(_, one)| &*one.name == schema::SESSION_ROWS) else { return };
+        let mut stored = self.hub.replication.stored.lock();
+        stored.queue = Some(queue);
+        for (key, entry) in &known.entries {
+            let (Ok(key), Some((stamp, at_ms))) = (std::str::from_utf8(key), schema::read_deletion(entry)) else {
+                continue;
+            };
+            let value = entry.get(schema::DELETION_BYTES..).filter(|value| !value.is_empty());
+            self.cluster.put_session_row(key, value, stamp);
+            stored.stamps.insert(key.into(), stamp);
+            if value.is_none() {
+                stored.deletions.insert(at_ms + DELETIONS_KEPT_MS, key.into());
+            }
+        }
+    }
+}
+
+pub(super) fn subscription_row(epoch: u64, subscription: &[u8]) -> Vec<u8> {
+    [&epoch.to_le_bytes(), subscription].concat()
+}

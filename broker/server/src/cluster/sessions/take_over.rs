@@ -1,0 +1,65 @@
+//! Take-over of sessions and wills from a lost or draining node.
+//!
+//! No client waits for a take-over, because a CONNECT moves the session by itself. The successor only keeps the time of
+//! clients that do not come back: the successor publishes their wills, and ends their sessions.
+
+use primer::cluster::{
+    NodeId,
+    replica::wire::{Message as _, SessionRow},
+};
+
+use super::{reconcile, rows::Rows};
+use crate::{
+    publish::{batch::Batch, uncommitted::Due},
+    schema,
+    session::will::{StoredWill, Will},
+};
+
+/// Takes over a session if the local node is the successor of its home, and places the replica for the present view.
+pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
+    let (hub, view) = (rows.hub, rows.hub.replication.view());
+    let Some((Some(row), _)) = rows.session(client_id) else { return };
+    let (home, session) = (NodeId(row.home), hub.registry.get(client_id));
+    session.iter().for_each(|session| session.lock().place(hub));
+    if home == rows.own {
+        // The connection has ended with the last process of this node.
+        match session {
+            Some(session) if row.is_connected && row.is_persistent && session.lock().is_free() => rows.update(&session),
+            None if !row.is_persistent => publish_will(rows, client_id, &row),
+            _ => {}
+        }
+        return;
+    }
+    let is_gone = view.get(home).is_none_or(|home| home.is_draining && !row.is_connected);
+    if !is_gone || view.successor(client_id) != Some(rows.own) {
+        return;
+    }
+    let lost_at_ms = hub.replication.lost_at_ms(home);
+    if view.get(home).is_none() && hub.plane.clock.now_ms() < lost_at_ms {
+        return hub.replication.sweep_at(lost_at_ms);
+    }
+    hub.counters.wills_adopted.add(u64::from(row.will.is_some()));
+    if row.is_persistent {
+        hub.counters.sessions_adopted.add(1);
+        rows.revise(client_id, Some(&SessionRow { home: rows.own.0, is_connected: false, ..row }.encode_to_vec()));
+        reconcile::session(rows, client_id);
+    } else {
+        publish_will(rows, client_id, &row);
+    }
+}
+
+/// Publishes the will of a client whose session has ended with its connection.
+fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow) {
+    let hub = rows.hub;
+    if let Some(will) = row.will.as_deref().and_then(Will::from_stored) {
+        if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(hub, &identity)) {
+            let mut batch = Batch::of_task(hub);
+            Due { client_id: client_id.into(), will: Some(Box::new(will)), store: StoredWill::Nothing }
+                .publish(hub, &mut batch);
+            batch.finish(hub);
+        } else {
+            will.give_up(hub, client_id);
+        }
+    }
+    rows.revise(client_id, None);
+}

@@ -1,0 +1,85 @@
+//! Task that keeps the time of the replicated sessions: sends their reports, and looks for lost homes.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use primer::cluster::Cluster;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
+use crate::{
+    hub::Hub,
+    limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
+};
+
+/// Makes the node's sessions known to its cluster, if there is one, and starts the task.
+pub(crate) fn start(hub: &Arc<Hub>) {
+    let Some(rows) = Rows::lock(hub) else { return };
+    reconcile::begin(&rows);
+    let (hub, cluster) = (Arc::clone(hub), rows.cluster.clone());
+    tokio::spawn(async move {
+        cluster.ready().await; // other nodes may have taken over since the last process
+        while let Err(error) = tokio::spawn(run(Arc::clone(&hub), cluster.clone())).await
+            && error.is_panic()
+        {
+            tracing::error!(%error, "the replication of sessions ended and is started again");
+            sleep(IDLE_TURN).await;
+        }
+        hub.replication.note_turn(None);
+    });
+}
+
+async fn run(hub: Arc<Hub>, cluster: Cluster) {
+    let replication = &hub.replication;
+    let (mut heals, mut last_failed) = (Heals::default(), None);
+    while !cluster.has_ended() {
+        let now_ms = hub.plane.clock.now_ms();
+        replication.note_turn(Some(now_ms));
+        replication.look(&cluster, now_ms);
+        let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
+        if std::mem::replace(&mut last_failed, failed) != failed {
+            hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));
+        }
+        let deferred = std::mem::take(&mut replication.work.lock().deferred);
+        reconcile::changed(&hub, &Vec::from_iter(deferred));
+        let view = replication.view_number();
+        let is_due = replication.work.lock().sweep_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
+        if is_due {
+            sweep(&hub, &cluster).await;
+        }
+        let begun = Instant::now();
+        let is_in_step = poll_busy(&hub).await;
+        replication.is_in_step.store(is_in_step && view == replication.view_number(), Ordering::Release);
+        heals.turn(&hub, &cluster, now_ms);
+        sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
+        if replication.work.lock().busy.is_empty() {
+            let _time_for_a_look = timeout(IDLE_TURN, replication.has_work.notified()).await;
+        }
+    }
+}
+
+/// Lets the busy replicas act. Returns true if all are in step.
+async fn poll_busy(hub: &Arc<Hub>) -> bool {
+    let (busy, mut is_in_step) = (std::mem::take(&mut hub.replication.work.lock().busy), true);
+    for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
+        let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
+            if let Some(replica) = &mut session.lock().replica {
+                replica.is_scheduled = false;
+                is_in_step &= replica.messages.is_in_step();
+            }
+        });
+        reports::poll(hub, sessions);
+        hub.replication.note_turn(Some(hub.plane.clock.now_ms()));
+        tokio::task::yield_now().await;
+    }
+    is_in_step
+}
+
+async fn sweep(hub: &Hub, cluster: &Cluster) {
+    for keys in cluster.session_keys("").chunks(SWEEP_SLICE) {
+        for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
+            hub.replication.note_turn(Some(hub.plane.clock.now_ms()));
+            Rows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
+        }
+        tokio::task::yield_now().await;
+    }
+}

@@ -1,0 +1,145 @@
+//! Data of a persistent session in a cluster. Every node has a replica of each such session.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use primer::cluster::{
+    NodeId, Stamp,
+    replica::{
+        Dot, DotSet, Replica,
+        wire::{Exchanges, SentPublish},
+    },
+};
+use primer_core::backlog::{Item, Position};
+
+use crate::{
+    limits::{DOT_BYTES, PARKING_DISTANCE, REPLICA_BYTES},
+    schema::ReplicaNote,
+    session::delivery::Queued,
+};
+
+/// Part of a session that exists only in a cluster.
+#[derive(Debug)]
+pub(crate) struct SessionReplica {
+    pub(crate) messages: Replica,
+    pub(crate) note: ReplicaNote,
+    pub(crate) home: NodeId,
+    pub(crate) is_home: bool,
+    /// Stamp and home of the row that was carried out last.
+    pub(crate) applied: Option<(Stamp, NodeId)>,
+    /// Number of the view for which the holders were chosen; `None` after a change of the home.
+    pub(crate) placed: Option<u64>,
+    /// End of the last connection at any node; `None` during a connection.
+    pub(crate) gone_at_ms: Option<u64>,
+    /// Step of a move to the local node.
+    pub(crate) moving: Option<Moving>,
+    pub(crate) parked: Parked,
+    /// True while the session is in the list for the next turn.
+    pub(crate) is_scheduled: bool,
+    /// Filters for which other nodes route messages here.
+    pub(crate) announced: BTreeSet<Box<str>>,
+    /// Filters of share groups that the cluster knows the local node to have a member of.
+    pub(crate) groups: BTreeSet<Box<str>>,
+    /// Exchanges of a later connection at another node.
+    pub(crate) foreign: Option<Box<Exchanges>>,
+    /// Publishes that another node has sent, and the local node has not sent again yet.
+    pub(crate) resumed: BTreeMap<Dot, SentPublish>,
+    /// Exchanges at QoS 2 that the followers know; `None` while the client uses no QoS 2.
+    pub(crate) told: Option<Box<Exchanges>>,
+    /// Version of the last report of the local node's exchanges.
+    pub(crate) version: u64,
+}
+
+/// Step of a session's move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moving {
+    /// The former home is ending its connection.
+    Claiming,
+    /// The other nodes are saying which messages are done.
+    Asking,
+}
+
+/// New messages that wait while older messages are fetched. Their positions leave room for the older messages, so that
+/// the order is right after a restart as well.
+#[derive(Debug, Default)]
+pub(crate) struct Parked {
+    pub(crate) messages: VecDeque<(Position, Queued)>,
+    /// Positions given to parked messages.
+    pub(crate) used: Option<std::ops::Range<u64>>,
+    pub(crate) bytes: usize,
+    /// Bytes of the messages whose content is in memory.
+    memory: usize,
+}
+
+impl SessionReplica {
+    /// Creates a replica whose home is the local node.
+    pub(crate) fn new(own: NodeId, actor: u64, note: ReplicaNote, done: DotSet) -> Self {
+        Self {
+            messages: Replica::new(actor, done),
+            note,
+            home: own,
+            is_home: true,
+            applied: None,
+            placed: None,
+            gone_at_ms: None,
+            moving: None,
+            parked: Parked::default(),
+            is_scheduled: false,
+            announced: BTreeSet::new(),
+            groups: BTreeSet::new(),
+            foreign: None,
+            resumed: BTreeMap::new(),
+            told: None,
+            version: 0,
+        }
+    }
+
+    pub(crate) fn set_home(&mut self, home: NodeId, own: NodeId) {
+        if self.home != home {
+            (self.home, self.is_home, self.placed) = (home, home == own, None);
+        }
+    }
+
+    /// Returns true while new messages have to wait for older messages.
+    pub(crate) const fn is_parking(&self) -> bool {
+        self.parked.used.is_some() || self.messages.is_catching_up()
+    }
+
+    /// Returns the bytes charged to the session.
+    pub(crate) fn memory(&self) -> usize {
+        let parked = self.parked.memory + self.parked.messages.len() * size_of::<Queued>();
+        REPLICA_BYTES + self.messages.messages().len() * DOT_BYTES + parked
+    }
+}
+
+impl Parked {
+    /// Adds a message behind a queue whose next position is `next`. Returns the position of the message.
+    pub(crate) fn insert(&mut self, next: Position, place: u64, item: Queued) -> Position {
+        let used = self.used.get_or_insert(next.0 + PARKING_DISTANCE..next.0 + PARKING_DISTANCE);
+        let position = Position(used.start + place);
+        used.end = used.end.max(position.0 + 1);
+        self.bytes += item.cost();
+        self.memory += item.message.as_ref().map_or(0, |message| message.len());
+        self.messages.insert(self.messages.partition_point(|(other, _)| *other < position), (position, item));
+        position
+    }
+
+    pub(crate) fn remove(&mut self, position: Position) -> Option<Queued> {
+        let (_, item) = self.messages.remove(self.index_of(position)?)?;
+        self.bytes -= item.cost();
+        self.memory -= item.message.as_ref().map_or(0, |message| message.len());
+        Some(item)
+    }
+
+    pub(crate) fn get(&self, position: Position) -> Option<&Queued> {
+        self.messages.get(self.index_of(position)?).map(|(_, item)| item)
+    }
+
+    /// Returns true if the queue has used half of the room before the parked messages.
+    pub(crate) fn is_near(&self, next: Position) -> bool {
+        self.used.as_ref().is_some_and(|used| next.0 + PARKING_DISTANCE / 2 > used.start)
+    }
+
+    fn index_of(&self, position: Position) -> Option<usize> {
+        self.messages.binary_search_by_key(&position, |(position, _)| *position).ok()
+    }
+}

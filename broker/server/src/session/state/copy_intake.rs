@@ -1,0 +1,211 @@
+//! Delivery to a replicated session. The publisher's node numbers each message and chooses its holders. Each holder
+//! adds the message to its own queue.
+
+use std::sync::Arc;
+
+use primer::{
+    cluster::replica::{Admission, Dot, Supply, wire::Addressee},
+    drops::Reason,
+    journal::Whereabouts,
+};
+use primer_core::commit::Refused;
+use primer_mqtt::codec::packet::QoS;
+
+use super::SessionState;
+use crate::{
+    access,
+    hub::Hub,
+    limits::READY_KEPT_MAX,
+    publish::batch::{Batch, Burst},
+    schema::{self, Ids},
+    session::delivery::{self, Delivered, Queued, Wish},
+};
+
+/// Message for the queue of one holder.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Held<'h> {
+    pub(crate) burst: Burst<'h, 'h>,
+    pub(crate) index: usize,
+    /// Options of the delivery, with the final QoS.
+    pub(crate) wish: Wish<'h>,
+    pub(crate) dot: Dot,
+    pub(crate) supply: Supply,
+    /// True if the local node decides about the message by the overflow policy. Other holders only need room.
+    pub(crate) is_first: bool,
+}
+
+impl SessionState {
+    /// Delivers publications to a replicated session. Returns false, and does nothing, if the publications are for this
+    /// node alone.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn deliver_to_holders(
+        &mut self,
+        hub: &Hub,
+        batch: &mut Batch<'_>,
+        wish: &Wish<'_>,
+        burst: Burst<'_, '_>,
+        which: impl Iterator<Item = usize>,
+        answer: &mut impl FnMut(usize, Delivered),
+    ) -> bool {
+        let (first, is_home) = (burst.first(), self.replica.as_ref().is_some_and(|replica| replica.is_home));
+        let wish = Wish { qos: wish.qos.min(first.qos), ..*wish };
+        let is_kept = |qos| qos != QoS::AtMostOnce || hub.options.queue_qos0;
+        let is_addressed = is_kept(first.qos) && !wish.is_direct && !access::is_of_one_node(first.topic);
+        // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
+        let is_elsewhere = if is_addressed { batch.is_foreign && wish.share.is_none() } else { !is_home };
+        if is_elsewhere {
+            which.for_each(|index| answer(index, Delivered::Gone));
+            return true;
+        }
+        if !is_addressed || is_home && !is_kept(wish.qos) {
+            return false;
+        }
+        self.place(hub);
+        let mut note = Vec::new();
+        schema::note(&mut note, wish.qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
+        let (epoch, placement) = self.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
+        let addressee =
+            Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
+        for index in which {
+            if is_kept(wish.qos) {
+                answer(index, self.copy(hub, batch, (burst, index, wish), &addressee));
+            } else if let Some(replica) = &self.replica {
+                if replica.gone_at_ms.is_none() {
+                    batch.address(index, replica.home, addressee.clone());
+                } else {
+                    self.count_drops(hub, Reason::Offline, 1);
+                }
+                answer(index, Delivered::Live);
+            }
+        }
+        true
+    }
+
+    /// Numbers a message, holds a copy if the local node is a holder, and addresses it to the other holders.
+    fn copy(
+        &mut self,
+        hub: &Hub,
+        batch: &mut Batch<'_>,
+        (burst, index, wish): (Burst<'_, '_>, usize, Wish<'_>),
+        addressee: &Addressee,
+    ) -> Delivered {
+        let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else {
+            return Delivered::Gone;
+        };
+        let (own, holders) = (cluster.node(), replica.messages.holders().to_vec());
+        let mut is_short = holders.len() < hub.options.cluster.copies;
+        if is_short && hub.options.cluster.rejects_short {
+            self.count_drops(hub, Reason::TooFewCopies, 1);
+            return Delivered::Queued(Err(Refused::TooFewCopies));
+        }
+        let (dot, is_first) = (replica.messages.next_dot(), holders.first() == Some(&own));
+        let mut delivered = Delivered::Live;
+        if holders.contains(&own) {
+            delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
+        }
+        if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
+            if is_first || hub.options.cluster.rejects_short {
+                replica.messages.revoke_dot();
+                return delivered;
+            }
+            (delivered, is_short) = (Delivered::Live, true);
+        }
+        hub.counters.short.add(u64::from(is_short));
+        for (rank, node) in holders.into_iter().enumerate().filter(|(_, node)| *node != own) {
+            let Dot { actor, number } = dot;
+            batch.address(index, node, Addressee { actor, number, is_first: rank == 0, ..addressee.clone() });
+        }
+        delivered
+    }
+
+    /// Adds a message to the queue, unless the message is held or done.
+    pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
+        let Some(replica) = &mut self.replica else { return Delivered::Gone };
+        let admission = replica.messages.admit(batch.now_ms, held.dot, held.supply);
+        if admission == Admission::Known {
+            // The first copy may still be on its way to the disk.
+            return if self.durable.is_some() { Delivered::Stored } else { Delivered::Live };
+        }
+        batch.dot = Some(held.dot);
+        let decides = held.is_first && held.supply == Supply::Published;
+        let delivered = match self.check_room(hub, held) {
+            Ok(()) if !decides || admission != Admission::Append => self.hold_copy(hub, batch, held, admission),
+            Err(why) if !decides => {
+                if let Some(replica) = self.replica.as_mut().filter(|_| held.supply == Supply::Published) {
+                    replica.messages.miss(batch.now_ms, held.dot);
+                }
+                Delivered::Queued(Err(why))
+            }
+            _ => self.hold_by_policy(hub, batch, held),
+        };
+        batch.dot = None;
+        self.schedule(hub);
+        delivered
+    }
+
+    /// Checks that a message fits without dropping another message. A follower has twice the room of the home, because
+    /// a follower hears late of acknowledgements.
+    fn check_room(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
+        let Some(replica) = &self.replica else { return Ok(()) };
+        let (bounds, share) = (hub.options.queue, if replica.is_home || held.is_first { 1 } else { 2 });
+        let messages = self.queue.len() + replica.parked.messages.len();
+        let bytes = self.queue.bytes() + replica.parked.bytes + held.burst.get(held.index).len();
+        if messages / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
+            return Err(Refused::QueueFull);
+        }
+        if self.has_no_memory(hub) {
+            return Err(Refused::MemoryFull);
+        }
+        hub.plane.journal().map_or(Ok(()), |journal| journal.admits())
+    }
+
+    /// Queues a message as a broker without a cluster does.
+    fn hold_by_policy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
+        self.unpark();
+        let (position, mut delivered) = (self.queue.next_position(), Delivered::Gone);
+        // Recorded first, because the message may be sent, and be done, at once.
+        if let Some(replica) = &mut self.replica {
+            replica.messages.insert(position.0, held.dot);
+        }
+        let (wish, which) = (&held.wish, std::iter::once(held.index));
+        self.enqueue(hub, batch, (wish.qos, wish), held.burst, which, &mut |_, answer| delivered = answer);
+        if let Some(replica) = self.replica.as_mut().filter(|_| self.queue.next_position() == position) {
+            match delivered {
+                Delivered::Queued(Err(_)) => drop(replica.messages.remove(position.0)),
+                _ => replica.messages.finish(position.0), // a dead letter
+            }
+        }
+        delivered
+    }
+
+    /// Appends or parks a message for which there is room.
+    fn hold_copy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>, admission: Admission) -> Delivered {
+        let Some(replica) = &mut self.replica else { return Delivered::Gone };
+        let Held { burst, index, wish, dot, .. } = *held;
+        let (publication, ids) = (burst.get(index), Ids::from_slice(wish.ids));
+        let (cost, expires_at_ms) = (delivery::cost(publication.len(), &ids), publication.expires_at_ms);
+        let (qos, retain, share) = (wish.qos, wish.retain, wish.share.map(Arc::clone));
+        let mut item = Queued { qos, retain, ids, share, cost, expires_at_ms, ..Queued::blank() };
+        if self.durable.is_some() {
+            let ticket = batch.ticket(index);
+            ticket.add();
+            item.at = Whereabouts::With(ticket);
+        } else {
+            item.message = Some(batch.own_message(burst, index));
+        }
+        let mut position = self.queue.next_position();
+        match admission {
+            Admission::Park(place) => position = replica.parked.insert(position, place, item),
+            _ => drop(self.queue.append(item)),
+        }
+        assert!(replica.messages.insert(position.0, dot), "an admitted message is new");
+        hub.counters.repaired.add(u64::from(held.supply == Supply::Repaired));
+        if self.queue.ready_len() > READY_KEPT_MAX || self.connected.is_none() {
+            self.queue.chill();
+        }
+        let Some(durable) = &self.durable else { return Delivered::Queued(Ok(self.queue.confirm())) };
+        batch.destination(index, durable.queue, position.0, (qos, &wish));
+        Delivered::Stored
+    }
+}

@@ -1,0 +1,178 @@
+//! Open exchanges of a replicated session (MQTT 5.0, 4.3), which follow the client from node to node.
+//!
+//! No packet of a QoS 2 exchange reaches the client before the followers know the exchange. A follower that takes over
+//! would otherwise deliver a message twice, or give a new message a packet identifier that the client takes for an old
+//! one.
+
+use std::sync::Arc;
+
+use primer::{
+    cluster::{
+        Confirmation,
+        replica::{
+            Dot,
+            wire::{Exchanges, Message as _, Notice, ReceivedPublish, SentPublish},
+        },
+    },
+    journal::Change,
+};
+use primer_core::backlog::Position;
+use primer_mqtt::codec::packet::{PacketId, QoS};
+
+use super::SessionState;
+use crate::{
+    cluster::notice,
+    hub::Hub,
+    schema::{self, INBOUND, OUTBOUND, by_packet_id},
+    session::replica::SessionReplica,
+};
+
+impl SessionState {
+    /// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
+    pub(super) fn exchanges(&mut self, hub: &Hub, is_whole: bool) -> Option<Exchanges> {
+        let open = self.open_exchanges(is_whole);
+        let replica = self.replica.as_mut()?;
+        if replica.foreign.is_some() || replica.note.served_ms == 0 {
+            return replica.foreign.as_deref().cloned();
+        }
+        // Steady time keeps the versions rising over a restart.
+        let clock = &hub.plane.clock;
+        replica.version = (replica.version + 1).max(clock.to_steady_ms(clock.now_ms()).unwrap_or(0) << 10);
+        let last_packet_id = self.machine.last_packet_id().into();
+        Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, ..open })
+    }
+
+    fn open_exchanges(&mut self, is_whole: bool) -> Exchanges {
+        let Some(SessionReplica { messages, resumed, .. }) = self.replica.as_deref_mut() else {
+            return Exchanges::default();
+        };
+        resumed.retain(|dot, _| !messages.is_done(*dot));
+        let wanted = self.machine.unacknowledged().filter(|(_, qos, _)| is_whole || *qos == QoS::ExactlyOnce);
+        let sent = wanted.filter_map(|(packet_id, qos, position)| {
+            let Dot { actor, number } = messages.dot_at(position.0)?;
+            Some(SentPublish {
+                packet_id: packet_id.get().into(),
+                actor,
+                number,
+                is_exactly_once: qos == QoS::ExactlyOnce,
+            })
+        });
+        let sent = sent.chain(resumed.values().filter(|one| is_whole || one.is_exactly_once).cloned()).collect();
+        let released = self.machine.released().into_iter().map(|packet_id| packet_id.get().into()).collect();
+        let received = self
+            .machine
+            .received()
+            .map(|(id, fingerprint)| ReceivedPublish { packet_id: id.get().into(), fingerprint });
+        Exchanges { sent, released, received: received.collect(), ..Exchanges::default() }
+    }
+
+    /// Keeps the exchanges of another node if they are the latest.
+    pub(crate) fn learn_exchanges(&mut self, new: Exchanges) {
+        let Some(replica) = self.replica.as_mut().filter(|one| new.claim_ms > one.note.served_ms) else { return };
+        let known = replica.foreign.as_deref();
+        if known.is_some_and(|known| (known.claim_ms, known.version) >= (new.claim_ms, new.version)) {
+            return;
+        }
+        let matters = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
+        if let Some(durable) = self.durable.as_mut().filter(|_| matters || new.has_exactly_once()) {
+            durable.put(schema::EXCHANGES.into(), new.encode_to_vec().into());
+        }
+        replica.foreign = Some(Box::new(new));
+    }
+
+    /// Replaces the exchanges of this node by those of a later connection at another node. New packet identifiers come
+    /// from the other half of the range, because the client may hold identifiers that the local node has not heard of.
+    pub(crate) fn adopt_exchanges(&mut self) {
+        let foreign = self.replica.as_mut().and_then(|replica| replica.foreign.take()).unwrap_or_default();
+        if foreign.claim_ms > 0 {
+            self.clear_exchanges();
+        }
+        let mut entries = Vec::new();
+        for (packet_id, order) in foreign.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
+            self.machine.restore_released(packet_id, order);
+            entries.push((by_packet_id(OUTBOUND, packet_id), order.to_le_bytes().into()));
+        }
+        for (id, fingerprint) in
+            foreign.received.iter().filter_map(|one| Some((packet_id(one.packet_id)?, one.fingerprint)))
+        {
+            self.machine.restore_received(id, fingerprint);
+            entries.push((by_packet_id(INBOUND, id), fingerprint.into_iter().flat_map(u32::to_le_bytes).collect()));
+        }
+        if let Some(durable) = &mut self.durable {
+            entries.into_iter().for_each(|(key, value)| durable.put(key, value));
+        }
+        self.machine.set_last_packet_id((foreign.last_packet_id as u16).wrapping_add(u16::MAX / 2));
+        if let Some(replica) = self.replica.as_mut().filter(|_| foreign.claim_ms > 0) {
+            replica.resume(*foreign);
+        }
+    }
+
+    fn clear_exchanges(&mut self) {
+        let leased = self.queue.unlease_all();
+        if let Some(durable) = &mut self.durable {
+            let queue = durable.queue;
+            leased.into_iter().for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0 }));
+            self.machine.released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
+            self.machine.received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
+        }
+        self.machine.clear();
+    }
+
+    /// Makes all output that the connection has not taken yet wait for other nodes.
+    pub(crate) fn add_gate(&mut self, confirmations: impl IntoIterator<Item = Arc<Confirmation>>) {
+        self.gate = Confirmation::all(self.gate.take().into_iter().chain(confirmations));
+    }
+
+    /// Returns the confirmation that the present output has to wait for.
+    #[inline]
+    pub(crate) fn take_gate(&mut self, hub: &Hub) -> Option<Arc<Confirmation>> {
+        if self.replica.is_some() {
+            self.tell_exchanges(hub);
+        }
+        self.gate.take()
+    }
+
+    /// Sends changed exchanges at QoS 2 to the followers.
+    #[cold]
+    fn tell_exchanges(&mut self, hub: &Hub) {
+        if self.replica.as_ref().is_none_or(|one| one.told.is_none()) && self.machine.received().next().is_none() {
+            return;
+        }
+        self.place(hub);
+        let open = self.open_exchanges(false);
+        let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else { return };
+        if replica.told.as_deref() == Some(&open) {
+            return;
+        }
+        replica.told = open.has_exactly_once().then(|| Box::new(open));
+        for (node, report) in replica.messages.progress(&hub.replication.view()) {
+            let reports = vec![self.encode(hub, &report)];
+            self.add_gate([notice::send(cluster, node, Notice { reports, ..Notice::default() })]);
+        }
+    }
+}
+
+impl SessionReplica {
+    /// Reserves the packet identifiers with which another node has sent messages.
+    pub(crate) fn resume(&mut self, exchanges: Exchanges) {
+        self.told = Some(Box::default());
+        self.resumed =
+            exchanges.sent.into_iter().map(|one| (Dot { actor: one.actor, number: one.number }, one)).collect();
+    }
+
+    /// Records that a message is being sent. Returns the packet identifier if another node has sent the message before.
+    #[cold]
+    pub(super) fn sends(&mut self, position: Position, qos: QoS) -> Option<PacketId> {
+        if qos == QoS::ExactlyOnce {
+            self.told.get_or_insert_default();
+        }
+        if self.resumed.is_empty() {
+            return None;
+        }
+        packet_id(self.resumed.remove(&self.messages.dot_at(position.0)?)?.packet_id)
+    }
+}
+
+fn packet_id(number: u32) -> Option<PacketId> {
+    PacketId::new(u16::try_from(number).ok()?)
+}

@@ -1,0 +1,271 @@
+//! Upkeep of a replicated session: keeps the queue, the store and the routes of the cluster in line with the replica.
+
+use std::collections::BTreeSet;
+
+use primer::cluster::{
+    Interest, NodeId,
+    replica::{
+        Dot, DotSet, Purpose, Report,
+        wire::{Message as _, Runs, SessionReport},
+    },
+};
+use primer_core::{
+    address::{FilterAddress, SHARE},
+    backlog::{Left, Position},
+};
+use primer_mqtt::ReasonCode;
+
+use super::{SessionState, durable};
+use crate::{
+    hub::Hub,
+    limits::{SCATTERED_RUNS_MIN, SWEEP_PAUSE_MS},
+    schema::{self, ReplicaNote},
+    session::{
+        delivery::Queued,
+        replica::{Moving, SessionReplica},
+        subscription_rights::{is_routed, split},
+    },
+};
+
+impl SessionState {
+    /// Makes the session a replica whose home is the local node. `dot_of` returns the stored dot of a position.
+    pub(crate) fn replicate(
+        &mut self,
+        hub: &Hub,
+        note: Option<ReplicaNote>,
+        mut done: DotSet,
+        dot_of: impl Fn(u64) -> Option<Dot>,
+    ) {
+        let Some(cluster) = hub.plane.node.cluster() else { return };
+        let actor = || hub.replication.new_actor(cluster);
+        let is_new = note.is_none();
+        let note =
+            note.unwrap_or_else(|| ReplicaNote { epoch: 0, served_ms: u64::from(self.opened), first_actor: actor() });
+        let first = |position: u64| Dot { actor: note.first_actor, number: position + 1 };
+        if is_new && !self.queue.is_empty() {
+            // Other nodes would search for the messages that were delivered before.
+            done.insert_run(first(0), self.queue.next_position().0);
+            self.queue.positions().for_each(|position| done.remove(first(position.0)));
+            store_done(&mut self.durable, note.first_actor, &done);
+        }
+        let mut replica = SessionReplica::new(cluster.node(), actor(), note, done);
+        let dot = |position: u64| dot_of(position).unwrap_or(first(position));
+        let is_leased =
+            |position: &Position| matches!(self.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })));
+        let own = self.queue.positions().filter(|position| !is_leased(position)).map(|position| position.0);
+        let known: Vec<u64> = own.filter(|position| !replica.messages.insert(*position, dot(*position))).collect();
+        self.replica = Some(Box::new(replica));
+        self.queue.report_all(true);
+        self.remove_all(&known);
+        self.store_note();
+    }
+
+    /// Makes the session an ordinary session again.
+    pub(crate) fn stop_replicating(&mut self) {
+        self.unpark();
+        self.replica = None;
+        self.queue.report_all(false);
+    }
+
+    /// Adds the epoch and the claim of the last connection to the changes for the store.
+    pub(crate) fn store_note(&mut self) {
+        if let (Some(durable), Some(replica)) = (&mut self.durable, &self.replica) {
+            durable.put(schema::REPLICA.into(), replica.note.to_bytes());
+        }
+    }
+
+    /// Chooses the holders anew if the view or the home has changed.
+    pub(crate) fn place(&mut self, hub: &Hub) {
+        let number = Some(hub.replication.view_number());
+        let Some(replica) = self.replica.as_mut().filter(|replica| replica.placed != number) else { return };
+        replica.placed = number;
+        replica.messages.place(&hub.replication.view(), &self.client_id, replica.home);
+        if replica.told.as_ref().is_some_and(|told| told.has_exactly_once()) {
+            replica.messages.offer(0); // a new follower lacks the exchanges
+        }
+        self.schedule(hub);
+    }
+
+    /// Lists the session for the next turn if the replica has anything to do.
+    pub(crate) fn schedule(&mut self, hub: &Hub) {
+        if let Some(replica) = self.replica.as_mut().filter(|one| !one.is_scheduled && !one.messages.is_idle()) {
+            replica.is_scheduled = true;
+            hub.replication.schedule(&self.client_id);
+        }
+    }
+
+    /// Numbers the last message of the queue, for which no publisher waits. The followers get the message unless the
+    /// client acknowledges it soon.
+    pub(super) fn number_last(&mut self, now_ms: u64) -> Option<Dot> {
+        let messages = &mut self.replica.as_mut()?.messages;
+        let dot = messages.next_dot();
+        messages.insert(self.queue.last_position().0, dot);
+        messages.offer(now_ms + SWEEP_PAUSE_MS);
+        Some(dot)
+    }
+
+    /// Merges the report of another node.
+    pub(crate) fn merge(&mut self, hub: &Hub, from: NodeId, report: &Report) {
+        self.place(hub);
+        if report.done.runs().len() > SCATTERED_RUNS_MIN {
+            // Expired messages leave in one pass, and not one by one from the middle of the queue.
+            self.queue.expire(hub.plane.clock.now_ms());
+            self.count_dropped(hub);
+        }
+        let Some(replica) = &mut self.replica else { return };
+        let done = replica.messages.handle_report(&hub.replication.view(), from, report);
+        self.remove_all(&done);
+    }
+
+    /// Lets the replica act. Returns the reports for other nodes.
+    pub(crate) fn poll_replica(&mut self, hub: &Hub) -> Vec<(NodeId, SessionReport)> {
+        self.place(hub);
+        let Some(replica) = self.replica.as_mut().filter(|one| one.moving != Some(Moving::Claiming)) else {
+            return Vec::new();
+        };
+        let was_parking = replica.is_parking();
+        let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+        for (actor, done) in replica.messages.take_unstored() {
+            store_done(&mut self.durable, actor, &done);
+        }
+        if was_parking && (!replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position())) {
+            self.unpark();
+            self.wake();
+        }
+        self.count_dropped(hub); // also notifies the store
+        self.account(hub);
+        reports.into_iter().map(|(node, report)| (node, self.encode(hub, &report))).collect()
+    }
+
+    /// Returns a report with the name and the exchanges of the session.
+    pub(crate) fn encode(&mut self, hub: &Hub, report: &Report) -> SessionReport {
+        let exchanges = self.exchanges(hub, matches!(report.purpose, Purpose::Answer(_) | Purpose::Offer));
+        SessionReport::new(&self.client_id, self.replica.as_ref().map_or(0, |one| one.note.epoch), report, exchanges)
+    }
+
+    /// Appends the parked messages to the queue.
+    pub(super) fn unpark(&mut self) {
+        let Some(replica) = &mut self.replica else { return };
+        let parked = std::mem::take(&mut replica.parked);
+        for (position, item) in parked.messages {
+            assert!(self.queue.next_position() <= position, "parked messages come after all others");
+            self.queue.skip_to(position);
+            let _accepted_when_parked = self.queue.append(item);
+        }
+        self.queue.skip_to(Position(parked.used.map_or(0, |used| used.end)));
+    }
+
+    /// Returns a message of the queue, or a parked message.
+    pub(crate) fn peek(&self, position: Position) -> Option<Left<&Queued>> {
+        self.queue.peek(position).or_else(|| self.replica.as_ref()?.parked.get(position).map(Left::Item))
+    }
+
+    /// Forgets the messages of failed commits, so that other nodes send them again.
+    pub(crate) fn lose_withdrawn(&mut self, hub: &Hub) {
+        let is_lost = |position: &u64| match self.peek(Position(*position)) {
+            Some(Left::Item(item)) => item.is_withdrawn(),
+            Some(Left::Stub(_)) => false,
+            None => true,
+        };
+        let held = self.replica.iter().flat_map(|replica| replica.messages.messages());
+        let lost: Vec<u64> = held.map(|(position, _)| position).filter(is_lost).collect();
+        lost.into_iter().for_each(|position| self.lose(hub, Position(position)));
+    }
+
+    /// Records that the local node alone has lost a message.
+    pub(crate) fn lose(&mut self, hub: &Hub, position: Position) {
+        self.replica.iter_mut().for_each(|replica| replica.messages.lose(hub.plane.clock.now_ms(), position.0));
+        self.schedule(hub);
+    }
+
+    /// Records the messages that the queue has dropped. Only the home drops unexpired messages for all nodes.
+    #[cold]
+    pub(super) fn note_left(&mut self, hub: &Hub) {
+        let Some(replica) = &mut self.replica else { return };
+        for (position, left) in self.queue.take_left() {
+            let now_ms = hub.plane.clock.now_ms();
+            let expires_at_ms = match &left {
+                Left::Item(item) => item.expires_at_ms,
+                Left::Stub(stub) => stub.expires_at_ms,
+            };
+            match replica.is_home || now_ms > expires_at_ms {
+                true => replica.messages.finish(position.0),
+                false => replica.messages.lose(now_ms, position.0),
+            }
+            if let Some(durable) = &mut self.durable {
+                durable.gone(position, self.queue.floor(), durable::whereabouts(left));
+            }
+        }
+        self.schedule(hub);
+    }
+
+    /// Removes messages that the replica does not hold any more.
+    pub(crate) fn remove_all(&mut self, positions: &[u64]) {
+        for position in positions.iter().copied().map(Position) {
+            let parked = || self.replica.as_mut()?.parked.remove(position).map(Left::Item);
+            if let (Some(left), Some(durable)) = (self.queue.remove(position).or_else(parked), &mut self.durable) {
+                durable.gone(position, self.queue.floor(), durable::whereabouts(left));
+            }
+        }
+    }
+
+    /// Ends the connection, because the client has connected to another node. After a partition that may be long ago,
+    /// and the will would declare a connected client dead.
+    pub(crate) fn yield_to_later(&mut self, hub: &Hub) {
+        let is_new = self.close.replace(ReasonCode::SESSION_TAKEN_OVER) != Some(ReasonCode::SESSION_TAKEN_OVER);
+        if hub.replication.is_healing(hub.plane.clock.now_ms()) {
+            self.cancel_will(hub);
+            hub.counters.conflicts.add(u64::from(is_new));
+        }
+        self.wake();
+    }
+
+    /// Drops the will of a connected client.
+    pub(crate) fn cancel_will(&mut self, hub: &Hub) {
+        self.forget_retained_will(hub);
+        self.will = None;
+    }
+
+    pub(super) fn forget_retained_will(&self, hub: &Hub) {
+        if let Some(will) = self.will.as_ref().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
+            hub.replication.forget_will(&self.client_id, will);
+        }
+    }
+
+    /// Updates the routes of the cluster for all filters, after the beginning or the end of a connection.
+    pub(crate) fn announce_all(&mut self, hub: &Hub) {
+        if self.replica.is_some() {
+            self.subscriptions.all().iter().for_each(|whole| self.announce(hub, whole));
+        }
+    }
+
+    /// Updates the routes of the cluster for one filter. A connected client needs routes for QoS 0 and for its share
+    /// groups. All other messages are addressed by name.
+    pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
+        let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else { return };
+        let exists =
+            !self.ended && self.subscriptions.contains(whole) && is_routed(&hub.plane.node, FilterAddress::of(whole));
+        let is_online = exists && self.connected.is_some();
+        let set = |known: &mut BTreeSet<Box<str>>, interest, route: &str, is_wanted| {
+            if if is_wanted { known.insert(whole.into()) } else { known.remove(whole) } {
+                cluster.set_interest(interest, route, is_wanted);
+            }
+        };
+        match split(whole) {
+            (filter, Some(group)) => {
+                let route = format!("{SHARE}{group}/{filter}");
+                set(&mut replica.groups, Interest::AbsentMember, &route, exists);
+                set(&mut replica.announced, Interest::All, &route, is_online);
+            }
+            (filter, None) => set(&mut replica.announced, Interest::Live, filter, is_online),
+        }
+    }
+}
+
+fn store_done(durable: &mut Option<Box<durable::Durable>>, actor: u64, done: &DotSet) {
+    match durable {
+        Some(durable) if done.is_empty() => durable.remove(schema::done_key(actor)),
+        Some(durable) => durable.put(schema::done_key(actor), Runs::from(done).encode_to_vec().into()),
+        None => {}
+    }
+}

@@ -1,0 +1,69 @@
+//! Subscriptions in their stored form, as they come from the store or from another node.
+
+use std::sync::Arc;
+
+use primer_core::address::FilterAddress;
+use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
+
+use crate::{
+    hub::Hub,
+    schema::{self, Share},
+    session::{
+        SharedSession, Subscription, subscribe,
+        subscription_rights::{self, split},
+    },
+};
+
+/// Returns the stored form of a subscription that the session has.
+pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box<[u8]>> {
+    let (filter, group) = split(whole);
+    let routed = hub.plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
+    let (options, id) = routed.or_else(|| {
+        let (qos, id) = session.lock().consuming.as_ref()?.get(whole)?;
+        let retain_handling = RetainHandling::Always;
+        Some((SubscribeOptions { qos, no_local: false, retain_as_published: false, retain_handling }, id))
+    })?;
+    Some(schema::subscription(options, id))
+}
+
+/// Adds a subscription that is in the store already.
+pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: &[u8]) {
+    let Some((options, id)) = schema::read_subscription(value) else { return };
+    let ((filter, group), address) = (split(whole), FilterAddress::of(whole));
+    let mut state = session.lock();
+    if let Some(FilterAddress::Queue { .. }) = address {
+        state.consuming.get_or_insert_default().add(whole, options.qos, id);
+    }
+    if state.subscriptions.insert(whole) {
+        state.subscription_bytes += subscribe::cost(whole);
+    }
+    let reader = state.reader().filter(|_| hub.decider.restricts_reading());
+    state.is_restricted |= reader.is_some_and(|reader| !subscription_rights::is_readable(&*hub.decider, reader, whole));
+    drop(state);
+    if subscription_rights::is_routed(&hub.plane.node, address) {
+        let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
+        let entry = Subscription { session: Arc::clone(session), options, id, share };
+        let _nobody_waits = subscribe::route(hub, session, vec![(filter, group, entry)]);
+    }
+}
+
+/// Adds or removes a subscription, in the store as well.
+pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: Option<&[u8]>) {
+    match value {
+        Some(value) => restore(hub, session, whole, value),
+        None => {
+            subscribe::forget(hub, session, std::iter::once(whole.into()));
+            subscribe::remove(&mut session.lock(), whole);
+        }
+    }
+    let mut state = session.lock();
+    if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+        match value {
+            Some(value) => durable.put(schema::filter_key(whole), value.into()),
+            None => durable.remove(schema::filter_key(whole)),
+        }
+        durable.note(journal);
+    }
+    state.announce(hub, whole);
+    state.account(hub);
+}

@@ -1,0 +1,180 @@
+//! Identifiers of replicated messages, and sets of identifiers.
+//!
+//! The names follow dotted version vectors (Preguiça et al., 2010).
+
+use std::collections::BTreeMap;
+
+/// Identifier of a message in one session, equal at all nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Dot {
+    /// Replica that has numbered the message. A replica is a new actor after each start of its node.
+    pub actor: u64,
+    /// Number among the messages of the actor, from 1 and without gaps.
+    pub number: u64,
+}
+
+impl Dot {
+    /// Encodes the dot: u64 actor, u64 number (little-endian).
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 16] {
+        ((self.number as u128) << 64 | self.actor as u128).to_le_bytes()
+    }
+
+    /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
+    #[must_use]
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        let both = u128::from_le_bytes(bytes);
+        Self { actor: both as u64, number: (both >> 64) as u64 }
+    }
+
+    pub(super) const fn with(self, number: u64) -> Self {
+        Self { actor: self.actor, number }
+    }
+}
+
+/// Set of dots. Memory grows with the number of gaps, and not with the number of dots.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DotSet {
+    /// First dot and last number of each run. Runs neither overlap nor touch.
+    runs: BTreeMap<Dot, u64>,
+}
+
+impl DotSet {
+    /// Adds a dot.
+    pub fn insert(&mut self, dot: Dot) {
+        self.insert_run(dot, dot.number);
+    }
+
+    /// Removes a dot.
+    pub fn remove(&mut self, dot: Dot) {
+        self.remove_run(dot, dot.number);
+    }
+
+    /// Adds the dots of one actor from `first` to the number `last`.
+    pub fn insert_run(&mut self, mut first: Dot, mut last: u64) {
+        if first.number > last {
+            return;
+        }
+        while let Some((start, end)) = self.run_up_to(first.with(last.saturating_add(1)))
+            && end.saturating_add(1) >= first.number
+        {
+            self.runs.remove(&start);
+            (first, last) = (first.min(start), last.max(end));
+        }
+        self.runs.insert(first, last);
+    }
+
+    pub(super) fn remove_run(&mut self, first: Dot, last: u64) {
+        while let Some((start, end)) = self.run_up_to(first.with(last))
+            && end >= first.number
+        {
+            self.runs.remove(&start);
+            if end > last {
+                self.runs.insert(first.with(last + 1), end);
+            }
+            if start < first {
+                self.runs.insert(start, first.number - 1);
+            }
+        }
+    }
+
+    /// Adds all dots of another set.
+    pub fn add(&mut self, other: &Self) {
+        other.runs().for_each(|(first, last)| self.insert_run(first, last));
+    }
+
+    /// Returns the dots that `other` lacks.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = self.clone();
+        for (first, last) in self.runs() {
+            let from = other.run_up_to(first).map_or(first, |(start, _)| start);
+            other.runs.range(from..=first.with(last)).for_each(|(start, end)| rest.remove_run(*start, *end));
+        }
+        rest
+    }
+
+    /// Returns the dots that both sets have.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.without(&self.without(other))
+    }
+
+    /// Returns the dots in the first `runs_max` runs of one actor.
+    #[must_use]
+    pub fn of_actor(&self, actor: u64, runs_max: usize) -> Self {
+        let runs = self.runs.range(Dot { actor, number: 0 }..=Dot { actor, number: u64::MAX });
+        Self { runs: runs.take(runs_max).map(|(first, last)| (*first, *last)).collect() }
+    }
+
+    /// Returns true if the set has the dot.
+    #[must_use]
+    pub fn contains(&self, dot: Dot) -> bool {
+        self.run_up_to(dot).is_some_and(|(_, last)| dot.number <= last)
+    }
+
+    /// Returns true if the set has no dots.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// Returns the number of dots.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.runs().fold(0, |sum, (first, last)| sum.saturating_add(last - first.number).saturating_add(1))
+    }
+
+    /// Returns the first dot and the last number of each run of consecutive dots, ascending.
+    pub fn runs(&self) -> impl ExactSizeIterator<Item = (Dot, u64)> {
+        self.runs.iter().map(|(first, last)| (*first, *last))
+    }
+
+    /// Returns the last run of the same actor that begins at `dot` or earlier.
+    pub(super) fn run_up_to(&self, dot: Dot) -> Option<(Dot, u64)> {
+        self.runs.range(dot.with(0)..=dot).next_back().map(|(first, last)| (*first, *last))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn both(runs: &[(u64, u64, u64)]) -> (DotSet, BTreeSet<Dot>) {
+        let (mut set, mut model) = (DotSet::default(), BTreeSet::new());
+        for &(actor, first, more) in runs {
+            let last = first.saturating_add(more);
+            set.insert_run(Dot { actor, number: first }, last);
+            model.extend((first..=last).map(|number| Dot { actor, number }));
+        }
+        (set, model)
+    }
+
+    fn one_by_one<'d>(dots: impl Iterator<Item = &'d Dot>) -> DotSet {
+        let mut set = DotSet::default();
+        dots.for_each(|dot| set.insert(*dot));
+        set
+    }
+
+    fn runs() -> impl Strategy<Value = Vec<(u64, u64, u64)>> {
+        prop::collection::vec((0..3_u64, prop_oneof![0..30_u64, u64::MAX - 9..=u64::MAX], 0..6_u64), 0..16)
+    }
+
+    proptest! {
+        #[test]
+        fn runs_behave_as_a_set_of_single_dots(a in runs(), b in runs()) {
+            let ((a, of_a), (b, of_b)) = (both(&a), both(&b));
+            prop_assert_eq!(a.len(), of_a.len() as u64);
+            prop_assert_eq!(a.without(&b), one_by_one(of_a.difference(&of_b)));
+            prop_assert_eq!(a.intersection(&b), one_by_one(of_a.intersection(&of_b)));
+            for dot in &of_b {
+                prop_assert_eq!(a.contains(*dot), of_a.contains(dot));
+                prop_assert_eq!(Dot::from_bytes(dot.to_bytes()), *dot);
+            }
+        }
+    }
+}

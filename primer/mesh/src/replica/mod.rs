@@ -1,0 +1,434 @@
+//! Replicas of the messages of a session (docs/decisions/0041).
+//!
+//! The publisher's node gives each message a [`Dot`], and sends the message to the [holders](View::holders) of the
+//! session. A replica consists of two sets: the messages that the node *holds*, and the messages that are *done*. Two
+//! replicas merge by the union of both sets, and "done" wins (a two-phase set; Shapiro et al., 2011). Merging is
+//! therefore safe at any time and in any order. A move, a take-over, a restart, an empty disk and the end of a network
+//! partition are all the same merge.
+//!
+//! The host keeps the messages in a queue, and passes only their positions. While a replica fetches older messages, the
+//! host *parks* new messages behind the queue, so that the order stays.
+
+mod catch_up;
+pub mod claim;
+mod dots;
+mod held;
+mod report;
+#[cfg(test)]
+mod tests;
+mod view;
+pub mod wire;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::{
+    catch_up::{CatchUp, Step},
+    held::HeldMessages,
+};
+pub use self::{
+    dots::{Dot, DotSet},
+    report::{Purpose, Report},
+    view::{Candidate, View},
+};
+use crate::{
+    id::NodeId,
+    limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS_MAX, OFFER_PAUSE_MS_MIN, RUNS_PER_ACTOR_MAX},
+};
+
+/// Way on which a message reaches a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Supply {
+    /// From the publisher's node, at the time of the publish.
+    Published,
+    /// Later, from a node that holds the message.
+    Repaired,
+}
+
+/// Place of an arriving message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// Nowhere: the message is held or done.
+    Known,
+    /// At the end of the queue.
+    Append,
+    /// At this place behind the queue, while the replica [is catching up](Replica::is_catching_up).
+    Park(u64),
+}
+
+/// Knowledge of one node about the messages of one session.
+#[derive(Debug)]
+pub struct Replica {
+    /// Last dot that the replica has assigned.
+    last: Dot,
+    held: HeldMessages,
+    /// Held and done messages.
+    seen: DotSet,
+    done: DotSet,
+    /// Highest number that has arrived, by actor. Refused messages below this number are not searched for.
+    arrived: Vec<Dot>,
+    /// Actors with done messages that other nodes do not know of.
+    untold: BTreeSet<u64>,
+    /// Actors with done messages that the host has not stored.
+    unstored: BTreeSet<u64>,
+    holders: Vec<NodeId>,
+    placement: u32,
+    /// Messages at nodes that are not holders. Such nodes hear of progress until their messages are done.
+    leftovers: BTreeMap<NodeId, DotSet>,
+    /// Offered messages that a holder has not confirmed.
+    owed: BTreeMap<NodeId, DotSet>,
+    offer_at_ms: Option<u64>,
+    offer_pause_ms: u64,
+    /// Last message that was lost here. The next offer then comes with a catch-up.
+    lost: Option<Dot>,
+    catch_up: Option<Box<CatchUp>>,
+    rounds: u64,
+    replies: Vec<(NodeId, Purpose)>,
+}
+
+impl Replica {
+    /// Creates a replica without messages. No other replica of the session, now or earlier, may have the same `actor`.
+    /// Later replicas should have higher actors.
+    #[must_use]
+    pub fn new(actor: u64, done: DotSet) -> Self {
+        Self {
+            last: Dot { actor, number: 0 },
+            held: HeldMessages::default(),
+            seen: done.clone(),
+            done,
+            arrived: Vec::new(),
+            untold: BTreeSet::new(),
+            unstored: BTreeSet::new(),
+            holders: Vec::new(),
+            placement: 0,
+            leftovers: BTreeMap::new(),
+            owed: BTreeMap::new(),
+            offer_at_ms: None,
+            offer_pause_ms: OFFER_PAUSE_MS_MIN,
+            lost: None,
+            catch_up: None,
+            rounds: actor,
+            replies: Vec::new(),
+        }
+    }
+
+    /// Sets the holders, and offers all held messages. The host calls this whenever the view or the home changes.
+    pub fn place(&mut self, view: &View, name: &str, home: NodeId) {
+        self.holders = view.holders(name, home);
+        self.placement = view.checksum(&self.holders);
+        self.owed.clear();
+        if !self.leftovers.is_empty() {
+            self.untold.extend(self.done.runs().map(|(first, _)| first.actor));
+        }
+        if !self.held.dots().is_empty() {
+            (self.offer_at_ms, self.offer_pause_ms) = (Some(0), OFFER_PAUSE_MS_MIN);
+        }
+    }
+
+    /// Schedules an offer of all held messages, because a holder may lack some.
+    pub fn offer(&mut self, at_ms: u64) {
+        self.owed.clear();
+        self.offer_at_ms = Some(self.offer_at_ms.map_or(at_ms, |known| known.min(at_ms)));
+    }
+
+    /// Compares the [`placement`](Self::placement) of a message's sender with the own one. If the two differ, a holder
+    /// may lack the message, and gets an offer.
+    pub fn check_placement(&mut self, now_ms: u64, placement: u32) {
+        if placement != self.placement {
+            self.offer(now_ms);
+        }
+    }
+
+    /// Begins to fetch all messages that other nodes hold.
+    pub fn catch_up(&mut self) {
+        self.catch_up.get_or_insert_default().ask();
+    }
+
+    /// Returns the dot for a new message.
+    pub const fn next_dot(&mut self) -> Dot {
+        self.last.number += 1;
+        self.last
+    }
+
+    /// Takes back the last dot, whose message was refused and has not left the node.
+    pub const fn revoke_dot(&mut self) {
+        self.last.number -= 1;
+    }
+
+    /// Decides the place of a message. The host calls [`insert`](Self::insert) unless it refuses the message.
+    pub fn admit(&mut self, now_ms: u64, dot: Dot, supply: Supply) -> Admission {
+        if self.seen.contains(dot) {
+            return Admission::Known;
+        }
+        let (seen, is_new) = (self.seen.run_up_to(dot).map_or(0, |(_, last)| last), supply == Supply::Published);
+        let expected = seen.max(if is_new { self.note_arrival(dot) } else { 0 }).saturating_add(1);
+        if expected < dot.number {
+            self.catch_up.get_or_insert_default().add_gap(now_ms, dot.with(expected), dot.number - 1);
+        }
+        self.catch_up.as_mut().and_then(|one| one.park(dot, seen, is_new)).map_or(Admission::Append, Admission::Park)
+    }
+
+    /// Records that the host holds a message. Returns false, and records nothing, if the message is held or done.
+    pub fn insert(&mut self, position: u64, dot: Dot) -> bool {
+        if self.seen.contains(dot) {
+            return false;
+        }
+        self.seen.insert(dot);
+        self.held.insert(position, dot);
+        true
+    }
+
+    /// Undoes an [`insert`](Self::insert). Returns the dot of the message.
+    pub fn remove(&mut self, position: u64) -> Option<Dot> {
+        self.held.remove(position).inspect(|dot| self.seen.remove(*dot))
+    }
+
+    /// Records that a message is done: acknowledged by the client, or dropped by policy. All nodes drop the message.
+    pub fn finish(&mut self, position: u64) {
+        if let Some(dot) = self.held.remove(position) {
+            self.done.insert(dot);
+            self.untold.insert(dot.actor);
+            self.unstored.insert(dot.actor);
+        }
+    }
+
+    /// Records that this node alone has lost a message, for lack of room or by a fault. Other nodes keep the message.
+    pub fn lose(&mut self, now_ms: u64, position: u64) {
+        if let Some(dot) = self.remove(position) {
+            self.miss(now_ms, dot);
+        }
+    }
+
+    /// Records that the local node had no room for a message. Schedules a catch-up.
+    pub fn miss(&mut self, now_ms: u64, dot: Dot) {
+        self.lost = Some(dot);
+        self.offer(now_ms + OFFER_PAUSE_MS_MIN);
+    }
+
+    /// Handles a report. Returns the positions of messages that are done elsewhere, which the host removes. The host
+    /// answers [`Purpose::Fetch`] with [messages](Self::find) and a [report](Self::report).
+    pub fn handle_report(&mut self, view: &View, from: NodeId, report: &Report) -> Vec<u64> {
+        let Report { purpose, done, held } = report;
+        if *purpose == Purpose::Withdraw {
+            return self.on_done(view, &held.without(&self.seen));
+        }
+        let removed = self.on_done(view, done);
+        if matches!(purpose, Purpose::Progress | Purpose::Fetch) {
+            return removed;
+        }
+        if self.holders.contains(&from) || held.is_empty() {
+            self.leftovers.remove(&from);
+        } else {
+            self.leftovers.insert(from, held.clone());
+        }
+        match purpose {
+            Purpose::Ask(round) => self.replies.push((from, Purpose::Answer(*round))),
+            Purpose::Offer => {
+                self.replies.push((from, Purpose::Receipt));
+                if self.catch_up.is_none() && !held.without(&self.seen).is_empty() {
+                    self.catch_up();
+                }
+            }
+            Purpose::Receipt => self.on_receipt(from, held),
+            _ => {}
+        }
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.handle(from, *purpose, held, &self.seen);
+        }
+        removed
+    }
+
+    /// Returns the reports to send now. The host calls this after each report, and every few milliseconds until the
+    /// replica [is idle](Self::is_idle).
+    pub fn poll(&mut self, now_ms: u64, view: &View) -> Vec<(NodeId, Report)> {
+        let mut out = Vec::new();
+        self.poll_offers(now_ms, view);
+        self.poll_catch_up(now_ms, view, &mut out);
+        out.extend(std::mem::take(&mut self.replies).into_iter().map(|(to, purpose)| (to, self.report(purpose))));
+        if !self.untold.is_empty() {
+            out.extend(self.progress(view));
+        }
+        self.forget_oldest();
+        out
+    }
+
+    /// Returns a report of progress for each node with messages, even if no further message is done.
+    pub fn progress(&mut self, view: &View) -> Vec<(NodeId, Report)> {
+        let mut report = Report { purpose: Purpose::Progress, done: DotSet::default(), held: DotSet::default() };
+        std::mem::take(&mut self.untold)
+            .into_iter()
+            .for_each(|actor| report.done.add(&self.done.of_actor(actor, RUNS_PER_ACTOR_MAX)));
+        let has_messages = |node: &NodeId| self.holders.contains(node) || self.leftovers.contains_key(node);
+        let reports = view.others().filter(has_messages).map(|node| (node, report.clone())).collect();
+        self.leftovers.retain(|node, held| view.get(*node).is_none() || !held.without(&self.done).is_empty());
+        reports
+    }
+
+    /// Returns the done messages of each actor with changes since the last call, for the host's store.
+    pub fn take_unstored(&mut self) -> Vec<(u64, DotSet)> {
+        std::mem::take(&mut self.unstored)
+            .into_iter()
+            .map(|actor| (actor, self.done.of_actor(actor, RUNS_PER_ACTOR_MAX)))
+            .collect()
+    }
+
+    /// Returns the whole state as a report.
+    #[must_use]
+    pub fn report(&self, purpose: Purpose) -> Report {
+        Report { purpose, done: self.done.clone(), held: self.held.dots().clone() }
+    }
+
+    /// Returns the position and dot of each held message, in the order of the queue.
+    pub fn messages(&self) -> impl ExactSizeIterator<Item = (u64, Dot)> {
+        self.held.iter()
+    }
+
+    /// Returns the held messages among `dots`, in the order of the queue.
+    pub fn find(&self, dots: &DotSet) -> impl Iterator<Item = (u64, Dot)> {
+        self.held.find(dots)
+    }
+
+    /// Returns the dot of a held message.
+    #[must_use]
+    pub fn dot_at(&self, position: u64) -> Option<Dot> {
+        self.held.get(position)
+    }
+
+    /// Returns true if a message is held or done.
+    #[must_use]
+    pub fn has_seen(&self, dot: Dot) -> bool {
+        self.seen.contains(dot)
+    }
+
+    /// Returns true if a message is known to be done.
+    #[must_use]
+    pub fn is_done(&self, dot: Dot) -> bool {
+        self.done.contains(dot)
+    }
+
+    /// Returns the nodes that get new messages. The first node decides whether a message is accepted.
+    #[must_use]
+    pub fn holders(&self) -> &[NodeId] {
+        &self.holders
+    }
+
+    /// Returns a checksum of the holders and their terms, which travels with each new message.
+    #[must_use]
+    pub const fn placement(&self) -> u32 {
+        self.placement
+    }
+
+    /// Returns true while older messages may still arrive. Afterwards the host appends its parked messages.
+    #[must_use]
+    pub const fn is_catching_up(&self) -> bool {
+        self.catch_up.is_some()
+    }
+
+    /// Returns true until all nodes have said which messages are done. A client that is served earlier gets duplicates.
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.is_asking())
+    }
+
+    /// Returns true if no message is known to be missing, here or at a holder.
+    #[must_use]
+    pub const fn is_in_step(&self) -> bool {
+        self.catch_up.is_none() && self.offer_at_ms.is_none()
+    }
+
+    /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+    }
+
+    /// Returns the highest number of the actor that had arrived before.
+    fn note_arrival(&mut self, dot: Dot) -> u64 {
+        if let Some(known) = self.arrived.iter_mut().rfind(|known| known.actor == dot.actor) {
+            return std::mem::replace(known, dot.max(*known)).number;
+        }
+        if self.arrived.len() >= DONE_RUNS_MAX / 2 {
+            self.arrived.remove(0);
+        }
+        self.arrived.push(dot);
+        0
+    }
+
+    fn on_done(&mut self, view: &View, done: &DotSet) -> Vec<u64> {
+        let new = done.without(&self.done);
+        if new.is_empty() {
+            return Vec::new();
+        }
+        let removed: Vec<u64> = self.find(&new).map(|(position, _)| position).collect();
+        for position in &removed {
+            self.held.remove(*position);
+        }
+        self.done.add(&new);
+        self.seen.add(&new);
+        self.unstored.extend(new.runs().map(|(first, _)| first.actor));
+        if self.holders.first() == Some(&view.own) {
+            self.untold.extend(new.runs().map(|(first, _)| first.actor));
+        }
+        removed
+    }
+
+    fn on_receipt(&mut self, from: NodeId, theirs: &DotSet) {
+        if self.owed.get(&from).is_some_and(|owed| owed.intersection(self.held.dots()).without(theirs).is_empty()) {
+            self.owed.remove(&from);
+            if self.owed.is_empty() {
+                (self.offer_at_ms, self.offer_pause_ms) = (None, OFFER_PAUSE_MS_MIN);
+            }
+        }
+    }
+
+    fn poll_offers(&mut self, now_ms: u64, view: &View) {
+        if self.offer_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+            return;
+        }
+        if let Some(dot) = self.lost.take().filter(|_| self.holders.contains(&view.own)) {
+            // The other copy may still be on its way.
+            self.catch_up.get_or_insert_default().add_gap(now_ms, dot, dot.number);
+            self.catch_up();
+        }
+        if self.owed.is_empty() {
+            let others = self.holders.iter().filter(|node| **node != view.own);
+            self.owed = others.map(|node| (*node, self.held.dots().clone())).collect();
+        }
+        self.replies.extend(self.owed.keys().map(|node| (*node, Purpose::Offer)));
+        if !self.owed.is_empty() {
+            self.offer_at_ms = Some(now_ms + self.offer_pause_ms);
+            self.offer_pause_ms = (2 * self.offer_pause_ms).min(OFFER_PAUSE_MS_MAX);
+        }
+    }
+
+    fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
+        let Some(catch_up) = &mut self.catch_up else { return };
+        self.rounds = self.rounds.wrapping_add(1);
+        match catch_up.step(now_ms, view, &self.seen, self.rounds) {
+            Step::Wait => {}
+            Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
+            Step::Fetch(node, held) => {
+                out.push((node, Report { purpose: Purpose::Fetch, done: DotSet::default(), held }));
+            }
+            Step::End => {
+                self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));
+                self.catch_up = None;
+            }
+        }
+    }
+
+    /// Bounds the set of done messages. A forgotten message is delivered again if a node still holds it.
+    fn forget_oldest(&mut self) {
+        // Runs between held messages join when these are done.
+        let excess = self.done.runs().len().saturating_sub(DONE_RUNS_MAX + self.held.dots().runs().len());
+        let is_growing = |run: &(Dot, u64)| {
+            self.arrived.iter().any(|dot| dot.actor == run.0.actor)
+                && self.done.run_up_to(run.0.with(u64::MAX)) == Some(*run)
+        };
+        let oldest: Vec<(Dot, u64)> = self.done.runs().filter(|run| !is_growing(run)).take(excess).collect();
+        for (first, last) in oldest {
+            self.done.remove_run(first, last);
+            self.seen.remove_run(first, last);
+            self.unstored.insert(first.actor);
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Reports that the replicas of one session exchange.
+
+use super::dots::DotSet;
+
+/// State of a replica, as told to another replica. Late and repeated reports do no harm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    /// Reason of the report.
+    pub purpose: Purpose,
+    /// Done messages.
+    pub done: DotSet,
+    /// Messages that the sender holds; for [`Purpose::Fetch`] and [`Purpose::Withdraw`], the messages in question.
+    pub held: DotSet,
+}
+
+/// Reason of a [`Report`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// More messages are done. Needs no reply.
+    Progress,
+    /// The receiver should hold all messages of the sender.
+    Offer,
+    /// Reply to an offer, sent again after the missing messages were fetched.
+    Receipt,
+    /// The sender is catching up. The number identifies the attempt.
+    Ask(u64),
+    /// Reply to the question with the given number.
+    Answer(u64),
+    /// Request for messages.
+    Fetch,
+    /// Reply to a request for messages, sent after the first few of the messages.
+    Fetched,
+    /// The publisher was told that the messages are refused. Those that the receiver does not hold are done.
+    Withdraw,
+}

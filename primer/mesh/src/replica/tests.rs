@@ -1,0 +1,84 @@
+use proptest::prelude::*;
+
+use super::{
+    wire::{Message as _, Runs, SessionReport},
+    *,
+};
+
+const OTHER: NodeId = NodeId(2);
+
+/// Returns the home of a session with this many messages, at the positions from 0.
+fn home(messages: u64) -> (Replica, View) {
+    let candidate = |node| Candidate { node, term: 0, steady_since_ms: 0, zone: String::new(), is_draining: false };
+    let view = View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2 };
+    let mut replica = Replica::new(7, DotSet::default());
+    replica.place(&view, "a", view.own);
+    for position in 0..messages {
+        let dot = replica.next_dot();
+        replica.insert(position, dot);
+    }
+    (replica, view)
+}
+
+/// Regression: the many runs were forgotten, and a node that had been off brought acknowledged messages back.
+#[test]
+fn messages_that_expire_between_others_are_not_forgotten() {
+    let (mut replica, view) = home(4_000);
+    for first in [1, 0] {
+        (first..4_000).step_by(2).for_each(|position| replica.finish(position));
+        assert!(replica.poll(0, &view)[0].1.done.runs().len() <= RUNS_PER_ACTOR_MAX);
+    }
+    assert_eq!(replica.report(Purpose::Offer).done.len(), 4_000);
+}
+
+#[test]
+fn restarts_of_other_nodes_take_bounded_memory_and_spare_an_active_actor() {
+    let (mut replica, view) = home(0);
+    let (active, mut report) = (Dot { actor: 1, number: 1 }, replica.report(Purpose::Progress));
+    replica.admit(0, active, Supply::Published);
+    (1..1_000).for_each(|actor| report.done.insert(Dot { actor, number: 1 }));
+    replica.handle_report(&view, OTHER, &report);
+    replica.poll(0, &view);
+    assert_eq!(replica.report(Purpose::Offer).done.len(), DONE_RUNS_MAX as u64);
+    assert!(replica.is_done(active));
+}
+
+#[test]
+fn a_message_is_found_even_before_an_older_message() {
+    let (mut replica, _) = home(1_000);
+    let early = replica.next_dot();
+    replica.finish(3);
+    replica.insert(3, early);
+    let mut wanted = DotSet::default();
+    wanted.insert_run(early.with(999), u64::MAX);
+    assert_eq!(replica.find(&wanted).map(|(position, _)| position).collect::<Vec<_>>(), [998, 999, 3]);
+}
+
+fn number() -> impl Strategy<Value = u64> {
+    prop_oneof![0..12_u64, Just(7), u64::MAX - 2..=u64::MAX]
+}
+
+fn dots() -> impl Strategy<Value = DotSet> {
+    prop::collection::vec(number(), 0..13).prop_map(|numbers| DotSet::from(&Runs { numbers }))
+}
+
+proptest! {
+    #[test]
+    fn any_reports_and_dots_of_a_peer_survive_the_wire_and_do_no_harm(
+        steps in prop::collection::vec((0..8_usize, dots(), dots(), number(), number()), 0..20),
+    ) {
+        use Purpose::*;
+        let (mut replica, view) = home(10);
+        for ((kind, done, held, actor, number), position) in steps.into_iter().zip(10..) {
+            let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw][kind];
+            let (report, dot) = (Report { purpose, done, held }, Dot { actor, number });
+            let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
+            prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);
+            replica.handle_report(&view, OTHER, &report);
+            let is_new = replica.admit(0, dot, [Supply::Published, Supply::Repaired][kind % 2]) != Admission::Known;
+            prop_assert_eq!(replica.insert(position, dot), is_new);
+            replica.poll(position * 400, &view);
+            prop_assert!(replica.messages().all(|(_, dot)| !replica.is_done(dot)));
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Choice of the nodes that hold the messages of a session.
+
+use crate::id::NodeId;
+
+/// Reachable node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The node.
+    pub node: NodeId,
+    /// Term of the node, which rises with each start.
+    pub term: u64,
+    /// Time since which the node has answered without a break. After a break, the node may have missed a message.
+    pub steady_since_ms: u64,
+    /// Site of the node.
+    pub zone: String,
+    /// True if the node is about to stop, and takes no new copies.
+    pub is_draining: bool,
+}
+
+/// Nodes that one node reaches at the moment. Views of two nodes may differ without harm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct View {
+    /// Node that has the view.
+    pub own: NodeId,
+    /// Reachable nodes, `own` included.
+    pub nodes: Vec<Candidate>,
+    /// Number of copies that each message should have, at least 1.
+    pub copies: usize,
+}
+
+impl View {
+    /// Returns a node if the node answers.
+    #[must_use]
+    pub fn get(&self, node: NodeId) -> Option<&Candidate> {
+        self.nodes.iter().find(|one| one.node == node)
+    }
+
+    /// Returns the reachable nodes, without `own`.
+    pub fn others(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().map(|one| one.node).filter(|node| *node != self.own)
+    }
+
+    /// Returns the nodes for the messages of a session, at least one: the home if reachable, then followers. Each
+    /// follower is in a new zone if possible. A draining home does not count as a copy.
+    #[must_use]
+    pub fn holders(&self, name: &str, home: NodeId) -> Vec<NodeId> {
+        let mut chosen: Vec<&Candidate> = self.get(home).into_iter().collect();
+        while chosen.iter().filter(|one| !one.is_draining).count() < self.copies {
+            let free = self.nodes.iter().filter(|one| !one.is_draining && !chosen.contains(one));
+            let is_new = |zone: &str| chosen.iter().all(|one| one.is_draining || one.zone != zone);
+            let Some(next) = free.max_by_key(|one| (is_new(&one.zone), weight(name, one.node))) else { break };
+            chosen.push(next);
+        }
+        if chosen.is_empty() { vec![self.own] } else { chosen.into_iter().map(|one| one.node).collect() }
+    }
+
+    /// Returns a checksum of some nodes, their order and their terms.
+    pub(super) fn checksum(&self, nodes: &[NodeId]) -> u32 {
+        let all = nodes.iter().filter_map(|node| self.get(*node)).flat_map(|one| [one.node.0, one.term]);
+        (all.fold(1, |sum, number| mix(mix(sum) ^ number)) >> 32) as u32
+    }
+
+    /// Returns the node that takes over a session from a lost or draining home.
+    #[must_use]
+    pub fn successor(&self, name: &str) -> Option<NodeId> {
+        let staying = self.nodes.iter().filter(|one| !one.is_draining).map(|one| one.node);
+        staying.max_by_key(|node| weight(name, *node))
+    }
+}
+
+/// Returns the weight for rendezvous hashing (Thaler and Ravishankar, 1998). All versions must compute the same value:
+/// FNV-1a with the node as its basis, and one round of splitmix64.
+fn weight(name: &str, node: NodeId) -> u64 {
+    mix(name.bytes().fold(node.0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3)))
+}
+
+const fn mix(hash: u64) -> u64 {
+    (hash ^ (hash >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(zones: &[&str]) -> View {
+        let candidate = |(zone, node): (&&str, u64)| Candidate {
+            node: NodeId(node),
+            term: 0,
+            steady_since_ms: 0,
+            zone: (*zone).to_owned(),
+            is_draining: false,
+        };
+        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), copies: 2 }
+    }
+
+    fn times_follower(view: &View, node: u64) -> usize {
+        (0..900).filter(|n| view.holders(&format!("sensor-{n}"), NodeId(1)) == [NodeId(1), NodeId(node)]).count()
+    }
+
+    #[test]
+    fn followers_are_spread_evenly() {
+        (2..=4).for_each(|node| assert!((240..360).contains(&times_follower(&view(&[""; 4]), node))));
+    }
+
+    #[test]
+    fn a_follower_in_another_zone_comes_first() {
+        assert_eq!(times_follower(&view(&["hall", "hall", "yard", "hall"]), 3), 900);
+    }
+
+    #[test]
+    fn a_draining_home_gets_messages_and_is_no_copy() {
+        let mut view = view(&[""; 4]);
+        view.nodes[0].is_draining = true;
+        assert_eq!(view.holders("a", NodeId(1)).len(), 3);
+        view.nodes.truncate(1);
+        assert_eq!((view.holders("a", NodeId(7)), view.successor("a")), (vec![NodeId(1)], None));
+    }
+}

@@ -1,0 +1,244 @@
+//! Data about sessions as it travels between nodes, in the encoding of Protocol Buffers. `docs/protocol.md` says in
+//! which frames and rows.
+
+pub use prost::Message;
+
+use super::{
+    dots::{Dot, DotSet},
+    report::{Purpose, Report},
+};
+
+/// Row about a persistent session, or about the will of another session.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SessionRow {
+    /// Node that serves the client, publishes the will and ends the session.
+    #[prost(fixed64, tag = "1")]
+    pub home: u64,
+    /// Time at which the previous session with this client identifier was known to be over. Messages and
+    /// subscriptions of an earlier epoch are void.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// False for a session that ends with its connection, and has no replicas.
+    #[prost(bool, tag = "3")]
+    pub is_persistent: bool,
+    /// True while the client is connected.
+    #[prost(bool, tag = "4")]
+    pub is_connected: bool,
+    /// Session expiry interval in seconds.
+    #[prost(uint32, tag = "5")]
+    pub expiry_s: u32,
+    /// Identity of the client, as in the store.
+    #[prost(bytes = "vec", tag = "6")]
+    pub identity: Vec<u8>,
+    /// Unpublished will, as in the store.
+    #[prost(bytes = "vec", optional, tag = "7")]
+    pub will: Option<Vec<u8>>,
+}
+
+/// Sessions at the receiving node that get a message.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Addressees {
+    /// The sessions.
+    #[prost(message, repeated, tag = "1")]
+    pub all: Vec<Addressee>,
+    /// True if the receiver has fetched the message.
+    #[prost(bool, tag = "2")]
+    pub is_repair: bool,
+}
+
+/// Session that gets a message.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Addressee {
+    /// Client identifier of the session.
+    #[prost(string, tag = "1")]
+    pub client_id: String,
+    /// Epoch of the session; see [`SessionRow::epoch`].
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Actor of the [`Dot`].
+    #[prost(fixed64, tag = "3")]
+    pub actor: u64,
+    /// Number of the [`Dot`]; 0 for a delivery at QoS 0, which is not replicated.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+    /// Options of the delivery, as in the store.
+    #[prost(bytes = "vec", tag = "5")]
+    pub note: Vec<u8>,
+    /// True if the receiver is the first holder, which stores the message before answering, and may refuse.
+    #[prost(bool, tag = "6")]
+    pub is_first: bool,
+    /// The [`placement`](super::Replica::placement) at the sender.
+    #[prost(fixed32, tag = "7")]
+    pub placement: u32,
+}
+
+/// Message from one node to another about sessions.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Notice {
+    /// Sender.
+    #[prost(fixed64, tag = "1")]
+    pub from: u64,
+    /// Rows that the receiver carries out before answering.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: Vec<UrgentRow>,
+    /// Reports of replicas.
+    #[prost(message, repeated, tag = "3")]
+    pub reports: Vec<SessionReport>,
+}
+
+/// Row for which a client waits.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct UrgentRow {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: String,
+    /// Encoded [`Stamp`](crate::id::Stamp).
+    #[prost(bytes = "vec", tag = "2")]
+    pub stamp: Vec<u8>,
+    /// The value; missing for a deletion.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub value: Option<Vec<u8>>,
+}
+
+/// [`Report`] about one session.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SessionReport {
+    /// Client identifier of the session.
+    #[prost(string, tag = "1")]
+    pub client_id: String,
+    /// Epoch of the session; see [`SessionRow::epoch`].
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Latest known state of the protocol.
+    #[prost(message, optional, tag = "3")]
+    pub exchanges: Option<Exchanges>,
+    #[prost(uint32, tag = "4")]
+    purpose: u32,
+    #[prost(uint64, tag = "5")]
+    round: u64,
+    #[prost(message, optional, tag = "6")]
+    done: Option<Runs>,
+    #[prost(message, optional, tag = "7")]
+    held: Option<Runs>,
+}
+
+/// [`DotSet`] as three numbers for each run: actor, first number, count of further numbers.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Runs {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) numbers: Vec<u64>,
+}
+
+/// Open exchanges between a client and its home (MQTT 5.0, 4.3). The highest claim and version are valid.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Exchanges {
+    /// Time of the claim of the connection.
+    #[prost(uint64, tag = "1")]
+    pub claim_ms: u64,
+    /// Number rising with each change.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// Last packet identifier that the home has assigned.
+    #[prost(uint32, tag = "3")]
+    pub last_packet_id: u32,
+    /// Publishes to the client waiting for a PUBACK or PUBREC.
+    #[prost(message, repeated, tag = "4")]
+    pub sent: Vec<SentPublish>,
+    /// Packet identifiers waiting for a PUBCOMP, oldest first.
+    #[prost(uint32, repeated, tag = "5")]
+    pub released: Vec<u32>,
+    /// Publishes of the client waiting for a PUBREL.
+    #[prost(message, repeated, tag = "6")]
+    pub received: Vec<ReceivedPublish>,
+}
+
+/// Publish to a client.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SentPublish {
+    /// Packet identifier.
+    #[prost(uint32, tag = "1")]
+    pub packet_id: u32,
+    /// Actor of the [`Dot`].
+    #[prost(fixed64, tag = "2")]
+    pub actor: u64,
+    /// Number of the [`Dot`].
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// True for QoS 2.
+    #[prost(bool, tag = "4")]
+    pub is_exactly_once: bool,
+}
+
+/// Publish of a client at QoS 2.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ReceivedPublish {
+    /// Packet identifier.
+    #[prost(uint32, tag = "1")]
+    pub packet_id: u32,
+    /// Checksum of topic and payload.
+    #[prost(fixed32, optional, tag = "2")]
+    pub fingerprint: Option<u32>,
+}
+
+impl SessionReport {
+    /// Creates the encodable form of a report.
+    #[must_use]
+    pub fn new(client_id: &str, epoch: u64, report: &Report, exchanges: Option<Exchanges>) -> Self {
+        let (purpose, round) = match report.purpose {
+            Purpose::Progress => (0, 0),
+            Purpose::Offer => (1, 0),
+            Purpose::Receipt => (2, 0),
+            Purpose::Ask(round) => (3, round),
+            Purpose::Answer(round) => (4, round),
+            Purpose::Fetch => (5, 0),
+            Purpose::Fetched => (6, 0),
+            Purpose::Withdraw => (7, 0),
+        };
+        let (done, held) = (Some((&report.done).into()), Some((&report.held).into()));
+        Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held }
+    }
+
+    /// Returns the report; `None` for a purpose that this version does not know.
+    #[must_use]
+    pub fn report(&self) -> Option<Report> {
+        let purpose = match self.purpose {
+            0 => Purpose::Progress,
+            1 => Purpose::Offer,
+            2 => Purpose::Receipt,
+            3 => Purpose::Ask(self.round),
+            4 => Purpose::Answer(self.round),
+            5 => Purpose::Fetch,
+            6 => Purpose::Fetched,
+            7 => Purpose::Withdraw,
+            _ => return None,
+        };
+        let [done, held] = [&self.done, &self.held].map(|runs| runs.as_ref().map(DotSet::from).unwrap_or_default());
+        Some(Report { purpose, done, held })
+    }
+}
+
+impl Exchanges {
+    /// Returns true if any exchange has QoS 2.
+    #[must_use]
+    pub fn has_exactly_once(&self) -> bool {
+        !self.released.is_empty() || !self.received.is_empty() || self.sent.iter().any(|sent| sent.is_exactly_once)
+    }
+}
+
+impl From<&DotSet> for Runs {
+    fn from(set: &DotSet) -> Self {
+        Self {
+            numbers: set.runs().flat_map(|(first, last)| [first.actor, first.number, last - first.number]).collect(),
+        }
+    }
+}
+
+impl From<&Runs> for DotSet {
+    fn from(runs: &Runs) -> Self {
+        let mut set = Self::default();
+        for &[actor, number, more] in runs.numbers.as_chunks().0 {
+            set.insert_run(Dot { actor, number }, number.saturating_add(more));
+        }
+        set
+    }
+}

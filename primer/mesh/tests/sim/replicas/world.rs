@@ -1,0 +1,376 @@
+//! One session at 2 to 5 nodes, with a publisher at each node and a client that hops.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use primer_mesh::{
+    id::NodeId,
+    replica::{Candidate, Dot, Purpose, Report, Supply},
+};
+
+use super::node::{Content, Node, Stored};
+use crate::random::Random;
+
+/// Fault in the host that the checks have to find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mutant {
+    AcknowledgesBeforeFollower,
+    AcknowledgesBeforeDisk,
+    NeverStandsIn,
+    KeepsActorOverRestart,
+    NeverParks,
+    ServesWithoutAsking,
+    MergeOnlyAdds,
+    TakesLossForDone,
+    KeepsHoldersInNewView,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Faults {
+    None,
+    /// One node loses its disk, or one message, in a cluster that was whole until then.
+    OneLoss,
+    /// Any number of crashes and cuts. Disks lose what was not synced.
+    Many,
+}
+
+#[derive(Debug)]
+enum Frame {
+    Copy { message: (Dot, Content), supply: Supply, is_first: bool, placement: u32 },
+    Held(Content),
+    Report(Report),
+    Claim((u64, usize)),
+    Claimed(u64),
+}
+
+#[derive(Debug)]
+pub(super) struct World {
+    seed: u64,
+    random: Random,
+    faults: Faults,
+    mutant: Option<Mutant>,
+    now_ms: u64,
+    /// Source of numbers for messages, actors, claims and terms.
+    counter: u64,
+    nodes: Vec<Node>,
+    links: BTreeMap<(usize, usize), VecDeque<Frame>>,
+    cut: BTreeSet<(usize, usize)>,
+    /// Copies without an answer, by message and holder; true for the first holder.
+    unanswered: BTreeMap<(Content, usize), (Dot, bool)>,
+    /// Node of the client, and the nodes that have not answered its claim.
+    client: Option<(usize, BTreeSet<usize>)>,
+    is_served: bool,
+    pub(super) acknowledged: BTreeSet<Content>,
+    pub(super) delivered: Vec<Content>,
+    pub(super) injected: u64,
+}
+
+impl World {
+    pub(super) fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Self {
+        let mut random = Random(seed);
+        let nodes = (0..2 + random.index(4)).map(|at| Node::start(at, at as u64, (0, 0), Stored::default())).collect();
+        let mut world = Self {
+            seed,
+            random,
+            faults,
+            mutant,
+            now_ms: 0,
+            counter: 10,
+            nodes,
+            links: BTreeMap::new(),
+            cut: BTreeSet::new(),
+            unanswered: BTreeMap::new(),
+            client: None,
+            is_served: false,
+            acknowledged: BTreeSet::new(),
+            delivered: Vec::new(),
+            injected: 0,
+        };
+        world.look_everywhere();
+        (0..150).for_each(|_| world.step());
+        world.check();
+        world
+    }
+
+    fn step(&mut self) {
+        self.now_ms += if self.faults == Faults::Many { self.random.below(60) } else { 2 };
+        let (at, other) = (self.random.index(self.nodes.len()), self.random.index(self.nodes.len()));
+        match self.random.below(30) {
+            0..=2 if self.faults == Faults::Many => self.disturb(at, other),
+            _ if !self.nodes[at].is_up => {}
+            0 if self.faults == Faults::OneLoss && self.injected == 0 => self.lose(at),
+            3 if self.client.is_none() || self.is_served => self.connect(at),
+            4..=8 => self.publish(at),
+            9..=11 => drop(self.consume()),
+            12..=14 => self.poll(at),
+            15 => self.nodes[at].sync(),
+            16..=18 => self.look(at),
+            _ => {
+                for from in 0..self.nodes.len() {
+                    while from != other && !self.random.once_in(4) && self.receive(from, at) {}
+                }
+            }
+        }
+    }
+
+    fn check(&mut self) {
+        let seed = self.seed;
+        self.cut.clear();
+        self.client = None;
+        (0..self.nodes.len()).for_each(|at| {
+            if !self.nodes[at].is_up {
+                self.restart(at);
+            }
+        });
+        self.look_everywhere();
+        self.settle();
+        for holder in self.nodes[0].holders() {
+            let queue = &self.nodes[holder.0 as usize].memory.queue;
+            let is_there = |one: &Content| self.delivered.contains(one) || queue.values().any(|(_, held)| held == one);
+            assert!(self.acknowledged.iter().all(is_there), "seed {seed}: node {holder} lacks an acknowledged message");
+        }
+        let first = self.random.index(self.nodes.len());
+        self.connect(first);
+        self.settle();
+        while self.consume() {}
+        self.settle();
+        assert!(self.acknowledged.iter().all(|one| self.delivered.contains(one)), "seed {seed}: a message is lost");
+        assert!(self.nodes.iter().all(|node| node.memory.queue.is_empty()), "seed {seed}: a done message stays");
+        for from in (0..self.nodes.len()).filter(|_| self.faults == Faults::None) {
+            let its = self.delivered.iter().filter(|one| one.0 == from);
+            assert!(its.is_sorted_by(|a, b| a < b), "seed {seed}: doubled or out of order: {:?}", self.delivered);
+        }
+    }
+
+    /// Runs until no frame is on its way and all replicas are idle.
+    fn settle(&mut self) {
+        for _ in 0..400 {
+            (0..self.nodes.len()).for_each(|at| self.poll(at));
+            for _ in 0..10_000 {
+                let Some((&(from, to), _)) = self.links.iter().find(|(_, frames)| !frames.is_empty()) else { break };
+                self.receive(from, to);
+            }
+            if self.nodes.iter().all(|node| node.replica.is_idle()) {
+                return;
+            }
+            self.now_ms += 250;
+        }
+        panic!("seed {}: the replicas do not come to rest", self.seed);
+    }
+
+    fn disturb(&mut self, at: usize, other: usize) {
+        self.injected += 1;
+        let pair = (at.min(other), at.max(other));
+        if !self.nodes[at].is_up {
+            self.restart(at);
+        } else if at == other {
+            self.crash(at);
+        } else if !self.cut.remove(&pair) {
+            self.cut.insert(pair);
+        }
+    }
+
+    fn lose(&mut self, at: usize) {
+        self.injected += 1;
+        if self.random.once_in(2) {
+            self.crash(at);
+            self.nodes[at].disk = Stored::default();
+            self.restart(at);
+        } else if let Some((position, _)) = self.nodes[at].memory.queue.pop_first() {
+            match self.mutant {
+                Some(Mutant::TakesLossForDone) => self.nodes[at].replica.finish(position),
+                _ => self.nodes[at].replica.lose(self.now_ms, position),
+            }
+        }
+    }
+
+    /// Stops a node. Frames for the node wait at their senders, and arrive late.
+    fn crash(&mut self, at: usize) {
+        self.nodes[at].is_up = false;
+        self.links.retain(|(from, _), _| *from != at);
+        self.unanswered.retain(|(content, _), _| content.0 != at);
+        self.client.take_if(|(node, _)| *node == at);
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.look_everywhere();
+        self.counter += 1;
+        let actor = if self.mutant == Some(Mutant::KeepsActorOverRestart) { at as u64 } else { self.counter };
+        self.nodes[at] = Node::start(at, actor, self.nodes[at].claim, std::mem::take(&mut self.nodes[at].disk));
+        self.nodes[at].term = self.counter;
+        self.look(at);
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.nodes[from].is_up && self.nodes[to].is_up && !self.cut.contains(&(from.min(to), from.max(to)))
+    }
+
+    fn look_everywhere(&mut self) {
+        (0..self.nodes.len()).for_each(|at| self.look(at));
+    }
+
+    /// Updates the view of a node, which stands in for holders that have fallen silent.
+    fn look(&mut self, at: usize) {
+        let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
+        let candidate = |to: &usize| Candidate {
+            node: NodeId(*to as u64),
+            term: self.nodes[*to].term,
+            steady_since_ms: 0,
+            zone: String::new(),
+            is_draining: false,
+        };
+        let candidates: Vec<Candidate> = reached.iter().map(candidate).collect();
+        let node = &mut self.nodes[at];
+        if !node.is_up || node.view.nodes == candidates {
+            return;
+        }
+        node.view.nodes = candidates;
+        if self.mutant != Some(Mutant::KeepsHoldersInNewView) || node.replica.holders().is_empty() {
+            node.place();
+        }
+        self.tell_claim(at);
+        self.client
+            .iter_mut()
+            .filter(|(node, _)| *node == at)
+            .for_each(|(_, waits)| waits.retain(|to| reached.contains(to)));
+        let is_silent = |((content, to), _): &(&(Content, usize), _)| content.0 == at && !reached.contains(to);
+        let silent: Vec<_> = self.unanswered.iter().filter(is_silent).map(|(key, value)| (*key, *value)).collect();
+        for ((content, to), (dot, is_first)) in silent {
+            if self.mutant != Some(Mutant::NeverStandsIn) {
+                self.hold(at, (dot, content), Supply::Repaired, is_first);
+                self.nodes[at].replica.offer(self.now_ms);
+            }
+            self.answer(content, to);
+        }
+    }
+
+    fn publish(&mut self, at: usize) {
+        self.counter += 1;
+        let (dot, content) = (self.nodes[at].replica.next_dot(), (at, self.counter));
+        let placement = self.nodes[at].replica.placement();
+        self.unanswered.insert((content, at), (dot, false));
+        for (rank, holder) in self.nodes[at].replica.holders().to_vec().into_iter().enumerate() {
+            let (to, is_first) = (holder.0 as usize, rank == 0);
+            if to == at {
+                self.hold(at, (dot, content), Supply::Published, is_first);
+                continue;
+            }
+            self.send(at, to, Frame::Copy { message: (dot, content), supply: Supply::Published, is_first, placement });
+            if is_first || self.mutant != Some(Mutant::AcknowledgesBeforeFollower) {
+                self.unanswered.insert((content, to), (dot, is_first));
+            }
+        }
+        self.answer(content, at);
+    }
+
+    fn answer(&mut self, content: Content, by: usize) {
+        let was_open = self.unanswered.remove(&(content, by)).is_some();
+        if was_open && self.unanswered.range((content, 0)..(content, usize::MAX)).next().is_none() {
+            self.acknowledged.insert(content);
+        }
+    }
+
+    fn hold(&mut self, at: usize, message: (Dot, Content), supply: Supply, is_first: bool) {
+        self.nodes[at].hold(self.now_ms, message, supply, self.mutant != Some(Mutant::NeverParks));
+        if is_first && self.mutant != Some(Mutant::AcknowledgesBeforeDisk) {
+            self.nodes[at].sync();
+        }
+    }
+
+    fn connect(&mut self, at: usize) {
+        self.counter += 1;
+        let node = &mut self.nodes[at];
+        node.claim = (self.counter, at);
+        node.place();
+        node.replica.catch_up();
+        (self.client, self.is_served) = (Some((at, node.view.others().map(|other| other.0 as usize).collect())), false);
+        self.tell_claim(at);
+    }
+
+    fn tell_claim(&mut self, at: usize) {
+        (0..self.nodes.len())
+            .filter(|to| *to != at)
+            .for_each(|to| self.send(at, to, Frame::Claim(self.nodes[at].claim)));
+    }
+
+    fn consume(&mut self) -> bool {
+        let Some((at, waits)) = &self.client else { return false };
+        let node = &mut self.nodes[*at];
+        self.is_served |=
+            waits.is_empty() && !node.replica.is_asking() || self.mutant == Some(Mutant::ServesWithoutAsking);
+        self.is_served && node.deliver().inspect(|content| self.delivered.push(*content)).is_some()
+    }
+
+    fn poll(&mut self, at: usize) {
+        if self.client.as_ref().is_some_and(|(node, waits)| *node == at && !waits.is_empty()) {
+            return;
+        }
+        let node = &mut self.nodes[at];
+        let reports = node.replica.poll(self.now_ms, &node.view);
+        node.tidy();
+        reports.into_iter().for_each(|(to, report)| self.send(at, to.0 as usize, Frame::Report(report)));
+    }
+
+    fn send(&mut self, from: usize, to: usize, frame: Frame) {
+        self.links.entry((from, to)).or_default().push_back(frame);
+    }
+
+    /// Handles the next frame of a link. Returns false if there is none.
+    fn receive(&mut self, from: usize, at: usize) -> bool {
+        let works = self.reaches(from, at);
+        let Some(frame) = self.links.get_mut(&(from, at)).filter(|_| works).and_then(VecDeque::pop_front) else {
+            return false;
+        };
+        if *super::ONLY == Some(self.seed) {
+            println!("{} ms, {from} to {at}: {frame:?}", self.now_ms);
+        }
+        let node = &mut self.nodes[at];
+        match frame {
+            Frame::Copy { message, supply, is_first, placement } => {
+                if supply == Supply::Published {
+                    node.replica.check_placement(self.now_ms, placement);
+                    self.send(at, from, Frame::Held(message.1));
+                }
+                self.hold(at, message, supply, is_first);
+            }
+            Frame::Held(content) => self.answer(content, from),
+            Frame::Claim(claim) => {
+                if claim > node.claim {
+                    node.claim = claim;
+                    node.place();
+                    self.tell_claim(at);
+                }
+                self.send(at, from, Frame::Claimed(claim.0));
+            }
+            Frame::Claimed(number) => {
+                if let Some((_, waits)) = self.client.as_mut().filter(|(to, _)| *to == at && node.claim.0 == number) {
+                    waits.remove(&from);
+                }
+                self.poll(at);
+            }
+            Frame::Report(report) => self.merge(from, at, &report),
+        }
+        true
+    }
+
+    fn merge(&mut self, from: usize, at: usize, report: &Report) {
+        let node = &mut self.nodes[at];
+        let done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
+        if self.mutant != Some(Mutant::MergeOnlyAdds) {
+            done.iter().for_each(|position| assert!(node.memory.queue.remove(position).is_some()));
+        }
+        if report.purpose == Purpose::Fetch {
+            let copy = |(position, _)| Frame::Copy {
+                message: node.memory.queue[&position],
+                supply: Supply::Repaired,
+                is_first: false,
+                placement: 0,
+            };
+            let page = node.replica.find(&report.held).take(4).map(copy);
+            self.links
+                .entry((at, from))
+                .or_default()
+                .extend(page.chain([Frame::Report(node.replica.report(Purpose::Fetched))]));
+        }
+        self.poll(at);
+    }
+}

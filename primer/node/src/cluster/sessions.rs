@@ -1,0 +1,82 @@
+//! Means for a face that replicates sessions: rows about sessions, and messages for one node.
+
+use std::{sync::Arc, task::Waker};
+
+use primer_mesh::{
+    forwards::Parcel,
+    id::{NodeId, Stamp},
+    routes::{Audience, Interest},
+};
+
+use super::{
+    Cluster,
+    confirmation::Confirmation,
+    content::{Common, Forwarded, Member, SESSION},
+};
+
+/// # For faces
+impl Cluster {
+    /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.
+    pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        let value = value.map(|value| Common::Session(value.into()));
+        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &session_key(key), value, stamp));
+    }
+
+    /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.
+    #[must_use]
+    pub fn session_row(&self, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.text(&session_key(key))
+    }
+
+    /// Returns the keys of the rows about sessions that begin with `prefix`, without deletions.
+    #[must_use]
+    pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
+        let keys = self.0.state.lock().mesh.keys(&session_key(prefix));
+        keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
+    }
+
+    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.0.state.lock().mesh.is_partial()
+    }
+
+    /// Adds an interest in a filter if `is_wanted`, and otherwise removes an earlier one.
+    pub fn set_interest(&self, interest: Interest, filter: &str, is_wanted: bool) {
+        self.0.act_now(|state, now_ms| match is_wanted {
+            true => state.mesh.add_interest(now_ms, interest, filter),
+            false => state.mesh.remove_interest(now_ms, interest, filter),
+        });
+    }
+
+    /// Sends a message to one node, where it arrives with `addressees` in its [`Audience`]. The confirmation is
+    /// [unanswered](Confirmation::then) if the node is or falls silent; the message may still arrive later. The caller
+    /// wakes `wakers`.
+    pub fn send_to(
+        &self,
+        node: NodeId,
+        message: Forwarded,
+        addressees: Option<Arc<[u8]>>,
+        wakers: &mut Vec<Waker>,
+    ) -> Arc<Confirmation> {
+        let bytes = message.message.len() + addressees.as_ref().map_or(0, |all| all.len());
+        let parcel = Parcel {
+            may_use_reserve: addressees.is_none(),
+            ..Parcel::new(bytes, Audience { addressees, ..Audience::default() }, message)
+        };
+        self.0.act(wakers, |state, _| state.send_to(node, parcel))
+    }
+
+    /// Tells all nodes whether the local node is draining. A restart ends the draining.
+    pub fn set_draining(&self, is_draining: bool) {
+        self.0.act_now(|state, now_ms| {
+            if let Some(Common::Member(member)) = state.mesh.member(state.mesh.node()).cloned() {
+                state.mesh.set_member(now_ms, Common::Member(Member { is_draining, ..member }));
+            }
+        });
+    }
+}
+
+fn session_key(key: &str) -> Vec<u8> {
+    [&[SESSION], key.as_bytes()].concat()
+}

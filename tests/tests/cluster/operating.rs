@@ -1,0 +1,73 @@
+//! Planned work on a cluster with persistent sessions: `ready`, `drain`, restarts, joining and leaving.
+
+use primer_harness::{
+    Broker, Client, TIMEOUT,
+    port::free_port,
+    wire::{self, Version},
+};
+
+use crate::fixture::{
+    Cluster, DATA, await_ready, cluster_args, expect_numbers, json, primer, publish_numbers, resume,
+    subscribe_and_leave,
+};
+
+#[test]
+fn a_drained_node_has_nothing_that_others_lack() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    let mut connected = resume(&cluster.nodes[0], "connected");
+    publish_numbers(&cluster.nodes[0], "orders", 0..2_000);
+    assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready"]).status.code(), Some(1));
+
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..3);
+    assert_eq!(json(&cluster.nodes[0], &["cluster", "drain"])["only_here"], 3);
+    assert_eq!(connected.expect_closed(), Some(0x9C), "use another server");
+    let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van").session_expiry(9));
+    assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
+    assert!(!primer(&cluster.nodes[1], &["cluster", "drain"]).status.success(), "the last node");
+    json(&cluster.nodes[0], &["cluster", "resume"]);
+    assert!(resume(&cluster.nodes[0], "connected").session_present());
+
+    cluster.nodes[0].kill9();
+    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..2_000);
+}
+
+#[test]
+fn nodes_without_disks_restart_one_after_another() {
+    let mut cluster = Cluster::start(3);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    for (round, node) in (0..).zip(&mut cluster.nodes) {
+        publish_numbers(node, "orders", round * 100..(round + 1) * 100);
+        await_ready(node);
+        node.terminate();
+        assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
+        node.start_again();
+    }
+    let mut got: Vec<u32> = resume(&cluster.nodes[0], "van")
+        .recv_publishes(300)
+        .iter()
+        .map(|one| one.text().parse().expect("a number"))
+        .collect();
+    got.sort_by_key(|number| number / 100);
+    assert!(got.into_iter().eq(0..300));
+}
+
+#[test]
+fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
+    let mut nodes = ["first", "second"].map(|name| {
+        let args = cluster_args(name, free_port());
+        Broker::with_args(&args.iter().map(String::as_str).chain(DATA.iter().copied()).collect::<Vec<_>>())
+    });
+    subscribe_and_leave(&nodes[0], "van", "orders");
+    publish_numbers(&nodes[0], "orders", 0..100);
+    let invitation = json(&nodes[0], &["cluster", "create"]);
+    json(&nodes[1], &["cluster", "join", invitation["join"].as_str().expect("a line")]);
+    await_ready(&nodes[0]);
+    nodes[0].restart(); // the old messages keep their identifiers
+    publish_numbers(&nodes[0], "orders", 100..200);
+    json(&nodes[0], &["cluster", "leave"]);
+    assert!(!resume(&nodes[0], "van").session_present());
+    let mut van = resume(&nodes[1], "van");
+    publish_numbers(&nodes[1], "orders", 200..201);
+    expect_numbers(&mut van, 0..201);
+}

@@ -1,0 +1,74 @@
+//! Both sides of a cut network go on with persistent sessions, and merge afterwards.
+
+use primer_harness::{Client, SILENCE};
+
+use crate::{
+    fixture::{DATA, Relay, eventually, expect_numbers, json, pair, publish_numbers, resume},
+    wills::device,
+};
+
+#[test]
+fn both_sides_go_on_and_merge_with_a_true_report() {
+    let pair = pair(DATA);
+    let mut devices = [0, 1].map(|at| device(&pair.nodes[at], &format!("device{at}"), 3600));
+    let mut watchers = [0, 1].map(|at| Client::v5(pair.nodes[at].addr(), ""));
+    for at in 0..2 {
+        devices[at].subscribe("orders", 1);
+        watchers[at].subscribe(&format!("state/device{}", 1 - at), 0x21);
+    }
+    pair.relays.iter().for_each(Relay::cut);
+    let numbers = [0..200, 200..500];
+    for at in 0..2 {
+        assert_eq!(watchers[at].recv().text(), "offline");
+        publish_numbers(&pair.nodes[at], "orders", numbers[at].clone());
+        expect_numbers(&mut devices[at], numbers[at].clone());
+    }
+    pair.relays.iter().for_each(Relay::heal);
+    for at in 0..2 {
+        expect_numbers(&mut devices[at], numbers[1 - at].clone());
+        assert_eq!(watchers[at].recv().text(), "online");
+    }
+    for (at, node) in pair.nodes.iter().enumerate() {
+        watchers[at].subscribe("$SYS/broker/cluster/heal/+", 0);
+        let report: serde_json::Value = serde_json::from_slice(&watchers[at].recv().payload).expect("JSON");
+        assert_eq!(json(node, &["cluster", "heals"])["heals"][0], report);
+        assert_eq!(report["other_side"][0], format!("node{}", 1 - at));
+        assert_eq!(report["short"], 2 * numbers[at].len(), "one message for each session");
+        assert!(report["merged"].as_u64() >= Some(numbers[1 - at].len() as u64), "{report}");
+        assert!(report["wills_adopted"] == 1 && report["wills_withdrawn"] == 1, "{report}");
+        devices[at].expect_no_publish(SILENCE / 4);
+    }
+}
+
+#[test]
+fn a_client_that_changes_sides_keeps_the_subscriptions_and_messages_of_both() {
+    let pair = pair(DATA);
+    let mut first = resume(&pair.nodes[0], "van");
+    pair.relays.iter().for_each(Relay::cut);
+    first.manual_ack();
+    first.subscribe("left", 1);
+    publish_numbers(&pair.nodes[0], "left", 0..20);
+    let mut second = resume(&pair.nodes[1], "van");
+    assert!(second.session_present());
+    second.subscribe("right", 1);
+    pair.relays.iter().for_each(Relay::heal);
+    assert_eq!(first.expect_closed(), Some(0x8E));
+    expect_numbers(&mut second, 0..20);
+    for (node, topic) in pair.nodes.iter().zip(["right", "left"]) {
+        publish_numbers(node, topic, 20..21);
+        expect_numbers(&mut second, 20..21);
+    }
+}
+
+#[test]
+fn a_session_that_the_other_side_has_let_expire_goes_on() {
+    let pair = pair(DATA);
+    let mut van = Client::v5_with(pair.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
+    van.subscribe("orders", 1);
+    pair.relays.iter().for_each(Relay::cut);
+    let mut office = Client::v5(pair.nodes[1].addr(), "office");
+    eventually("the session expires", || office.publish("orders", "apart", 1) == 0x10);
+    pair.relays.iter().for_each(Relay::heal);
+    eventually("the session is back", || office.publish("orders", "whole", 1) == 0);
+    eventually("the client gets messages", || van.recv().text() == "whole");
+}

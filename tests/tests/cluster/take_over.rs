@@ -1,0 +1,153 @@
+//! Sessions outlive their node. SIGSTOP stands for a power cut: only a killed process closes its sockets.
+
+use std::time::Duration;
+
+use primer_harness::{Broker, Client, SILENCE, sys::await_sys};
+
+use crate::{
+    fixture::{Cluster, DATA, await_ready, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave},
+    moves,
+};
+
+#[test]
+fn acknowledged_messages_outlive_the_home() {
+    for (count, args) in [(2, DATA), (3, DATA), (2, &[])] {
+        let mut cluster = Cluster::start_with(count, args);
+        let clients = ["a", "b", "c", "d"];
+        clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
+        publish_numbers(&cluster.nodes[0], "orders", 0..300);
+        cluster.nodes[0].pause();
+        publish_numbers(&cluster.nodes[1], "orders", 300..600);
+        for id in clients {
+            let mut client = resume(&cluster.nodes[count - 1], id);
+            assert!(client.session_present());
+            // The order of each publisher holds.
+            let mut got: Vec<u32> =
+                client.recv_publishes(600).iter().map(|one| one.text().parse().expect("a number")).collect();
+            got.sort_by_key(|number| *number >= 300);
+            assert!(got.into_iter().eq(0..600));
+            client.disconnect();
+        }
+        // The old home brings nothing back.
+        cluster.nodes[0].restart();
+        for id in clients {
+            let mut client = resume(&cluster.nodes[0], id);
+            publish_numbers(&cluster.nodes[0], "orders", 600..601);
+            expect_numbers(&mut client, 600..601);
+        }
+    }
+}
+
+#[test]
+fn exchanges_at_qos_2_outlive_the_home() {
+    moves::exchanges_go_on(|cluster| cluster.nodes[0].pause());
+}
+
+#[test]
+fn copies_are_made_again_so_that_a_second_node_may_die() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    let clients = ["a", "b", "c", "d", "e", "f"];
+    clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
+    publish_numbers(&cluster.nodes[0], "orders", 0..200);
+    cluster.nodes[0].kill9();
+    let _line = cluster.nodes[1].wait_for_line("Lost node node0");
+    await_ready(&cluster.nodes[1]);
+    cluster.nodes[1].kill9();
+    clients.iter().for_each(|id| expect_numbers(&mut resume(&cluster.nodes[2], id), 0..200));
+}
+
+#[test]
+fn an_empty_disk_is_filled_without_a_command() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[0], "orders", 0..3_000);
+    for at in 0..2 {
+        cluster.nodes[at].kill9();
+        std::fs::remove_dir_all(cluster.nodes[at].dir().join("data")).expect("a data directory");
+        cluster.nodes[at].start_again();
+        await_ready(&cluster.nodes[1 - at]);
+    }
+    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..3_000);
+}
+
+#[test]
+fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[0], "orders", 0..50);
+    cluster.nodes[1].kill9();
+    publish_numbers(&cluster.nodes[0], "orders", 50..100);
+    cluster.nodes[0].kill9();
+    cluster.nodes[1].start_again();
+    let mut van = resume(&cluster.nodes[1], "van");
+    expect_numbers(&mut van, 0..50);
+    cluster.nodes[0].start_again();
+    expect_numbers(&mut van, 50..100);
+    van.expect_no_publish(SILENCE);
+}
+
+#[test]
+fn the_publishers_node_stores_a_message_if_no_holder_answers() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    cluster.nodes[0].pause();
+    publish_numbers(&cluster.nodes[1], "orders", 0..250);
+    cluster.nodes[1].kill9();
+    cluster.nodes[0].restart();
+    cluster.nodes[1].start_again();
+    expect_numbers(&mut resume(&cluster.nodes[0], "van"), 0..250);
+}
+
+#[test]
+fn too_few_copies_are_counted_or_refused() {
+    for (policy, code, counter) in [("accept", 0, "cluster/short"), ("reject", 0x97, "drops/too_few_copies")] {
+        let mut cluster = Cluster::start_with(2, &["--sys-interval", "1", "--short", policy]);
+        subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+        cluster.nodes[1].kill9();
+        (0..3).for_each(|_| assert_eq!(cluster.client(0, "").publish("orders", "x", 1), code));
+        await_sys(&cluster.nodes[0], counter, |count| count == 3);
+    }
+}
+
+#[test]
+fn the_successor_ends_an_expired_session() {
+    let mut cluster = Cluster::start(2);
+    let mut van = Client::v5_with(cluster.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
+    van.subscribe("orders", 1);
+    cluster.nodes[0].kill9();
+    let mut office = cluster.client(1, "office");
+    eventually("nobody subscribes", || office.publish("orders", "x", 1) == 0x10);
+    assert!(!resume(&cluster.nodes[1], "van").session_present());
+}
+
+#[test]
+fn an_absent_member_of_a_share_group_gets_messages_only_while_nobody_is_connected() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "absent", "$share/g/jobs");
+    let mut present = resume(&cluster.nodes[2], "present");
+    present.subscribe("$share/g/jobs", 1);
+    for node in &cluster.nodes {
+        publish_numbers(node, "jobs", 0..50);
+        expect_numbers(&mut present, 0..50);
+    }
+    present.unsubscribe("$share/g/jobs");
+    publish_numbers(&cluster.nodes[1], "jobs", 50..100);
+    cluster.nodes[0].kill9();
+    expect_numbers(&mut resume(&cluster.nodes[1], "absent"), 50..100);
+}
+
+/// Regression: a node counted the expiry from the last connection that it had seen itself.
+#[test]
+fn a_connection_that_a_node_has_missed_renews_the_expiry() {
+    const EXPIRY_S: u32 = 6;
+    let mut cluster = Cluster::start_with(2, DATA);
+    let connect = |node: &Broker| Client::v5_with(node.addr(), "van", |it| it.clean(false).session_expiry(EXPIRY_S));
+    connect(&cluster.nodes[0]).disconnect();
+    subscribe_and_leave(&cluster.nodes[0], "other", "waits/for/the/disk");
+    cluster.nodes[0].kill9();
+    let van = connect(&cluster.nodes[1]);
+    std::thread::sleep(Duration::from_secs(EXPIRY_S.into()));
+    van.disconnect();
+    cluster.nodes[0].start_again();
+    assert!(connect(&cluster.nodes[0]).session_present());
+}

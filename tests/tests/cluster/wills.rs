@@ -1,0 +1,62 @@
+//! Wills of the clients of a dead node: published once by a survivor, and not for clients that are back in time.
+
+use primer_harness::{Broker, Client, SILENCE, wire::Will};
+
+use crate::fixture::{Cluster, DATA};
+
+/// Connects a client that reports its presence at `state/ID`.
+#[track_caller]
+pub(crate) fn device(node: &Broker, id: &str, expiry_s: u32) -> Client {
+    let topic = format!("state/{id}");
+    let will = Will::new(&topic, b"offline").qos(1).retain();
+    let mut client =
+        Client::v5_with(node.addr(), id, |connect| connect.clean(false).session_expiry(expiry_s).will(will));
+    client.publish_retained(&topic, "online", 1);
+    client
+}
+
+fn wills_come_once(come_back: impl FnOnce(&mut Broker)) {
+    let mut cluster = Cluster::start_with(3, DATA);
+    let devices =
+        [("clean", 0), ("kept", 3600), ("quick", 3600)].map(|(id, expiry_s)| device(&cluster.nodes[0], id, expiry_s));
+    let _bystander = device(&cluster.nodes[2], "bystander", 3600);
+    let mut watcher = cluster.client(1, "watcher");
+    watcher.subscribe("state/+", 0x21); // without retained messages
+    cluster.nodes[0].pause();
+    let _quick = device(&cluster.nodes[2], "quick", 3600);
+    drop(devices);
+    let mut heard: Vec<String> =
+        watcher.recv_publishes(3).iter().map(|one| format!("{} {}", one.topic, one.text())).collect();
+    heard.sort();
+    assert_eq!(heard, ["state/clean offline", "state/kept offline", "state/quick online"]);
+    come_back(&mut cluster.nodes[0]);
+    cluster.client(0, "late").ping();
+    watcher.expect_no_publish(3 * SILENCE);
+}
+
+#[test]
+fn a_restarted_node_does_not_publish_wills_again() {
+    wills_come_once(Broker::restart);
+}
+
+#[test]
+fn a_node_that_wakes_up_publishes_neither_its_own_wills_nor_those_of_others() {
+    wills_come_once(Broker::resume);
+}
+
+#[test]
+fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next() {
+    let cluster = Cluster::start(3);
+    let mut watcher = cluster.client(2, "watcher");
+    watcher.subscribe("state/+", 1);
+    for (id, expiry_s) in [("clean", 0), ("kept", 3600)] {
+        let mut last = device(&cluster.nodes[0], id, expiry_s);
+        assert_eq!(watcher.recv().text(), "online");
+        for hop in 1..12 {
+            let mut replaced = std::mem::replace(&mut last, device(&cluster.nodes[hop % 2], id, expiry_s));
+            assert_eq!(replaced.expect_closed(), Some(0x8E));
+            assert_eq!([watcher.recv().text(), watcher.recv().text()], ["offline", "online"], "{id}, hop {hop}");
+        }
+        last.disconnect();
+    }
+}
