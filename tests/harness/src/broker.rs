@@ -201,6 +201,11 @@ impl Broker {
         self.launch.args = args.iter().map(|&arg| arg.to_owned()).collect();
     }
 
+    /// Adds arguments for later starts.
+    pub fn add_args(&mut self, args: &[&str]) {
+        self.launch = std::mem::take(&mut self.launch).args(args);
+    }
+
     /// Kills the process with SIGKILL and waits until the process is gone. A second call does nothing.
     ///
     /// # Panics
@@ -227,6 +232,16 @@ impl Broker {
     #[track_caller]
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
+        // The signal takes a moment, in which the process would still answer.
+        let is_running = || {
+            read_lossy(Path::new(&format!("/proc/{}/status", self.pid())))
+                .lines()
+                .any(|line| line.starts_with("State:") && !line.contains("stopped"))
+        };
+        let deadline = Instant::now() + TIMEOUT;
+        while is_running() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Lets a paused process continue.

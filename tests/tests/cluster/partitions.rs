@@ -3,7 +3,7 @@
 use primer_harness::{Client, SILENCE};
 
 use crate::{
-    fixture::{DATA, Relay, eventually, expect_numbers, json, pair, publish_numbers, resume},
+    fixture::{DATA, Relay, eventually, expect_numbers, json, pair, publish_numbers, resume, subscribe_and_leave},
     wills::device,
 };
 
@@ -71,4 +71,23 @@ fn a_session_that_the_other_side_has_let_expire_goes_on() {
     pair.relays.iter().for_each(Relay::heal);
     eventually("the session is back", || office.publish("orders", "whole", 1) == 0);
     eventually("the client gets messages", || van.recv().text() == "whole");
+}
+
+/// Regression: the will of the far side came after the cut, and was the last word about a connected client.
+#[test]
+fn a_late_will_is_withdrawn_at_a_node_that_has_restarted_in_the_cut() {
+    let mut pair = pair(DATA);
+    subscribe_and_leave(&pair.nodes[0], "watcher", "state/+");
+    let _before = device(&pair.nodes[0], "van", 0);
+    let mut far = Client::v5(pair.nodes[1].addr(), "far");
+    far.subscribe("state/+", 0x21);
+    pair.relays.iter().for_each(Relay::cut);
+    pair.nodes[0].restart();
+    assert_eq!(far.recv().text(), "offline");
+    let _after = device(&pair.nodes[0], "van", 0);
+    let mut watcher = resume(&pair.nodes[0], "watcher");
+    watcher.publish("state/cut", "ends", 1);
+    eventually("the backlog is read", || watcher.recv().text() == "ends");
+    pair.relays.iter().for_each(Relay::heal);
+    assert_eq!([watcher.recv().text(), watcher.recv().text()], ["offline", "online"]);
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use primer_harness::{Broker, Client, SILENCE, sys::await_sys};
 
 use crate::{
-    fixture::{Cluster, DATA, await_ready, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave},
+    fixture::{
+        Cluster, DATA, await_ready, eventually, expect_numbers, primer, publish_numbers, resume, subscribe_and_leave,
+    },
     moves,
 };
 
@@ -150,4 +152,50 @@ fn a_connection_that_a_node_has_missed_renews_the_expiry() {
     van.disconnect();
     cluster.nodes[0].start_again();
     assert!(connect(&cluster.nodes[0]).session_present());
+}
+
+/// Regression: the follower evicted old copies for new ones, and the home took all for complete.
+#[test]
+fn a_follower_without_room_is_no_copy() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "van", "pictures");
+    cluster.nodes[1].add_args(&["--disk-limit", "40M"]);
+    cluster.nodes[1].restart();
+    cluster.client(1, "").ping();
+    let mut camera = cluster.client(0, "camera");
+    (0..150).for_each(|_| assert_eq!(camera.publish("pictures", vec![7; 300_000], 1), 0));
+    let _line = cluster.nodes[0].wait_for_line("Messages have too few copies");
+    assert!(!primer(&cluster.nodes[0], &["cluster", "ready"]).status.success());
+    // As the home, the small node fetched everything, and its evictions deleted the messages at the large node too.
+    resume(&cluster.nodes[1], "van").abort();
+    std::thread::sleep(10 * SILENCE);
+    let mut van = resume(&cluster.nodes[0], "van");
+    van.recv_publishes(150);
+    let _line = cluster.nodes[0].wait_for_line("have their copies again");
+}
+
+/// Regression: new messages at the restarted home went before the messages that the follower had kept for it.
+#[test]
+fn a_restarted_home_keeps_the_order() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    cluster.nodes[0].kill9();
+    publish_numbers(&cluster.nodes[1], "orders", 0..100);
+    cluster.nodes[0].start_again();
+    publish_numbers(&cluster.nodes[0], "orders", 100..200);
+    expect_numbers(&mut resume(&cluster.nodes[0], "van"), 0..200);
+}
+
+/// Regression: a node that had stood in delivered its own messages before the older messages of the holders.
+#[test]
+fn a_node_that_has_stood_in_fetches_older_messages_first() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[1], "orders", 0..100);
+    cluster.nodes[0].kill9();
+    publish_numbers(&cluster.nodes[1], "orders", 100..200);
+    let _line = cluster.nodes[1].wait_for_line("Lost node node0");
+    cluster.nodes[0].start_again();
+    let _line = cluster.nodes[1].wait_for_line("Merged with node0");
+    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..200);
 }

@@ -15,14 +15,14 @@ pub(crate) fn device(node: &Broker, id: &str, expiry_s: u32) -> Client {
     client
 }
 
-fn wills_come_once(come_back: impl FnOnce(&mut Broker)) {
+fn wills_come_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut Broker)) {
     let mut cluster = Cluster::start_with(3, DATA);
     let devices =
         [("clean", 0), ("kept", 3600), ("quick", 3600)].map(|(id, expiry_s)| device(&cluster.nodes[0], id, expiry_s));
     let _bystander = device(&cluster.nodes[2], "bystander", 3600);
     let mut watcher = cluster.client(1, "watcher");
     watcher.subscribe("state/+", 0x21); // without retained messages
-    cluster.nodes[0].pause();
+    fail(&mut cluster.nodes[0]);
     let _quick = device(&cluster.nodes[2], "quick", 3600);
     drop(devices);
     let mut heard: Vec<String> =
@@ -36,12 +36,12 @@ fn wills_come_once(come_back: impl FnOnce(&mut Broker)) {
 
 #[test]
 fn a_restarted_node_does_not_publish_wills_again() {
-    wills_come_once(Broker::restart);
+    wills_come_once(Broker::pause, Broker::restart);
 }
 
 #[test]
 fn a_node_that_wakes_up_publishes_neither_its_own_wills_nor_those_of_others() {
-    wills_come_once(Broker::resume);
+    wills_come_once(Broker::pause, Broker::resume);
 }
 
 #[test]
@@ -59,4 +59,10 @@ fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next(
         }
         last.disconnect();
     }
+}
+
+/// Regression: a node that systemd restarted at once published the wills before its clients could return.
+#[test]
+fn a_quick_restart_leaves_clients_the_time_to_return() {
+    wills_come_once(Broker::restart, |_| ());
 }

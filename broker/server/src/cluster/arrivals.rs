@@ -27,6 +27,16 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let mut batch = Batch::of_task(hub);
     batch.is_foreign = true;
+    if hub.replication.is_healing(batch.now_ms) {
+        // A will that has waited for the end of a cut may come after a newer retained message.
+        for message in messages.iter().map(|one| &one.forwarded.message) {
+            hub.plane
+                .retained
+                .get(message.topic())
+                .into_iter()
+                .for_each(|kept| hub.replication.note_replaced(batch.now_ms, kept, message));
+        }
+    }
     let (mut answers, mut waiting) = (Vec::new(), Vec::new());
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {

@@ -136,7 +136,9 @@ impl Replication {
             times.awake_since_ms = now_ms;
         }
         times.absent.extend(before.others().filter(|node| view.get(*node).is_none()).map(|node| (node, now_ms)));
-        if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 {
+        // A node that has started during a partition meets the other side for the first time.
+        let is_late = now_ms >= times.awake_since_ms + LOST_MS && view.others().any(|node| before.get(node).is_none());
+        if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 || is_late {
             times.healing_until_ms = now_ms + HEALING_MS;
         }
         *self.view.write() = Arc::new(view);
@@ -196,6 +198,11 @@ impl Replication {
     pub(crate) fn is_healing(&self, now_ms: u64) -> bool {
         let times = self.times.lock();
         now_ms < times.healing_until_ms || times.has_slept(now_ms)
+    }
+
+    /// Returns true shortly after the start or the return of a node, while offers of other nodes are on their way.
+    pub(crate) fn is_merging(&self, now_ms: u64) -> bool {
+        self.is_healing(now_ms) || now_ms < self.times.lock().awake_since_ms + LOST_MS
     }
 
     /// After a pause of the process, waits until the other nodes have had the time to say what they have taken over.

@@ -195,7 +195,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let burst = burst_len(rest);
             match step {
                 Step::Publish { .. } => {
-                    let arrivals: Vec<Arrival<'_, '_>> = rest.iter().take(burst).filter_map(arrival).collect();
+                    let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
+                    arrivals.extend(rest.iter().take(burst).filter_map(arrival));
                     let is_late = self.last_bytes == 0 && self.hub.is_stopping();
                     let from =
                         Publisher { session: &self.session, identity: &self.identity, queue: self.queue, is_late };

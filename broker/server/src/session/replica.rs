@@ -33,6 +33,8 @@ pub(crate) struct SessionReplica {
     /// Step of a move to the local node.
     pub(crate) moving: Option<Moving>,
     pub(crate) parked: Parked,
+    /// True from a change of the view to the next message, which must not overtake messages that are not offered yet.
+    pub(crate) may_lack: bool,
     /// True while the session is in the list for the next turn.
     pub(crate) is_scheduled: bool,
     /// Filters for which other nodes route messages here.
@@ -84,6 +86,7 @@ impl SessionReplica {
             moving: None,
             parked: Parked::default(),
             is_scheduled: false,
+            may_lack: false,
             announced: BTreeSet::new(),
             groups: BTreeSet::new(),
             foreign: None,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     dots::{Dot, DotSet},
-    report::Purpose,
+    report::{Purpose, Report},
     view::View,
 };
 use crate::{
@@ -23,6 +23,8 @@ pub(super) struct CatchUp {
     round: u64,
     /// Nodes that have not answered the last question.
     asked: BTreeSet<NodeId>,
+    /// Messages that each answering node holds without a gap before. Such a node never gives up the messages.
+    whole: Vec<(NodeId, DotSet)>,
     /// Missing messages by the node that holds them.
     sources: BTreeMap<NodeId, DotSet>,
     /// Node that is sending messages, and the number of missing messages at the request.
@@ -93,9 +95,17 @@ impl CatchUp {
     }
 
     /// Records the messages that a node holds.
-    pub(super) fn handle(&mut self, from: NodeId, purpose: Purpose, held: &DotSet, seen: &DotSet) {
-        match purpose {
+    pub(super) fn handle(&mut self, from: NodeId, report: &Report, seen: &DotSet) {
+        let Report { purpose, done, held } = report;
+        match *purpose {
             Purpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
+                let (mut theirs, mut whole) = (done.clone(), held.clone());
+                theirs.add(held);
+                theirs
+                    .runs()
+                    .filter(|(first, _)| first.number > 1)
+                    .for_each(|(first, last)| whole.remove_run(first, last));
+                self.whole.push((from, whole));
                 self.sources.insert(from, held.without(seen));
             }
             Purpose::Offer => {
@@ -114,6 +124,23 @@ impl CatchUp {
         }
     }
 
+    /// Returns held messages that are newer than a missing message, if `copies` other nodes hold both. Lists the
+    /// messages as missing.
+    pub(super) fn misplaced(&mut self, held: &DotSet, seen: &DotSet, copies: usize) -> DotSet {
+        let mut misplaced = DotSet::default();
+        if self.is_asking() || self.whole.len() < copies {
+            return misplaced;
+        }
+        let mut best = std::mem::take(&mut self.whole);
+        best.sort_by_key(|(_, whole)| std::cmp::Reverse(whole.len()));
+        best.truncate(copies);
+        let safe = best.iter().map(|(_, whole)| whole.clone()).reduce(|a, b| a.intersection(&b)).unwrap_or_default();
+        safe.without(seen).runs().for_each(|(first, _)| misplaced.insert_run(first, u64::MAX));
+        misplaced = misplaced.intersection(&safe).intersection(held).without(&self.parked);
+        best.into_iter().for_each(|(node, _)| self.sources.entry(node).or_default().add(&misplaced));
+        misplaced
+    }
+
     /// Returns the next action. `round` is a number that no earlier question had.
     pub(super) fn step(&mut self, now_ms: u64, view: &View, seen: &DotSet, round: u64) -> Step {
         self.give_up_on_absent(now_ms, view);
@@ -123,6 +150,7 @@ impl CatchUp {
             (self.ask_at_ms, self.must_ask, self.round) = (None, false, round);
             (self.asked, self.patience_ms) = (view.others().collect(), now_ms + ASK_PATIENCE_MS);
             self.fetching = None;
+            self.whole.clear();
             if !self.asked.is_empty() {
                 return Step::Ask(Purpose::Ask(round));
             }
@@ -130,6 +158,7 @@ impl CatchUp {
         if !self.asked.is_empty() || self.fetching.is_some() {
             return Step::Wait;
         }
+        self.whole.clear();
         if let Some((node, missing)) = self.next_source(seen) {
             self.fetching = self.sources.get(&node).map(|held| (node, held.len()));
             self.patience_ms = now_ms + FETCH_PATIENCE_MS;

@@ -200,7 +200,9 @@ impl Replica {
 
     /// Records that the local node had no room for a message. Schedules a catch-up.
     pub fn miss(&mut self, now_ms: u64, dot: Dot) {
-        self.lost = Some(dot);
+        if self.lost.replace(dot).is_none() {
+            self.replies.extend(self.holders.iter().map(|node| (*node, Purpose::Lost)));
+        }
         self.offer(now_ms + OFFER_PAUSE_MS_MIN);
     }
 
@@ -229,12 +231,29 @@ impl Replica {
                 }
             }
             Purpose::Receipt => self.on_receipt(from, held),
+            Purpose::Lost => self.offer(0),
             _ => {}
         }
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.handle(from, *purpose, held, &self.seen);
+            catch_up.handle(from, report, &self.seen);
         }
         removed
+    }
+
+    /// Gives up messages that stand before older, missing messages, so that both are fetched in order. Applies only to
+    /// messages with all their copies elsewhere. Returns the positions, which the host removes. The host calls the
+    /// function after a report, unless messages are in flight to the client.
+    pub fn take_misplaced(&mut self, view: &View) -> Vec<u64> {
+        let Some(catch_up) = &mut self.catch_up else { return Vec::new() };
+        let misplaced = catch_up.misplaced(self.held.dots(), &self.seen, view.copies);
+        let positions: Vec<u64> = self.find(&misplaced).map(|(position, _)| position).collect();
+        for position in &positions {
+            self.remove(*position);
+        }
+        if let Some((first, _)) = misplaced.runs().next() {
+            self.miss(0, first); // in case the catch-up ends early
+        }
+        positions
     }
 
     /// Returns the reports to send now. The host calls this after each report, and every few milliseconds until the
@@ -243,6 +262,7 @@ impl Replica {
         let mut out = Vec::new();
         self.poll_offers(now_ms, view);
         self.poll_catch_up(now_ms, view, &mut out);
+        self.replies.retain(|(to, _)| *to != view.own);
         out.extend(std::mem::take(&mut self.replies).into_iter().map(|(to, purpose)| (to, self.report(purpose))));
         if !self.untold.is_empty() {
             out.extend(self.progress(view));

@@ -32,4 +32,6 @@ pub enum Purpose {
     Fetched,
     /// The publisher was told that the messages are refused. Those that the receiver does not hold are done.
     Withdraw,
+    /// The sender has lost messages that a receipt may have confirmed. The receiver offers again.
+    Lost,
 }

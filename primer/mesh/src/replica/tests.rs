@@ -54,6 +54,17 @@ fn a_message_is_found_even_before_an_older_message() {
     assert_eq!(replica.find(&wanted).map(|(position, _)| position).collect::<Vec<_>>(), [998, 999, 3]);
 }
 
+/// Regression: the home said "ready" after its follower had evicted confirmed copies.
+#[test]
+fn a_copy_that_is_lost_after_its_receipt_is_owed_again() {
+    let ((mut home, view), (mut follower, _)) = (home(3), home(3));
+    follower.lose(0, 1);
+    let reports = follower.poll(0, &View { own: OTHER, ..view.clone() });
+    assert!(home.is_in_step());
+    reports.iter().for_each(|(_, report)| assert!(home.handle_report(&view, OTHER, report).is_empty()));
+    assert!(!home.is_in_step());
+}
+
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..12_u64, Just(7), u64::MAX - 2..=u64::MAX]
 }
@@ -65,12 +76,12 @@ fn dots() -> impl Strategy<Value = DotSet> {
 proptest! {
     #[test]
     fn any_reports_and_dots_of_a_peer_survive_the_wire_and_do_no_harm(
-        steps in prop::collection::vec((0..8_usize, dots(), dots(), number(), number()), 0..20),
+        steps in prop::collection::vec((0..9_usize, dots(), dots(), number(), number()), 0..20),
     ) {
         use Purpose::*;
         let (mut replica, view) = home(10);
         for ((kind, done, held, actor, number), position) in steps.into_iter().zip(10..) {
-            let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw][kind];
+            let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw, Lost][kind];
             let (report, dot) = (Report { purpose, done, held }, Dot { actor, number });
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);

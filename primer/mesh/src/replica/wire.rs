@@ -193,6 +193,7 @@ impl SessionReport {
             Purpose::Fetch => (5, 0),
             Purpose::Fetched => (6, 0),
             Purpose::Withdraw => (7, 0),
+            Purpose::Lost => (8, 0),
         };
         let (done, held) = (Some((&report.done).into()), Some((&report.held).into()));
         Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held }
@@ -210,6 +211,7 @@ impl SessionReport {
             5 => Purpose::Fetch,
             6 => Purpose::Fetched,
             7 => Purpose::Withdraw,
+            8 => Purpose::Lost,
             _ => return None,
         };
         let [done, held] = [&self.done, &self.held].map(|runs| runs.as_ref().map(DotSet::from).unwrap_or_default());

@@ -61,7 +61,10 @@ fn withdraw_wills(hub: &Hub) {
     let replaced = std::mem::take(&mut hub.replication.retained_wills.lock().replaced);
     for (topic, before) in replaced {
         let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
-        if hub.plane.retained.get(&topic).as_ref().map_or(&[][..], |kept| kept.message.payload()) == will.payload() {
+        let present = hub.plane.retained.get(&topic);
+        if [will.payload(), before.message.payload()]
+            .contains(&present.as_ref().map_or(&[][..], |kept| kept.message.payload()))
+        {
             let mut batch = Batch::of_task(hub);
             let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
             pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);

@@ -23,11 +23,11 @@ pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
 }
 
 /// Disconnects the clients with persistent sessions, and waits until other nodes have the sessions and their messages.
-/// Returns false if that takes longer than `patience`, or if there is no other node.
+/// Returns false if that takes longer than `patience`, if there is no other node, or after a `resume`.
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
     set_draining(hub, true);
-    while has_successor(hub) {
+    while has_successor(hub) && hub.replication.is_draining() {
         let mut is_drained = true;
         for session in hub.registry.all() {
             let mut state = session.lock();
@@ -51,9 +51,9 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
 pub(crate) fn objections(hub: &Hub) -> Vec<String> {
     let mut all = Vec::new();
     if !has_successor(hub) {
-        all.push("no other node answers".to_owned());
+        all.push("all other nodes are lost or draining".to_owned());
     } else if !hub.replication.is_in_step.load(Ordering::Acquire) {
-        all.push("messages of sessions are still being copied".to_owned());
+        all.push("messages of sessions are still being copied, or a node has no room for them".to_owned());
     } else if hub.options.cluster.copies < 2 && !hub.replication.is_draining() {
         all.push("cluster.copies is 1: run `primer cluster drain` first".to_owned());
     }

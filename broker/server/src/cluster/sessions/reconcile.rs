@@ -44,6 +44,11 @@ pub(super) fn begin(rows: &Rows<'_>) {
         if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
             rows.write(&one.client_id, Some(&row), first);
         }
+        if state.will.is_some() && state.connected.is_none() {
+            // After a quick restart, the client has as much time to return as after the loss of the node.
+            state.will_due_ms = state.will_due_ms.max(hub.replication.lost_at_ms(rows.own));
+            hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&one.client_id)));
+        }
         state.announce_all(hub);
         drop(state);
         session(rows, &one.client_id);

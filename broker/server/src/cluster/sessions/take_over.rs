@@ -21,10 +21,13 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     let Some((Some(row), _)) = rows.session(client_id) else { return };
     let (home, session) = (NodeId(row.home), hub.registry.get(client_id));
     session.iter().for_each(|session| session.lock().place(hub));
+    let lost_at_ms = hub.replication.lost_at_ms(home);
+    let is_early = hub.plane.clock.now_ms() < lost_at_ms;
     if home == rows.own {
         // The connection has ended with the last process of this node.
-        match session {
-            Some(session) if row.is_connected && row.is_persistent && session.lock().is_free() => rows.update(&session),
+        match &session {
+            Some(session) if row.is_connected && row.is_persistent && session.lock().is_free() => rows.update(session),
+            None if is_early => hub.replication.sweep_at(lost_at_ms),
             None if !row.is_persistent => publish_will(rows, client_id, &row),
             _ => {}
         }
@@ -34,9 +37,18 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     if !is_gone || view.successor(client_id) != Some(rows.own) {
         return;
     }
-    let lost_at_ms = hub.replication.lost_at_ms(home);
-    if view.get(home).is_none() && hub.plane.clock.now_ms() < lost_at_ms {
+
+    if view.get(home).is_none() && is_early {
         return hub.replication.sweep_at(lost_at_ms);
+    }
+    if view.get(home).is_none() && !row.is_connected && row.will.is_none() {
+        // Nothing is due before the expiry, and a link that flaps moves nothing.
+        let (now_ms, gone_at_ms) =
+            (hub.plane.clock.now_ms(), session.and_then(|one| one.lock().replica.as_ref()?.gone_at_ms));
+        let ends_at_ms = gone_at_ms.unwrap_or(now_ms) + u64::from(row.expiry_s) * 1000;
+        if now_ms < ends_at_ms {
+            return hub.replication.sweep_at(ends_at_ms.next_multiple_of(1000));
+        }
     }
     hub.counters.wills_adopted.add(u64::from(row.will.is_some()));
     if row.is_persistent {

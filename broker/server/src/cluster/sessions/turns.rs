@@ -31,6 +31,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
     let (mut heals, mut last_failed) = (Heals::default(), None);
+    let mut alarm = ShortAlarm::default();
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
         replication.note_turn(Some(now_ms));
@@ -49,6 +50,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
         replication.is_in_step.store(is_in_step && view == replication.view_number(), Ordering::Release);
+        alarm.look(&hub);
         heals.turn(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
         if replication.work.lock().busy.is_empty() {
@@ -81,5 +83,27 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
             Rows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
         }
         tokio::task::yield_now().await;
+    }
+}
+
+/// Alarm in the log from the first short message until all copies are complete.
+#[derive(Debug, Default)]
+struct ShortAlarm {
+    short: u64,
+    is_raised: bool,
+}
+
+impl ShortAlarm {
+    fn look(&mut self, hub: &Hub) {
+        let (short, view) = (hub.counters.short.get(), hub.replication.view());
+        let is_whole = view.nodes.len() >= view.copies && hub.replication.is_in_step.load(Ordering::Acquire);
+        let is_raised = std::mem::replace(&mut self.short, short) != short || self.is_raised && !is_whole;
+        match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
+            (false, true) => {
+                tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks")
+            }
+            (true, false) => tracing::info!("All messages of sessions have their copies again"),
+            _ => {}
+        }
     }
 }

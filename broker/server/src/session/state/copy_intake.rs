@@ -15,7 +15,7 @@ use super::SessionState;
 use crate::{
     access,
     hub::Hub,
-    limits::READY_KEPT_MAX,
+    limits::{COPIES_DISK_PERCENT, READY_KEPT_MAX},
     publish::batch::{Batch, Burst},
     schema::{self, Ids},
     session::delivery::{self, Delivered, Queued, Wish},
@@ -122,6 +122,9 @@ impl SessionState {
     /// Adds a message to the queue, unless the message is held or done.
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
+        if std::mem::take(&mut replica.may_lack) && hub.replication.is_merging(batch.now_ms) {
+            replica.messages.catch_up();
+        }
         let admission = replica.messages.admit(batch.now_ms, held.dot, held.supply);
         if admission == Admission::Known {
             // The first copy may still be on its way to the disk.
@@ -148,7 +151,8 @@ impl SessionState {
     /// a follower hears late of acknowledgements.
     fn check_room(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(replica) = &self.replica else { return Ok(()) };
-        let (bounds, share) = (hub.options.queue, if replica.is_home || held.is_first { 1 } else { 2 });
+        let is_follower = !replica.is_home && !held.is_first;
+        let (bounds, share) = (hub.options.queue, if is_follower { 2 } else { 1 });
         let messages = self.queue.len() + replica.parked.messages.len();
         let bytes = self.queue.bytes() + replica.parked.bytes + held.burst.get(held.index).len();
         if messages / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
@@ -157,7 +161,14 @@ impl SessionState {
         if self.has_no_memory(hub) {
             return Err(Refused::MemoryFull);
         }
-        hub.plane.journal().map_or(Ok(()), |journal| journal.admits())
+        let Some(journal) = hub.plane.journal() else { return Ok(()) };
+        // A copy that makes the store evict other messages is worse than a copy that is known to be missing.
+        let (taken, room) = journal.store().taken_of_room();
+        let is_awaited = held.is_first || self.connected.is_some() && !self.queue.has_ready();
+        if !is_awaited && taken > room / 100 * COPIES_DISK_PERCENT {
+            return Err(Refused::DiskLimit);
+        }
+        journal.admits()
     }
 
     /// Queues a message as a broker without a cluster does.

@@ -180,6 +180,7 @@ impl SessionState {
     }
 
     /// Removes a message from the queue for good.
+    #[inline]
     pub(crate) fn take_out(&mut self, position: Position) -> Option<Queued> {
         let item = self.queue.ack(position)?;
         if let Some(replica) = &mut self.replica {
@@ -222,7 +223,7 @@ impl SessionState {
         let damaged = self.durable.as_mut().map_or(0, |durable| durable.take_damaged());
         self.count_drops(hub, Reason::Damaged, damaged);
         if self.replica.is_some() {
-            self.note_left(hub);
+            self.note_left(hub, dropped.evicted > 0);
         }
         if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
             let floor = self.queue.floor();

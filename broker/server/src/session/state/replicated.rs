@@ -78,6 +78,7 @@ impl SessionState {
     pub(crate) fn place(&mut self, hub: &Hub) {
         let number = Some(hub.replication.view_number());
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.placed != number) else { return };
+        replica.may_lack |= replica.placed.is_some() || !replica.is_home;
         replica.placed = number;
         replica.messages.place(&hub.replication.view(), &self.client_id, replica.home);
         if replica.told.as_ref().is_some_and(|told| told.has_exactly_once()) {
@@ -113,8 +114,12 @@ impl SessionState {
             self.count_dropped(hub);
         }
         let Some(replica) = &mut self.replica else { return };
-        let done = replica.messages.handle_report(&hub.replication.view(), from, report);
-        self.remove_all(&done);
+        let view = hub.replication.view();
+        let mut removed = replica.messages.handle_report(&view, from, report);
+        if self.connected.is_none() && self.machine.in_flight() == 0 {
+            removed.extend(replica.messages.take_misplaced(&view));
+        }
+        self.remove_all(&removed);
     }
 
     /// Lets the replica act. Returns the reports for other nodes.
@@ -178,9 +183,10 @@ impl SessionState {
         self.schedule(hub);
     }
 
-    /// Records the messages that the queue has dropped. Only the home drops unexpired messages for all nodes.
+    /// Records the messages that the queue has dropped. Expiry and the overflow at the first holder count for all
+    /// nodes; a full disk does not.
     #[cold]
-    pub(super) fn note_left(&mut self, hub: &Hub) {
+    pub(super) fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
         let Some(replica) = &mut self.replica else { return };
         for (position, left) in self.queue.take_left() {
             let now_ms = hub.plane.clock.now_ms();
@@ -188,9 +194,13 @@ impl SessionState {
                 Left::Item(item) => item.expires_at_ms,
                 Left::Stub(stub) => stub.expires_at_ms,
             };
-            match replica.is_home || now_ms > expires_at_ms {
+            let is_first = replica.messages.holders().first() == Some(&hub.replication.view().own);
+            match is_first && !is_evicted || now_ms > expires_at_ms {
                 true => replica.messages.finish(position.0),
-                false => replica.messages.lose(now_ms, position.0),
+                false => {
+                    replica.messages.lose(now_ms, position.0);
+                    hub.counters.short.add(1);
+                }
             }
             if let Some(durable) = &mut self.durable {
                 durable.gone(position, self.queue.floor(), durable::whereabouts(left));

@@ -354,7 +354,8 @@ impl World {
 
     fn merge(&mut self, from: usize, at: usize, report: &Report) {
         let node = &mut self.nodes[at];
-        let done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
+        let mut done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
+        done.extend(node.replica.take_misplaced(&node.view));
         if self.mutant != Some(Mutant::MergeOnlyAdds) {
             done.iter().for_each(|position| assert!(node.memory.queue.remove(position).is_some()));
         }
