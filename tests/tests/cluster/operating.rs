@@ -3,6 +3,7 @@
 use primer_harness::{
     Broker, Client, TIMEOUT,
     port::free_port,
+    program,
     wire::{self, Version},
 };
 
@@ -70,4 +71,21 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
     let mut van = resume(&nodes[1], "van");
     publish_numbers(&nodes[1], "orders", 200..201);
     expect_numbers(&mut van, 0..201);
+}
+
+#[test]
+fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[0], "orders", 0..20);
+    let follower = &mut cluster.nodes[1];
+    follower.kill9();
+    for arguments in [&["dump", "--data", "data", "all.jsonl"][..], &["restore", "--data", "restored", "all.jsonl"]] {
+        let output = program::command().args(arguments).current_dir(follower.dir()).output().expect("the program runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    follower.set_args(&["--data", "restored"]);
+    cluster.nodes[0].kill9();
+    cluster.nodes[1].start_again();
+    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..20);
 }

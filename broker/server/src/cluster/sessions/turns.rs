@@ -100,7 +100,7 @@ impl ShortAlarm {
         let is_raised = std::mem::replace(&mut self.short, short) != short || self.is_raised && !is_whole;
         match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
             (false, true) => {
-                tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks")
+                tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks");
             }
             (true, false) => tracing::info!("All messages of sessions have their copies again"),
             _ => {}
