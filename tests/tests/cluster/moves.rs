@@ -7,6 +7,7 @@ use std::{
 
 use primer_harness::{
     Broker, Client, SILENCE,
+    sys::await_sys,
     wire::{self, Ack, Publish},
 };
 
@@ -152,4 +153,17 @@ fn messages_in_flight_outlive_a_move_and_a_restart() {
     assert_eq!(in_flight(&cluster.nodes[1]), first);
     cluster.nodes[1].restart();
     assert_eq!(in_flight(&cluster.nodes[1]), first);
+}
+
+/// Regression: the follower let its copy expire, and so ended the exchange at the home [MQTT-4.3.3-7].
+#[test]
+fn a_sent_message_does_not_expire_with_its_copy() {
+    let cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
+    let mut van = resume(&cluster.nodes[0], "van");
+    van.manual_ack();
+    van.subscribe("orders", 2);
+    cluster.client(0, "").publish_with("orders", "x", 2, &[wire::prop::message_expiry_interval(1)]);
+    let first = van.recv();
+    await_sys(&cluster.nodes[1], "drops/expired", |count| count > 0);
+    assert_eq!(resume(&cluster.nodes[0], "van").recv().pid, first.pid);
 }

@@ -89,3 +89,12 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     cluster.nodes[1].start_again();
     expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..20);
 }
+
+/// Regression: for 0.8 s after its death a node still counted as a copy, and a script wiped the last disk.
+#[test]
+fn a_node_is_not_ready_just_after_the_death_of_the_other() {
+    let mut cluster = Cluster::start(2);
+    await_ready(&cluster.nodes[0]);
+    cluster.nodes[1].kill9();
+    assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready"]).status.code(), Some(1));
+}

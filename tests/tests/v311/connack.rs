@@ -15,7 +15,7 @@ fn connack_is_the_first_packet_to_a_client() {
     subscriber.disconnect();
     let mut sender = Client::v311(broker.addr(), "first-ack-sender");
     sender.publish("first-ack/t", "waited", 1);
-    sender.publish_retained("first-ack/retained", "kept", 0);
+    sender.publish_retained("first-ack/retained", "kept", 1); // acknowledged, or it could come live as well
     let mut raw = Raw::connect(broker.addr());
     let hasty = [
         connect(V, "first-ack").clean(false).build(),

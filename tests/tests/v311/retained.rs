@@ -28,6 +28,8 @@ fn a_retained_message_goes_to_later_subscribers_with_its_qos() {
     for qos in 0..=2 {
         let topic = format!("ret/qos/{qos}");
         sender.publish_retained(&topic, "kept", qos);
+        sender.ping(); // QoS 0 has no acknowledgement
+
         assert_kept(broker.addr(), &topic, "kept", qos);
         for granted in 0..=2 {
             let mut late = Client::v311(broker.addr(), &unique("ret-late"));

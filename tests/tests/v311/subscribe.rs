@@ -31,7 +31,7 @@ fn reserved_bits_and_qos_3_close_the_connection() {
 /// subscribed: the connection is closed, or the filter gets 0x80.
 #[test]
 fn a_filter_that_is_none_is_not_subscribed() {
-    let broker = broker();
+    let broker = primer_harness::Broker::start(); // messages of other tests could come before the SUBACK for `#`
     for filter in ["", "sub#", "sub/#/x", "#/sub", "##", "sub/##", "sub+", "+sub", "sub/+x/y", "sub/x+", "++", "+#"] {
         let mut raw = opened(broker.addr(), "sub-wrong");
         raw.send(&subscribe(V, 1, &[("sub/right", 1), (filter, 1)]));
@@ -44,7 +44,7 @@ fn a_filter_that_is_none_is_not_subscribed() {
     for filter in ["#", "+", "/", "sub/#", "+/sub", "sub/+", "+/+", "+/#", "/#", "sub/+/x", "//", "sub//#", " "] {
         let mut raw = opened(broker.addr(), "sub-right");
         raw.send(&subscribe(V, 1, &[(filter, 1)]));
-        // Retained messages of other tests may follow.
+
         raw.expect(&[0x90, 3, 0, 1, 1]);
     }
 }

@@ -107,8 +107,10 @@ fn the_will_is_retained_only_with_will_retain() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "will-retain");
     let publish_will = |will: Will, watcher: &mut Client| {
-        mortal(broker.addr(), "will-retain", will).abort();
+        Client::v311_with(broker.addr(), "will-retain-mortal", |c| c.will(will)).abort();
         let live = watcher.recv();
+        // The next CONNACK comes after the will has reached all nodes, so that no later subscriber gets it live.
+        Client::v311(broker.addr(), "will-retain-mortal").disconnect();
         assert!(!live.retain, "a standing subscription gets the will with RETAIN clear");
     };
     publish_will(Will::new("will-retain/a", b"ordinary"), &mut watcher);

@@ -40,7 +40,8 @@ fn messages_of_one_publisher_topic_and_qos_keep_their_order() {
     subscribers.push(durable(broker.addr(), "order-2"));
     for (index, subscriber) in subscribers.iter_mut().enumerate() {
         let is_away = index == 2; // has missed the QoS 0 messages
-        let messages = subscriber.recv_publishes(2 * 2 * ROUNDS as usize * if is_away { 2 } else { 3 });
+        let count = 2 * 2 * ROUNDS as usize * if is_away { 2 } else { 3 };
+        let messages: Vec<_> = std::iter::from_fn(|| subscriber.recv_publish(TIMEOUT)).take(count).collect();
         for p in 0..2 {
             for topic in ["a", "b"] {
                 for qos in u8::from(is_away)..3 {

@@ -83,7 +83,7 @@ async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, String> {
         }
         _ => {}
     }
-    let objections = if command == "ready" { leaving::objections(hub) } else { Vec::new() };
+    let objections = if command == "ready" { leaving::objections(hub).await } else { Vec::new() };
     let only_here = hub.plane.delayed.len() + hub.plane.node.infos().iter().map(|queue| queue.messages).sum::<usize>();
     Ok(json!({"is_ready": objections.is_empty(), "objections": objections, "only_here": only_here}))
 }

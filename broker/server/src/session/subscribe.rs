@@ -150,7 +150,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     let mut guard = session.lock();
     let state = &mut *guard;
     hub.counters.packets_sent.add(1);
-    state.add_gate(confirmation);
+    state.add_gate(confirmation.or_else(|| hub.plane.node.cluster()?.subscribe(std::iter::empty())));
     let mut held = Vec::new();
     let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
     if !state.machine.answer_unsubscribe(packet.packet_id, &codes, out) {

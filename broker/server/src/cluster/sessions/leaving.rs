@@ -4,8 +4,9 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use primer::journal::{Change, Draft};
 use primer_mqtt::ReasonCode;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::rows::Rows;
 use crate::{hub::Hub, limits::REPLICA_TURN, session::end};
 
 /// Returns true if another node answers and is not draining.
@@ -27,6 +28,7 @@ pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
     set_draining(hub, true);
+    let _a_stop_does_not_wait_for_long = timeout(patience, check_view(hub)).await;
     while has_successor(hub) && hub.replication.is_draining() {
         let mut is_drained = true;
         for session in hub.registry.all() {
@@ -47,8 +49,18 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     false
 }
 
+/// Waits until each node has answered or left the view. A dead node stays in the view for 0.8 s, with its copies.
+async fn check_view(hub: &Hub) {
+    let answers = Rows::lock(hub).and_then(|rows| rows.barrier([]));
+    if let Some((answers, cluster)) = answers.zip(hub.plane.node.cluster()) {
+        let _nodes_do_not_refuse_notices = answers.wait().await;
+        hub.replication.look(cluster, hub.plane.clock.now_ms());
+    }
+}
+
 /// Returns the reasons why a stop of the local node would make messages unavailable.
-pub(crate) fn objections(hub: &Hub) -> Vec<String> {
+pub(crate) async fn objections(hub: &Hub) -> Vec<String> {
+    check_view(hub).await;
     let mut all = Vec::new();
     if !has_successor(hub) {
         all.push("all other nodes are lost or draining".to_owned());

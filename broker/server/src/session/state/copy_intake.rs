@@ -143,6 +143,9 @@ impl SessionState {
             _ => self.hold_by_policy(hub, batch, held),
         };
         batch.dot = None;
+        if !decides && self.connected.is_some() {
+            self.pump(hub, batch.now_ms);
+        }
         self.schedule(hub);
         delivered
     }

@@ -135,6 +135,8 @@ impl SessionState {
         }
         if was_parking && (!replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position())) {
             self.unpark();
+            // A connection that is about to sleep looks at its output, and not at the queue.
+            self.pump(hub, hub.plane.clock.now_ms());
             self.wake();
         }
         self.count_dropped(hub); // also notifies the store
@@ -183,7 +185,7 @@ impl SessionState {
         self.schedule(hub);
     }
 
-    /// Records the messages that the queue has dropped. Expiry and the overflow at the first holder count for all
+    /// Records the messages that the queue has dropped. Expiry and overflow at the first holder count for all
     /// nodes; a full disk does not.
     #[cold]
     pub(super) fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
@@ -195,8 +197,10 @@ impl SessionState {
                 Left::Stub(stub) => stub.expires_at_ms,
             };
             let is_first = replica.messages.holders().first() == Some(&hub.replication.view().own);
-            match is_first && !is_evicted || now_ms > expires_at_ms {
+            match is_first && !is_evicted {
                 true => replica.messages.finish(position.0),
+                // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].
+                false if now_ms > expires_at_ms => drop(replica.messages.remove(position.0)),
                 false => {
                     replica.messages.lose(now_ms, position.0);
                     hub.counters.short.add(1);
