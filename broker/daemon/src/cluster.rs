@@ -28,13 +28,14 @@ pub(crate) enum Cluster {
     Join(Join),
     /// Let the running broker leave its cluster. The other nodes forget it.
     Leave(Only),
-    /// Delete what the cluster knows about a lost node, and the messages that wait for it.
+    /// Remove a lost node for good. The node is refused if it is switched on again.
     Forget(Forget),
     /// Show the zones with their nodes.
     Zones(Only),
-    /// Check that the broker may be stopped now: other nodes have copies of its sessions. Exits with 1 otherwise.
-    Ready(Only),
-    /// Hand the persistent sessions of the broker to the other nodes, and refuse such clients until the next start.
+    /// Check that a node may be stopped now: other nodes have its sessions and queues. Exits with 1 otherwise.
+    Ready(Ready),
+    /// Hand the sessions and queues of the broker to the other nodes, and refuse persistent sessions until the next
+    /// start.
     Drain(Only),
     /// End a `drain` without a restart.
     Resume(Only),
@@ -74,6 +75,18 @@ pub(crate) struct Join {
 pub(crate) struct Forget {
     /// Name or identifier of the node.
     node: String,
+    /// Let a forgotten node in again, with the messages on its disk. Needs the identifier.
+    #[arg(long)]
+    undo: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Ready {
+    /// Name or identifier of the node; by default, the broker that the command connects to.
+    node: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -93,10 +106,10 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
         }
         Cluster::Create(Create { target, .. }) => tell(&target, "create", &json!({}), created),
         Cluster::Status(Only { target }) => tell(&target, "status", &json!({}), status),
-        Cluster::Ready(Only { target }) => ready(&target),
+        Cluster::Ready(Ready { node, target }) => ready(&target, node),
         Cluster::Drain(Only { target }) => tell(&target, "drain", &json!({}), |data| {
             format!(
-                "the other nodes have all sessions: stop the broker, or run `primer cluster resume`\n{}",
+                "the other nodes have all sessions and queues: stop the broker, or run `primer cluster resume`\n{}",
                 only_here(data)
             )
         }),
@@ -115,7 +128,10 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             };
             format!("the broker has left the cluster{rest}\n")
         }),
-        Cluster::Forget(Forget { node, target }) => tell(&target, "forget", &json!({"node": node}), |data| {
+        Cluster::Forget(Forget { node, undo: true, target }) => {
+            tell(&target, "readmit", &json!({"node": node}), |_| "the node may be started again\n".to_owned())
+        }
+        Cluster::Forget(Forget { node, target, .. }) => tell(&target, "forget", &json!({"node": node}), |data| {
             format!("the cluster has forgotten the node {}\n", plain(text(&data["name"])))
         }),
     }
@@ -155,12 +171,20 @@ fn status(data: &Value) -> String {
         ("ADDRESSES", Align::Left),
     ]);
     for node in nodes(data) {
-        let state = match (text(&node["state"]), node["through"].as_str(), node["heard_ms_ago"].as_u64()) {
-            (state @ ("here" | "connected"), ..) if node["is_draining"] == true => format!("{state}, draining"),
+        let mut state = match (text(&node["state"]), node["through"].as_str(), node["heard_ms_ago"].as_u64()) {
             ("connected", Some(through), _) => format!("connected through {}", plain(through)),
             ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
             (state, ..) => state.to_owned(),
         };
+        for flag in ["draining", "full", "unsteady"]
+            .into_iter()
+            .filter(|flag| node["state"] != "lost" && node[format!("is_{flag}")] == true)
+        {
+            state = format!("{state}, {flag}");
+        }
+        if let Some(side) = node["clock"].as_str() {
+            state = format!("{state}, clock {}", plain(side));
+        }
 
         table.row(vec![
             plain(text(&node["name"])),
@@ -198,9 +222,9 @@ fn zones(data: &Value) -> String {
     table.print(None)
 }
 
-fn ready(target: &Target) -> anyhow::Result<()> {
+fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
     let mut control = Control::connect(target, &CONTROL)?;
-    let data = control.ask("ready", &json!({}))?;
+    let data = control.ask("ready", &node.map_or_else(|| json!({}), |node| json!({"node": node})))?;
     control.end()?;
     let is_ready = data["is_ready"] == true;
     control::print(target, &data, |data| {
@@ -212,7 +236,7 @@ fn ready(target: &Target) -> anyhow::Result<()> {
 
 fn only_here(data: &Value) -> String {
     match data["only_here"].as_u64() {
-        Some(count @ 1..) => format!("{count} messages in queues, or with a delay, have no copy at another node\n"),
+        Some(count @ 1..) => format!("{count} messages in local queues, or delayed before the cluster, have no copy\n"),
         _ => String::new(),
     }
 }
@@ -244,5 +268,14 @@ fn heals(data: &Value) -> String {
         row.extend(COUNTS.map(|(_, key)| heal[key].to_string()));
         table.row(row);
     }
-    table.print(None)
+    let mut shown = table.print(None);
+    for heal in heals {
+        for (queue, count) in heal["merged_by_queue"].as_object().into_iter().flatten() {
+            shown.push_str(&format!("{}: {count} messages merged into the queue {}\n", heal["id"], plain(queue)));
+        }
+        for conflict in heal["changed_on_both_sides"].as_array().into_iter().flatten() {
+            shown.push_str(&format!("{}: changed on both sides: {}\n", heal["id"], plain(&conflict.to_string())));
+        }
+    }
+    shown
 }

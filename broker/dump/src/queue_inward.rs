@@ -94,7 +94,9 @@ impl Inward {
     pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), Wrong> {
         const ONCE: &str = "a name of a queue, once in a dump";
         let of = &queue.name;
-        if let Err(error) = name::check(of) {
+        if let Err(error) = name::check(of)
+            && of != name::DELAYED
+        {
             return Err(wrong(format!("no queue is called {of:?}: {error}"), ONCE));
         }
         if self.queues.contains_key(&**of) {

@@ -35,6 +35,7 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
     for (key, value) in &state.entries {
         let taken = match (&**key, key.split_first()) {
             (queues::DEFINITION, _) => serde_json::from_slice(value).ok().map(|known| queue.definition = Some(known)),
+            (queues::REPLICA, _) => Some(()), // a restored queue is a new replica
             (queues::PAUSED, _) => {
                 queue.paused = true;
                 Some(())
@@ -97,7 +98,7 @@ fn deliveries(queue: &QueueState, group: &QueueState) -> Vec<(u64, u16)> {
 
 /// Returns the position of a message in the queue `name`, or `None` if the message's note is invalid.
 pub(super) fn place(name: &str, stored: &Stored<'_>) -> Option<QueuePlace> {
-    let queues::Note { priority, time_unix_ms, extra } = queues::read_note(stored.note)?;
+    let queues::Note { priority, time_unix_ms, extra, .. } = queues::read_note(stored.note)?;
     let text = |bytes: Box<[u8]>| Text(bytes);
     Some(QueuePlace {
         name: name.to_owned(),

@@ -57,6 +57,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
+            _ if key.first() == Some(&primer::journal::TABLE_STAMP) => {}
             _ => left_out += 1,
         }
     }

@@ -28,7 +28,7 @@ use crate::{
     cluster::{
         self,
         commands::ClusterCommands,
-        sessions::{leaving, reconcile, rows::Rows, turns},
+        sessions::{leaving, reconcile, rows::Rows},
     },
     front::{
         Front,
@@ -169,7 +169,7 @@ impl Broker {
         hub.plane.node.run()?;
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
-        turns::start(&hub);
+        cluster::start(&hub);
         hub.plane.node.run_cluster();
         prepare(&hub.plane.node);
         let (bound, awaited) = open_listeners(&hub)?;
@@ -217,6 +217,22 @@ impl Broker {
     #[must_use]
     pub fn node(&self) -> Node {
         self.hub.plane.node.clone()
+    }
+
+    /// Waits until another node says that an operator has removed this broker from the cluster. Returns a sentence for
+    /// the operator. The program should then stop the broker.
+    pub async fn removed(&self) -> String {
+        loop {
+            if let Some(cluster) = self.hub.plane.node.cluster() {
+                cluster.removed().await;
+                return format!(
+                    "this node was removed from its cluster. Start it with an empty data directory, or, to bring its \
+                     messages back, first run `primer cluster forget --undo {}` at another node",
+                    cluster.node()
+                );
+            }
+            sleep(Duration::from_secs(5)).await; // the broker may join later
+        }
     }
 
     /// Returns the endpoints to which clients connect.

@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{
-    face::Plane,
+    face::{Plane, name},
     journal::{Report, StoredMessage, Sync},
 };
 use primer_core::{
@@ -130,7 +130,7 @@ impl Hub {
         let node = Plane::new(&options.node);
         let queue_bounds = Arc::new(options.queue);
         Self {
-            replication: Replication::new(options.cluster.copies),
+            replication: Replication::new(options.cluster.node.redundancy.copies),
             options,
             queue_bounds,
             plane: node,
@@ -191,6 +191,11 @@ impl Hub {
     pub(crate) fn sync_of(&self, topic: &str) -> Option<Sync> {
         let rules = self.options.durability.iter();
         rules.filter(|(filter, _)| primer_core::topic::matches(filter, topic)).map(|(_, sync)| *sync).max()
+    }
+
+    /// Returns the number of delayed messages, with those of the cluster.
+    pub(crate) fn delayed(&self) -> usize {
+        self.plane.delayed.len() + self.plane.node.find_queue(name::DELAYED).map_or(0, |queue| queue.info().messages)
     }
 
     /// Returns the number of access changes so far.

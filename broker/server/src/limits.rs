@@ -250,5 +250,5 @@ pub(crate) const FETCH_TRIES_MAX: usize = 5;
 /// Number of runs of done messages in a report that shows that messages have expired all over a queue.
 pub(crate) const SCATTERED_RUNS_MIN: usize = 1_024;
 
-/// Part of the disk budget above which a node takes no copies, in percent. The rest is for new messages.
-pub(crate) const COPIES_DISK_PERCENT: u64 = 60;
+/// Maximum number of conflicts that the report of a partition names.
+pub(crate) const CONFLICTS_MAX: usize = 100;

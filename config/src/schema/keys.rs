@@ -380,13 +380,13 @@ const CLUSTER: &[Key] = &[
         "Site of the node. Copies go to another site if there is one.",
     )
     .flag("zone", "ZONE"),
-    Key::new("copies", Integer(1, 7), Value("2"), "Number of nodes that hold each message of a persistent session.")
+    Key::new("copies", Integer(1, 7), Value("2"), "Number of nodes that have a message before its acknowledgement.")
         .flag("copies", "N"),
     Key::new(
         "short",
-        Choice(&["accept", "reject"]),
+        Choice(&["accept", "wait", "reject"]),
         Value("accept"),
-        "Policy while too few nodes answer for all copies: accept messages and copy them later, or reject them.",
+        "Policy while too few nodes answer: acknowledge now and copy later, wait for the copies, or reject messages.",
     )
     .flag("short", "POLICY"),
     Key::new(
@@ -396,6 +396,30 @@ const CLUSTER: &[Key] = &[
         "Point at which the copy at a follower counts: in its memory, or after its next group commit.",
     )
     .flag("copy-sync", "WHEN"),
+    Key::new(
+        "topics_accept",
+        Filters,
+        Value(""),
+        "Topics whose messages for sessions have `short = accept`; overrides `short`.",
+    ),
+    Key::new(
+        "topics_wait",
+        Filters,
+        Value(""),
+        "Topics whose messages for sessions have `short = wait`; overrides `short`.",
+    ),
+    Key::new(
+        "topics_reject",
+        Filters,
+        Value(""),
+        "Topics whose messages for sessions have `short = reject`; overrides `short`.",
+    ),
+    Key::new(
+        "topics_copy_sync",
+        Filters,
+        Value(""),
+        "Topics whose messages for sessions have `copy_sync = group`; overrides `copy_sync`.",
+    ),
 ];
 
 const SYS: &[Key] = &[Key::new(

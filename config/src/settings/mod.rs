@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::ClusterOptions as NodeOptions;
+use primer::cluster::{ClusterOptions as NodeOptions, CopySync, Redundancy, Short};
 use primer_broker::{
     DataOptions, Options,
     cluster::{ClusterOptions, Invitation, Secret},
@@ -205,11 +205,17 @@ fn durability(effective: &Effective) -> Vec<(String, Sync)> {
         ("storage.topics_group", Sync::Group),
         ("storage.topics_each", Sync::Each),
     ];
-    let filters = lists.into_iter().flat_map(|(key, sync)| match effective.value(key) {
-        Some(Value::Texts(filters)) => filters.iter().map(|filter| (filter.clone(), sync)).collect(),
-        _ => Vec::new(),
-    });
-    filters.collect()
+    lists.into_iter().flat_map(|(key, sync)| filters(effective, key).map(move |filter| (filter, sync))).collect()
+}
+
+/// Values of `cluster.short`.
+const SHORT: [(&str, Short); 3] = [("accept", Short::Accept), ("wait", Short::Wait), ("reject", Short::Reject)];
+
+fn filters(effective: &Effective, key: &str) -> std::vec::IntoIter<String> {
+    match effective.value(key) {
+        Some(Value::Texts(filters)) => filters.clone().into_iter(),
+        _ => Vec::new().into_iter(),
+    }
 }
 
 fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
@@ -292,15 +298,29 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         addresses: texts("cluster.advertise"),
         seeds,
         is_first: false, // the broker knows
+        redundancy: Redundancy {
+            copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
+            short: SHORT
+                .into_iter()
+                .find(|(name, _)| effective.text("cluster.short") == Some(name))
+                .unwrap_or_default()
+                .1,
+            copy_sync: if effective.text("cluster.copy_sync") == Some("group") {
+                CopySync::Group
+            } else {
+                CopySync::Never
+            },
+        },
     };
+    let by_topic =
+        |(name, short)| filters(effective, &format!("cluster.topics_{name}")).map(move |filter| (filter, short));
     ClusterOptions {
         secret,
         is_remembered,
         bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),
         node,
-        copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
-        rejects_short: effective.text("cluster.short") == Some("reject"),
-        syncs_copies: effective.text("cluster.copy_sync") == Some("group"),
+        short_by_topic: SHORT.into_iter().flat_map(by_topic).collect(),
+        synced_topics: filters(effective, "cluster.topics_copy_sync").collect(),
     }
 }
 

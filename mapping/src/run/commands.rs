@@ -304,9 +304,10 @@ async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<
 }
 
 fn remembered(member: &Member, room: usize) -> Result<Value, String> {
-    let state = member.state.lock();
+    let all = member.table.entries(""); // up to date also while another node runs the rule
+    let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
     let (mut entries, mut bytes, mut left_out) = (Map::new(), SPARE, 0_usize);
-    for (key, value) in state.entries() {
+    for (key, value) in &all {
         let shown = state::shown(key, value);
         bytes += key.len() + shown.to_string().len();
         if bytes > room {
@@ -315,7 +316,7 @@ fn remembered(member: &Member, room: usize) -> Result<Value, String> {
             entries.insert(key.to_owned(), shown);
         }
     }
-    Ok(json!({"entries": entries, "left_out": left_out, "bytes": state.bytes()}))
+    Ok(json!({"entries": entries, "left_out": left_out, "bytes": size}))
 }
 
 async fn forget(shared: &Arc<Shared>, rule: &str) -> Result<Value, String> {

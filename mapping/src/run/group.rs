@@ -45,8 +45,9 @@ pub(crate) async fn run(
     // `at_most_once` would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();
     let mut watch = Watch::new();
+    let _shared_from_now_on = shared.node.shared_table(member.table.name());
     loop {
-        watch.look(&shared, &member).await;
+        watch.look(&shared, &member, &consumer).await;
         if backlog.is_empty() {
             backlog = tokio::select! {
                 biased;
@@ -58,6 +59,7 @@ pub(crate) async fn run(
                 break;
             }
         }
+        member.refresh(&shared.node);
         let before = backlog.len();
         let pause = step(&shared, &member, &mut backlog).await;
         watch.heard(&member, before - backlog.len().min(before));

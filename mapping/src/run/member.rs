@@ -36,7 +36,9 @@ pub(crate) struct Member {
     /// Time of the last log entry about a failure, in milliseconds of the node's clock.
     pub(crate) told_ms: AtomicU64,
     /// Offset from the node's clock to the total running time of the rule, in milliseconds.
-    earlier_ms: i128,
+    earlier_ms: Mutex<i128>,
+    /// [`Table::foreign_changes`] when the state was read.
+    read_at: AtomicU64,
     /// Notified when the rule is replaced by a new version.
     pub(crate) changed: Notify,
     rule: RwLock<Arc<Rule>>,
@@ -45,18 +47,11 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn new(node: &Node, rule: &Arc<Rule>) -> Self {
         let table = node.table(&format!("{STATE}{}", rule.id()));
-        let mut state = RuleState::new(rule.limits().state_keys, rule.limits().state_bytes);
-        let left_out = table.entries("").iter().filter(|(key, value)| !state.restore(key, value)).count();
-        if left_out > 0 {
-            tracing::warn!(
-                rule = rule.id(),
-                left_out,
-                "entries of the rule's state are beyond its limits, and left out"
-            );
-        }
+        let (read_at, state) = (table.foreign_changes().into(), read_state(&table, rule));
         Self {
             id: rule.id().into(),
-            earlier_ms: i128::from(state.running_ms()) - i128::from(node.clock().now_ms()),
+            earlier_ms: Mutex::new(offset_ms(node, &state)),
+            read_at,
             table,
             state: Mutex::new(state),
             stats: Counted::default(),
@@ -69,6 +64,18 @@ impl Member {
         }
     }
 
+    /// Takes over the state from the node that has run the rule so far. Returns false if nothing has changed.
+    pub(crate) fn refresh(&self, node: &Node) -> bool {
+        let changes = self.table.foreign_changes();
+        let has_changed = self.read_at.swap(changes, std::sync::atomic::Ordering::Relaxed) != changes;
+        if has_changed {
+            let state = read_state(&self.table, &self.rule());
+            *self.earlier_ms.lock() = offset_ms(node, &state);
+            *self.state.lock() = state;
+        }
+        has_changed
+    }
+
     /// Returns the current version of the rule.
     pub(crate) fn rule(&self) -> Arc<Rule> {
         Arc::clone(&self.rule.read())
@@ -76,7 +83,7 @@ impl Member {
 
     /// Returns the running time of the rule, added up over restarts, at a time of the node's clock.
     pub(crate) fn running_ms(&self, now_ms: u64) -> u64 {
-        u64::try_from(self.earlier_ms + i128::from(now_ms)).unwrap_or(0)
+        u64::try_from(*self.earlier_ms.lock() + i128::from(now_ms)).unwrap_or(0)
     }
 
     /// Returns true if each message is delivered to the rule at most once.
@@ -156,7 +163,7 @@ impl Member {
     /// Clears the state of the rule. Returns the number of removed entries.
     pub(crate) fn forget(&self) -> usize {
         let mut state = self.state.lock();
-        let keys: Vec<String> = state.entries().map(|(key, _)| key.to_owned()).collect();
+        let keys: Vec<String> = self.table.entries("").into_iter().map(|(key, _)| key).collect();
         state.clear();
         for key in &keys {
             if let Err(error) = self.table.set(key, None) {
@@ -180,4 +187,17 @@ impl Member {
             tracing::warn!(rule = &*self.id, failures, "a rule fails: {why}");
         }
     }
+}
+
+fn read_state(table: &Table, rule: &Rule) -> RuleState {
+    let mut state = RuleState::new(rule.limits().state_keys, rule.limits().state_bytes);
+    let left_out = table.entries("").iter().filter(|(key, value)| !state.restore(key, value)).count();
+    if left_out > 0 {
+        tracing::warn!(rule = rule.id(), left_out, "entries of the rule's state are beyond its limits, and left out");
+    }
+    state
+}
+
+fn offset_ms(node: &Node, state: &RuleState) -> i128 {
+    i128::from(state.running_ms()) - i128::from(node.clock().now_ms())
 }

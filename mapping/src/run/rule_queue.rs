@@ -87,7 +87,11 @@ impl RuleQueue {
         let options = GroupOptions { mode: self.mode, ..queue.definition().group() };
         let group = queue.group_with(&self.group, options, self.from_now)?;
         let prefetch = u32::try_from(BATCH_MAX).unwrap_or(u32::MAX);
-        group.consume_with(ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) })
+        group.consume_with(ConsumeOptions {
+            keeps_leases: true,
+            is_exclusive: true,
+            ..ConsumeOptions::prefetch(prefetch)
+        })
     }
 
     /// Returns the queue. The rule's own queue gets the current definition of the rule.

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer::face::Product;
+use primer::{Consumer, face::Product};
 
 use super::{
     Shared, convert,
@@ -69,7 +69,7 @@ impl Watch {
     }
 
     /// Calls the rule for all silent topics, if a check is due.
-    pub(crate) async fn look(&mut self, shared: &Arc<Shared>, member: &Arc<Member>) {
+    pub(crate) async fn look(&mut self, shared: &Arc<Shared>, member: &Arc<Member>, consumer: &Consumer) {
         if Instant::now() < self.look_at {
             return;
         }
@@ -77,6 +77,13 @@ impl Watch {
         if rule.silence().is_none() {
             self.look_at = Instant::now() + IDLE;
             return;
+        }
+        if !consumer.is_active() {
+            (self.first, self.look_at) = (None, Instant::now() + COUNT_AGAIN);
+            return;
+        }
+        if member.refresh(&shared.node) {
+            self.first = None;
         }
         let (left, running_ms) = *self.first.get_or_insert_with(|| {
             let left = RuleQueue::of(&rule).map_or(0, |place| place.deliverable(&shared.node));

@@ -25,6 +25,7 @@ mod line;
 mod lookup;
 pub mod name;
 mod peek;
+mod replicated;
 mod sticky;
 mod stored;
 mod trim;
@@ -76,6 +77,17 @@ pub enum Overflow {
     DeadLetter,
 }
 
+/// Role of a queue among its replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Deals to all groups. The role of a queue without replicas.
+    Home,
+    /// Deals to at-least-once groups only, because the former home may still be dealing.
+    Successor,
+    /// Neither deals nor trims.
+    Follower,
+}
+
 /// Bounds and policies of a queue. [`Queue::set_terms`] changes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
@@ -99,11 +111,11 @@ pub struct GroupId(u8);
 
 /// Identifier of a consumer in its group; never reused in a queue's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConsumerId(u32);
+pub struct ConsumerId(pub u32);
 
 /// Identifier of a lease. A verdict for an ended lease does not affect the next lease of the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LeaseId(u64);
+pub struct LeaseId(pub u64);
 
 /// Reason why a message ended. The names are those of the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -248,6 +260,7 @@ pub struct Queue<T> {
     due: BTreeMap<u64, u64>,
     dedupe: Option<Box<Dedupe>>,
     is_paused: bool,
+    role: Role,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
     /// True if the removal of a message has freed a key of a group since the last pass of [`Queue::deal`].
@@ -277,6 +290,7 @@ impl<T: Content> Queue<T> {
             due: BTreeMap::new(),
             dedupe: None,
             is_paused: false,
+            role: Role::Home,
             holds: 0,
             has_freed: false,
             counts: Counts {
@@ -322,10 +336,23 @@ impl<T: Content> Queue<T> {
             self.end(known.0, Fate::Void);
         }
         let cost = item.cost();
-        if !self.has_room(cost) && !self.make_room(now_ms, cost) {
+        if !self.has_room(cost) && !self.is_trimmed_elsewhere() && !self.make_room(now_ms, cost) {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
+        Ok(Pushed::New(self.push_accepted(now_ms, priority, due_ms, id, item), Accepted::new()))
+    }
+
+    /// Appends a message regardless of watermarks and duplicates, because another node has accepted the message.
+    #[inline]
+    pub fn push_accepted(
+        &mut self,
+        now_ms: u64,
+        priority: u8,
+        due_ms: Option<u64>,
+        id: Option<&[u8]>,
+        item: T,
+    ) -> Position {
         let position = self.next;
         self.next += 1;
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(item.expires_at_ms());
@@ -337,7 +364,7 @@ impl<T: Content> Queue<T> {
         }
         self.insert(priority, Entry::hot(position, item));
         self.counts.pushed += 1;
-        Ok(Pushed::New(Position(position), Accepted::new()))
+        Position(position)
     }
 
     /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes. Removes

@@ -22,6 +22,8 @@ pub enum Frame<V, C> {
     /// All further frames of the sender come on this path. Frames on other paths are ignored until a switch with a
     /// higher number.
     Switch(u64),
+    /// Only frame to a node that an operator has removed from the cluster. Concerns the driver alone.
+    Removed,
     /// Sign of life.
     Beat {
         /// Number of times that the sender has received anything from the receiver. A change means that both directions

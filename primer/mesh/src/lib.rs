@@ -9,6 +9,7 @@ pub mod frame;
 pub mod id;
 pub mod limits;
 pub mod mesh;
+pub mod queue;
 pub mod replica;
 pub mod routes;
 pub mod wire;

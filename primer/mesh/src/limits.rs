@@ -89,3 +89,30 @@ pub const PARKING_GAP_MAX: u64 = 1 << 16;
 /// Maximum number of runs of one actor in a report of progress, and in the store. Further runs are messages that have
 /// expired in the middle of a queue, as each node finds by itself.
 pub const RUNS_PER_ACTOR_MAX: usize = 2 * DONE_RUNS_MAX;
+
+/// Size above which an update about a queue gets no further message, in bytes: 256 KiB.
+pub const PAGE_BYTES_MAX: usize = 256 << 10;
+
+/// Maximum size of the unconfirmed messages of one queue for one node, in bytes: 1 MiB. Leaves the link to others.
+pub const WINDOW_BYTES_MAX: usize = 1 << 20;
+
+/// Time for which publishers wait for a node that lacks older messages of a queue, in milliseconds.
+pub const BACKLOG_PATIENCE_MS: u64 = 1_000;
+
+/// Time after which a replica of a queue asks again for messages that it has refused or lost, in milliseconds.
+pub const REFUSAL_MS: u64 = 1_000;
+
+/// Time for which a home waits for the leases of its consumers before it hands a queue over, in milliseconds.
+pub const HAND_OVER_MS: u64 = 1_000;
+
+/// Maximum number of former actors, and of removed groups, that the replica of a queue remembers.
+pub const FORMER_MAX: usize = 256;
+
+/// Time within which a node that falls silent twice becomes unsteady, in milliseconds: 5 minutes.
+pub const FLAPPING_MS: u64 = 300_000;
+
+/// Time for which an unsteady node has to answer without a break to be trusted again, in milliseconds.
+pub const UNSTEADY_MS: u64 = 30_000;
+
+/// Time for which a publisher waits for an unsteady node, in milliseconds. The wait ends within twice that time.
+pub const UNSTEADY_PATIENCE_MS: u64 = 100;

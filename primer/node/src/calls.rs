@@ -10,12 +10,13 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-
 use primer_core::address::REPLY;
+use tokio::sync::oneshot;
 
 use crate::{
     Node,
+    cluster::NodeId,
+    inner::Inner,
     message::Message,
     queue::{Envelope, PushError, Queue},
 };
@@ -80,7 +81,8 @@ impl Queue {
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
         let calls = &self.node().inner.calls;
         let number = calls.next.fetch_add(1, Ordering::Relaxed);
-        let topic: Box<str> = format!("{REPLY}{:x}-{number}", self.node().inner.clock.unix_ms()).into();
+        let node = self.node().cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
+        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", self.node().inner.clock.unix_ms()).into();
         let (tell, told) = oneshot::channel();
         calls.waiting.lock().insert(topic.clone(), tell);
         let waiting = Waiting { calls, topic };
@@ -107,8 +109,12 @@ pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
     let _nobody_waits = node.publish_now(&message, None);
 }
 
-/// Passes a message published to a response topic to its waiting call.
-pub(crate) fn deliver(calls: &Calls, message: &primer_core::message::Message, unix_ms: u64) -> bool {
-    let item = crate::queue::item::Item::plain(message.clone(), unix_ms);
-    calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
+/// Passes a message published to a response topic to its waiting call, at the node that the topic names.
+pub(crate) fn deliver(inner: &Inner, message: &primer_core::message::Message) -> bool {
+    let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
+    if let Some((cluster, node)) = inner.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
+        return cluster.try_send(node, message).is_some();
+    }
+    let item = crate::queue::item::Item::plain(message.clone(), inner.clock.unix_ms());
+    inner.calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
 }

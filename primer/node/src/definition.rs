@@ -10,7 +10,10 @@ use primer_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::clock::millis;
+use crate::{
+    clock::millis,
+    cluster::{CopySync, Redundancy, Short},
+};
 
 /// Policy for new messages when a queue is at its high watermark.
 ///
@@ -151,6 +154,18 @@ pub struct Definition {
     pub sync: Keeping,
     /// Topic filters. A message published to a matching topic is also pushed into the queue. Default: none.
     pub bind: Vec<String>,
+    /// True if each node of a cluster has a separate queue with this name, without copies. Default: false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+    /// Number of nodes that have a message before its acknowledgement, at least 1. Default: as the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<usize>,
+    /// Treatment of a message with fewer copies. Default: as the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub short: Option<Short>,
+    /// Moment at which a copy counts. Default: as the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_sync: Option<CopySync>,
 }
 
 impl Default for Definition {
@@ -171,6 +186,10 @@ impl Default for Definition {
             key: KeyOf::Nothing,
             sync: Keeping::Group,
             bind: Vec::new(),
+            local: false,
+            copies: None,
+            short: None,
+            copy_sync: None,
         }
     }
 }
@@ -225,6 +244,12 @@ impl Definition {
         if self.at_most_once && self.deliveries_max == 1 {
             return wrong("deliveries_max", "with at_most_once nothing is delivered twice: leave it out");
         }
+        if self.copies == Some(0) {
+            return wrong("copies", "the number includes the publisher's node, and is at least 1");
+        }
+        if self.local && self.copies.is_some_and(|copies| copies > 1) {
+            return wrong("copies", "a local queue has no copies: leave out `copies` or `local`");
+        }
         for filter in &self.bind {
             if let Err(error) = topic::check_filter(filter) {
                 return wrong("bind", &format!("{filter:?} is no topic filter: {error}"));
@@ -234,6 +259,14 @@ impl Definition {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {
+        Redundancy {
+            copies: self.copies.unwrap_or(of_cluster.copies),
+            short: self.short.unwrap_or(of_cluster.short),
+            copy_sync: self.copy_sync.unwrap_or(of_cluster.copy_sync),
+        }
     }
 
     pub(crate) fn terms(&self, is_dead: bool) -> Terms {
@@ -305,6 +338,17 @@ impl Patterns {
 
     /// Returns the definition for a name, and true if a pattern matches the name.
     pub(crate) fn of(&self, name: &str) -> (Definition, bool) {
+        if name == name::DELAYED {
+            return (
+                Definition {
+                    deliveries_max: 0,
+                    group_expiry: None,
+                    bytes_max: usize::MAX / 2,
+                    ..Definition::default()
+                },
+                false,
+            );
+        }
         let closest = name::closest(self.0.iter().map(|(pattern, _)| &**pattern), name);
         let known = closest.and_then(|closest| self.0.iter().find(|(pattern, _)| **pattern == *closest));
         match known {

@@ -20,7 +20,7 @@ pub use crate::{
     message::QUEUE_PROPERTIES,
     plane::{NodeOptions, Plane},
     publish::Face,
-    queue::{FoundQueues, Offered, Offering, Sent},
+    queue::{FoundQueues, Offered, Offering, Sent, cluster::replicator::QueueCopies},
     retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
     room::Holder,
     routes::{Routes, SubscriberKey},
@@ -103,7 +103,7 @@ impl Node {
 
     /// Passes an answer from a face to the waiting call. Returns true if the call still waited.
     pub fn answer(&self, message: &primer_core::message::Message) -> bool {
-        crate::calls::deliver(&self.inner.calls, message, self.inner.clock.unix_ms())
+        crate::calls::deliver(&self.inner, message)
     }
 
     /// Restores the queues of the store before anything is pushed. For faces, which open the store themselves.
@@ -112,6 +112,14 @@ impl Node {
         if let Some(journal) = self.inner.journal() {
             found.restore(&self.inner, journal, state);
         }
+    }
+
+    /// Returns the queue in which a face keeps delayed publishes while the node is in a cluster.
+    ///
+    /// # Errors
+    /// Fails if the node has too many queues.
+    pub fn delayed_queue(&self) -> Result<queue::Queue, QueueError> {
+        Ok(queue::Queue::new(self.clone(), self.inner.registry.get_or_add(name::DELAYED)?))
     }
 
     /// Returns the number of queues that can still be created.

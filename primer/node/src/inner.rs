@@ -16,7 +16,7 @@ use crate::{
     ingress::Ingress,
     journal::Journal,
     publish::Face,
-    queue::{PendingDeadLetters, Registry, Timers},
+    queue::{PendingDeadLetters, Registry, Timers, cluster::replicator::Replicator},
     subscription::Subscriptions,
     table::Tables,
 };
@@ -40,6 +40,7 @@ pub(crate) struct Inner {
     runtime: OnceLock<tokio::runtime::Handle>,
     cluster: OnceLock<Cluster>,
     pub(crate) commons: Commons,
+    pub(crate) replicator: Arc<Replicator>,
     is_stopping: AtomicBool,
 }
 
@@ -62,6 +63,7 @@ impl Inner {
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
             commons: Commons::default(),
+            replicator: Arc::default(),
             is_stopping: AtomicBool::new(false),
         }
     }

@@ -16,12 +16,20 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use primer_core::address::REPLY;
+
 use crate::{
-    cluster::{Arrived, Cluster, ClusterOptions, Stamp, Transport, host::Host},
+    calls,
+    cluster::{
+        Arrived, Audience, Cluster, ClusterOptions, NodeId, Stamp, Transport,
+        host::{Departure, Host},
+    },
     common_values::CommonValues,
     drops::Reason,
     inner::Inner,
     node::Node,
+    queue::cluster::replicator,
+    table,
 };
 
 /// Table of the node with the state of the cluster that outlives the process.
@@ -42,8 +50,10 @@ impl Node {
     /// [`run_cluster`](Self::run_cluster).
     pub fn prepare_to_join(&self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
         let host = Box::new(Joined(Arc::downgrade(&self.inner)));
+        let redundancy = options.redundancy;
         let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
         self.inner.join(cluster.clone());
+        self.replicate_queues(&cluster, redundancy);
         let _nobody_waits = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
         cluster
     }
@@ -56,6 +66,8 @@ impl Node {
         let Some(cluster) = self.cluster() else { return };
         let all = self.inner.commons.all();
         all.into_iter().for_each(|(table, values)| self.announce(cluster, table, &*values));
+        self.announce_tables();
+        self.run_replication(cluster);
         let node = self.clone();
         cluster.run(async move {
             if !node.sync().await {
@@ -129,6 +141,13 @@ impl Node {
 
     /// Passes a value of the cluster to its component.
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
+        if let Some((name, key)) = key.split_once('\0').filter(|_| table == table::ROWS) {
+            self.table(name).take_row(key);
+            if name == replicator::DELETED {
+                self.follow_deletion(key); // a queue without a definition of its own has no other row
+            }
+            return;
+        }
         let commons = &self.inner.commons;
         let _in_order = commons.changing();
         let (Some(values), Some((value, stamp))) = (commons.get(table), cluster.value(table, key)) else { return };
@@ -159,8 +178,21 @@ fn read_note(value: &[u8]) -> Option<(Stamp, bool)> {
 struct Joined(Weak<Inner>);
 
 impl Host for Joined {
-    fn deliver(&self, cluster: &Cluster, messages: Vec<Arrived>) {
+    fn deliver(&self, cluster: &Cluster, mut messages: Vec<Arrived>) {
         let Some(inner) = self.0.upgrade() else { return };
+        let is_for = |one: &Arrived, prefix| {
+            one.audience == Audience::default() && one.forwarded.message.topic().starts_with(prefix)
+        };
+        messages
+            .extract_if(.., |one| is_for(one, replicator::TOPIC))
+            .for_each(|packet| inner.replicator.receive(packet));
+        for Arrived { forwarded, reply_to, .. } in messages.extract_if(.., |one| is_for(one, REPLY)) {
+            calls::deliver(&inner, &forwarded.message);
+            cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
+        }
+        if messages.is_empty() {
+            return;
+        }
         if let Some(face) = inner.face() {
             return face.deliver(messages);
         }
@@ -180,7 +212,22 @@ impl Host for Joined {
 
     fn change_nodes(&self) {
         if let Some(inner) = self.0.upgrade() {
+            inner.replicator.change_nodes();
             inner.face().into_iter().for_each(|face| face.change_nodes());
+        }
+    }
+
+    fn departure(&self, node: NodeId) -> Option<Departure> {
+        let value = self.0.upgrade()?.tables.value(replicator::REMOVED, &node.to_string())?;
+        [Departure::Replaced, Departure::Removed].into_iter().find(|one| *value == [*one as u8])
+    }
+
+    fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
+        let Some(table) = self.0.upgrade().map(|inner| Node { inner }.shared_table(replicator::REMOVED)) else {
+            return;
+        };
+        if let Err(error) = table.set(&node.to_string(), departure.map(|one| vec![one as u8]).as_deref()) {
+            tracing::warn!("Cannot record that the node {node} is gone: {error}");
         }
     }
 

@@ -25,7 +25,7 @@ pub use primer_storage::{
 };
 
 pub use crate::clock::Stamp;
-pub use crate::table::{read_table_name, table_name};
+pub use crate::table::{TABLE_STAMP, read_table_name, table_name};
 use crate::{budget::Budget, clock::Clock};
 
 /// Internal queue of the node, for its retained or its delayed messages.
@@ -176,6 +176,13 @@ impl Journal {
     pub fn admits_kept(&self, budget: &Budget) -> Result<(), Refused> {
         self.admits()?;
         if budget.lacks_disk_to_keep(self.store.taken_of_room()) { Err(Refused::DiskFull) } else { Ok(()) }
+    }
+
+    /// Returns true if the store has used more than `percent` of its disk limit.
+    #[must_use]
+    pub fn is_above(&self, percent: u64) -> bool {
+        let (taken, room) = self.store.taken_of_room();
+        taken > room / 100 * percent
     }
 
     /// Returns true while the disk refuses all writes. A confirmation to a client then covers memory alone, or has to

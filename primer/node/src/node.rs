@@ -189,8 +189,9 @@ impl Node {
     /// Fails if the name or the definition is invalid, the queue exists with another definition, or the node has too
     /// many queues.
     pub fn create_queue(&self, name: &str, definition: Definition) -> Result<Queue, QueueError> {
-        let shared_queue = self.inner.registry.make(&self.inner, name, definition)?;
-        Ok(Queue::new(self.clone(), shared_queue))
+        let queue = Queue::new(self.clone(), self.inner.registry.make(&self.inner, name, definition)?);
+        queue.share_definition();
+        Ok(queue)
     }
 
     /// Returns the queue with this name, if the queue exists.
@@ -239,7 +240,7 @@ impl Node {
     /// # Errors
     /// Fails if the queue does not exist.
     pub fn delete_queue(&self, name: &str) -> Result<usize, QueueError> {
-        self.inner.registry.remove(&self.inner, name)
+        self.delete_everywhere(name)
     }
 
     /// Returns the node's clock.
@@ -283,14 +284,19 @@ impl Node {
             SharedQueue::close_inboxes(&shared_queue);
         }
         self.inner.subscriptions.close();
+        if self.inner.replicator.is_on() {
+            self.end_replication();
+        }
     }
 
     /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
     /// acknowledged for up to `deadline`. Then the store is closed. Returns the number of messages that consumers had
-    /// not settled by then; a node with a data directory delivers them again after the next start.
+    /// not settled by then; a node with a data directory delivers them again after the next start. In a cluster, the
+    /// node first hands its queues to the other nodes, within the same deadline.
     pub async fn shutdown(&self, deadline: Duration) -> usize {
-        self.begin_stop();
         let end = tokio::time::Instant::now() + deadline;
+        self.hand_over_queues(deadline).await;
+        self.begin_stop();
         let mut leased = self.leased();
         while leased > 0 && tokio::time::Instant::now() < end {
             tokio::time::sleep(Duration::from_millis(5)).await;

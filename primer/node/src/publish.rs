@@ -13,7 +13,7 @@ use primer_core::{
 
 use crate::{
     calls,
-    cluster::{Arrived, Forwarded},
+    cluster::{Arrived, Forwarded, Receivers},
     drops::Reason,
     ingress::{Admission, Product},
     message::{Message, MessageError},
@@ -210,13 +210,17 @@ impl Node {
         let cluster = self.cluster().filter(|cluster| cluster.has_routes());
         for (message, sent) in messages {
             if is_answer(message) {
-                reached |= calls::deliver(&inner.calls, message, unix_ms);
+                reached |= calls::deliver(inner, message);
                 continue;
             }
             reached |= inner.subscriptions.deliver(message, unix_ms, &inner.drops);
             if let Some(cluster) = cluster {
                 let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
-                let _the_program_does_not_wait = cluster.publish(&[forwarded], &mut wakers);
+                if let (Some(Receivers::Awaited(sent)), Some(along)) =
+                    (cluster.publish(&[forwarded], &mut wakers).pop(), &mut along)
+                {
+                    along.confirmations.push(sent);
+                }
             }
         }
         wakers.into_iter().for_each(Waker::wake);

@@ -2,13 +2,15 @@
 //! entirely in memory and part of each snapshot of the store's state, so tables suit cursors, settings and counters.
 //!
 //! The store represents a table as a queue without messages. The queue's name is `t` and the name of the table, and its
-//! entries are those of the table.
+//! entries are those of the table. In a cluster, each entry of a shared table has a second entry with the time of its
+//! change, whose key begins with [`TABLE_STAMP`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
 use crate::{
+    cluster::Stamp,
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::Node,
@@ -25,6 +27,10 @@ pub const TABLE_BYTES_MAX: usize = 8 << 20;
 
 /// First byte of a table's name in the store.
 const TABLE: u8 = b't';
+/// First byte of the key of a stamp in the store. No key of UTF-8 begins so.
+pub const TABLE_STAMP: u8 = 0xFF;
+/// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
+pub(crate) const ROWS: &str = "tables";
 
 /// Returns the name of a table in the store.
 #[must_use]
@@ -66,6 +72,10 @@ struct Shared {
 struct Content {
     entries: BTreeMap<Box<str>, Box<[u8]>>,
     bytes: usize,
+    is_shared: bool,
+    stamps: BTreeMap<Box<str>, Stamp>,
+    /// Number of changes that other nodes have made.
+    foreign_changes: u64,
 }
 
 /// Tables of a node by name.
@@ -122,6 +132,11 @@ impl Node {
 }
 
 impl Tables {
+    /// Returns a value without creating its table.
+    pub(crate) fn value(&self, table: &str, key: &str) -> Option<Box<[u8]>> {
+        self.0.lock().get(table)?.content.lock().entries.get(key).cloned()
+    }
+
     fn get_or_make(&self, inner: &Inner, name: &str) -> Arc<Shared> {
         let mut tables = self.0.lock();
         if let Some(known) = tables.get(name) {
@@ -147,6 +162,10 @@ impl Tables {
             for (key, value) in &known.entries {
                 if let Ok(key) = std::str::from_utf8(key) {
                     content.set(key, Some(value));
+                } else if let Some((&TABLE_STAMP, key)) = key.split_first()
+                    && let (Ok(key), Some((stamp, _))) = (std::str::from_utf8(key), Stamp::read(value))
+                {
+                    content.stamps.insert(key.into(), stamp);
                 }
             }
             let shared = Shared { name: name.into(), id: Some(id), content: Mutex::new(content) };
@@ -202,6 +221,7 @@ impl Table {
             draft.change(self.change(key, value)?);
             Some(journal.store().submit(draft))
         });
+        self.share(key, value);
         Ok(PutReceipt { node: self.node.clone(), commit })
     }
 }
@@ -253,5 +273,87 @@ impl Table {
     /// Sets an entry in memory only. The caller writes the change to the store.
     pub fn take_in(&self, key: &str, value: Option<&[u8]>) {
         self.shared.content.lock().set(key, value);
+    }
+}
+
+/// # In a cluster
+impl Node {
+    /// Returns a table that is the same at all nodes of a cluster. The last change of each entry counts. Changes reach
+    /// the other nodes at once, and nobody waits for that.
+    #[must_use]
+    pub fn shared_table(&self, name: &str) -> Table {
+        let table = self.table(name);
+        if !std::mem::replace(&mut table.shared.content.lock().is_shared, true) {
+            table.announce();
+        }
+        table
+    }
+
+    /// Tells the cluster about the entries of all shared tables.
+    pub(crate) fn announce_tables(&self) {
+        let all: Vec<Arc<Shared>> = self.inner.tables.0.lock().values().cloned().collect();
+        all.into_iter().for_each(|shared| Table { node: self.clone(), shared }.announce());
+    }
+}
+
+impl Table {
+    /// Returns a number that rises whenever another node has changed an entry.
+    #[must_use]
+    pub fn foreign_changes(&self) -> u64 {
+        self.shared.content.lock().foreign_changes
+    }
+
+    /// Tells the other nodes about a local change of a shared table.
+    pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
+        if let Some(cluster) = self.node.cluster().filter(|_| self.shared.content.lock().is_shared) {
+            cluster.put(ROWS, &self.row_key(key), value, cluster.next_stamp());
+            self.take_row(key);
+        }
+    }
+
+    /// Takes over the cluster's value of an entry, and stores its stamp.
+    pub(crate) fn take_row(&self, key: &str) {
+        let mut content = self.shared.content.lock();
+        let Some((value, stamp)) = self.node.cluster().and_then(|cluster| cluster.value(ROWS, &self.row_key(key)))
+        else {
+            return;
+        };
+        let (mut draft, stamp) = (Draft::default(), value.as_ref().map(|_| stamp));
+        if content.entries.get(key) != value.as_ref() {
+            content.set(key, value.as_deref());
+            content.foreign_changes += 1;
+            self.change(key, value.as_deref()).into_iter().for_each(|change| draft.change(change));
+        }
+        let before = match stamp {
+            Some(stamp) => content.stamps.insert(key.into(), stamp),
+            None => content.stamps.remove(key),
+        };
+        if let Some((queue, journal)) =
+            self.shared.id.zip(self.node.journal()).filter(|_| before != stamp || !draft.is_empty())
+        {
+            let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
+            draft.change(match stamp {
+                Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
+                None => Change::Remove { queue, key },
+            });
+            journal.store().note(draft);
+        }
+    }
+
+    fn announce(&self) {
+        let Some(cluster) = self.node.cluster() else { return };
+        let content = self.shared.content.lock();
+        let stamp = |key| content.stamps.get(key).copied().or(content.is_shared.then(|| cluster.first_stamp()));
+        let rows: Vec<_> = content
+            .entries
+            .iter()
+            .filter_map(|(key, value)| Some((stamp(key)?, self.row_key(key), value.clone())))
+            .collect();
+        drop(content);
+        rows.into_iter().for_each(|(stamp, key, value)| cluster.put(ROWS, &key, Some(&value), stamp));
+    }
+
+    fn row_key(&self, key: &str) -> String {
+        format!("{}\0{key}", self.shared.name)
     }
 }

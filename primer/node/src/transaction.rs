@@ -6,12 +6,16 @@
 //! before they are durable, and a transaction that acknowledges them waits until they are.
 //!
 //! The parts of a transaction that concern queues in memory take effect at once.
+//!
+//! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
+//! acknowledged messages can be delivered again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_core::{address::queue_topic, message::Message as Stored, queue::Position};
 
 use crate::{
+    cluster::Confirmation,
     drops::{Reason, reason_of},
     ingress::Product,
     journal::{CommitId, Draft, Move, Ticket, Whereabouts},
@@ -30,6 +34,8 @@ const ROUNDS_MAX: usize = 5_000;
 pub struct Along {
     /// Changes to write.
     pub draft: Draft,
+    /// Answers of other nodes that the commit waits for.
+    pub confirmations: Vec<Arc<Confirmation>>,
     told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
 }
 
@@ -48,6 +54,7 @@ impl Along {
     fn append(&mut self, other: Self) {
         self.draft.append(other.draft);
         self.told.extend(other.told);
+        self.confirmations.extend(other.confirmations);
     }
 }
 
@@ -220,6 +227,11 @@ impl Transaction {
         Ok(())
     }
 
+    /// Returns the changes of a face that join the commit.
+    pub const fn along(&mut self) -> &mut Along {
+        &mut self.along
+    }
+
     /// Returns true if the transaction is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -255,15 +267,29 @@ impl Transaction {
         let acked = std::mem::take(&mut self.acked);
         let pushed = std::mem::take(&mut self.pushed);
         let_go(&node, &pushed);
+        let mut elsewhere = std::mem::take(&mut self.along.confirmations);
+        if node.inner.replicator.is_on() {
+            elsewhere
+                .extend(by_queue(&pushed).filter_map(|(queue, all)| queue.await_copies(&node.inner, all.len() as u64)));
+        }
         if let (Some(commit), Some(journal)) = (commit, node.inner.journal())
             && !journal.store().ended(commit).await
         {
             end_refused(&node, &pushed);
             return Err(NotCommitted { deliveries: acked });
         }
+        // Other nodes get the results before they learn that the sources are done.
+        for confirmation in elsewhere {
+            let _the_results_are_durable_here = confirmation.wait().await;
+        }
+        let entries: BTreeMap<_, _> =
+            self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();
+        for ((_, key), (table, value)) in entries {
+            table.take_in(key, value.as_deref());
+            table.share(key, value.as_deref());
+        }
         Delivery::ack_all(acked);
         node.inner.drops.add(Reason::RejectedByConsumer, self.ended);
-        self.entries.drain(..).for_each(|(table, key, value)| table.take_in(&key, value.as_deref()));
         Ok(())
     }
 }
@@ -408,16 +434,19 @@ fn end_refused(node: &Node, pushed: &[Pushed]) {
 
 /// Lets the queues deliver again.
 fn let_go(node: &Node, pushed: &[Pushed]) {
-    for (shared_queue, holds) in by_queue(pushed).filter(|(_, holds)| *holds > 0) {
-        shared_queue.let_go(&node.inner, holds);
+    for (shared_queue, all) in by_queue(pushed) {
+        let held: Vec<Position> = all.iter().filter(|one| one.is_held).map(|one| one.position).collect();
+        if !held.is_empty() {
+            shared_queue.let_go(&node.inner, &held);
+        }
     }
 }
 
-/// Returns the queues, each with its number of holds.
-fn by_queue(pushed: &[Pushed]) -> impl Iterator<Item = (&Arc<SharedQueue>, usize)> {
-    let mut queues: BTreeMap<QueueKey, (&Arc<SharedQueue>, usize)> = BTreeMap::new();
+/// Returns the queues, each with its messages.
+fn by_queue(pushed: &[Pushed]) -> impl Iterator<Item = (&Arc<SharedQueue>, Vec<&Pushed>)> {
+    let mut queues: BTreeMap<QueueKey, (&Arc<SharedQueue>, Vec<&Pushed>)> = BTreeMap::new();
     for one in pushed {
-        queues.entry(one.shared_queue.key).or_insert((&one.shared_queue, 0)).1 += usize::from(one.is_held);
+        queues.entry(one.shared_queue.key).or_insert((&one.shared_queue, Vec::new())).1.push(one);
     }
     queues.into_values()
 }

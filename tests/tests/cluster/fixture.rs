@@ -255,3 +255,98 @@ pub(crate) fn expect_numbers(client: &mut Client, numbers: Range<u32>) {
 pub(crate) fn await_ready(node: &Broker) {
     eventually("the node may be stopped", || primer(node, &["cluster", "ready"]).status.success());
 }
+
+/// Connects a client, and subscribes at QoS 1.
+#[track_caller]
+pub(crate) fn worker(node: &Broker, filter: &str) -> Client {
+    let mut client = Client::v5(node.addr(), "");
+    assert_eq!(client.subscribe(filter, 1), 1);
+    client
+}
+
+/// Returns a node's figures of a queue; null if the node does not have the queue.
+pub(crate) fn queue_info(node: &Broker, queue: &str) -> Value {
+    serde_json::from_slice(&primer(node, &["queue", "info", queue, "--json"]).stdout).unwrap_or_default()
+}
+
+/// Waits until a queue has so many messages at a node.
+#[track_caller]
+pub(crate) fn await_messages(node: &Broker, queue: &str, count: u32) {
+    eventually(&format!("{count} messages in {queue}"), || queue_info(node, queue)["messages"] == count);
+}
+
+/// Returns the number of the node that deals the messages of a queue.
+#[track_caller]
+pub(crate) fn home_of(node: &Broker, queue: &str) -> usize {
+    let home = || queue_info(node, queue)["home"].as_str()?.strip_prefix("node")?.parse().ok();
+    eventually("the queue has a home", || home().is_some());
+    home().expect("a home")
+}
+
+/// Returns what a node knows about another node.
+#[track_caller]
+pub(crate) fn status_of(node: &Broker, other: usize) -> Value {
+    let status = json(node, &["cluster", "status"]);
+    status["nodes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|one| one["name"] == format!("node{other}"))
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Nodes with a relay for each way, so that any set of nodes can be cut off.
+pub(crate) struct Sites {
+    pub(crate) nodes: Vec<Broker>,
+    relays: Vec<Vec<Relay>>,
+}
+
+impl Sites {
+    pub(crate) fn start(count: usize) -> Self {
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let relays: Vec<Vec<Relay>> = (0..count).map(|_| ports.iter().copied().map(Relay::to).collect()).collect();
+        let start = |at: usize| {
+            let seeds: Vec<String> = relays[at].iter().map(|relay| format!("127.0.0.1:{}", relay.port)).collect();
+            let (own, join) = (cluster_args(&format!("node{at}"), ports[at]), format!("{SECRET}@{}", seeds.join(",")));
+            // Nobody listens at the advertised address, which leaves the seeds.
+            let args =
+                own.iter().map(String::as_str).chain(["--join", &join, "--advertise", "127.0.0.1:1", "--data", "data"]);
+            Broker::with_args(&args.collect::<Vec<_>>())
+        };
+        let sites = Self { nodes: (0..count).map(start).collect(), relays };
+        sites.heal();
+        sites
+    }
+
+    /// Gives each node the number of its side, and waits until all nodes have noticed.
+    #[track_caller]
+    pub(crate) fn split(&self, sides: &[u8]) {
+        let pairs = || {
+            (0..sides.len()).flat_map(|from| (0..sides.len()).filter(move |to| *to != from).map(move |to| (from, to)))
+        };
+        for (from, to) in pairs() {
+            if sides[from] == sides[to] { self.relays[from][to].heal() } else { self.relays[from][to].cut() }
+        }
+        for (from, to) in pairs() {
+            let state = if sides[from] == sides[to] { "connected" } else { "lost" };
+            eventually(state, || status_of(&self.nodes[from], to)["state"] == state);
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn heal(&self) {
+        self.split(&vec![0; self.nodes.len()]);
+    }
+}
+
+/// Applies a script with the rule `r`, and waits until all nodes have the rule.
+#[track_caller]
+pub(crate) fn apply(cluster: &Cluster, script: &str) {
+    let path = cluster.nodes[0].dir().join("script.rhai");
+    std::fs::write(&path, script).expect("a file");
+    json(&cluster.nodes[0], &["rules", "apply", path.to_str().expect("a path")]);
+    eventually("all nodes have the rule", || {
+        cluster.nodes.iter().all(|node| queue_info(node, "rules/r")["consumers"] == cluster.nodes.len())
+    });
+}

@@ -17,18 +17,22 @@ use primer_harness::{
     wire::{self, Ack, Packet, Publish, Version},
 };
 
-use crate::fixture::{Cluster, DATA, await_ready, eventually, json, resume};
+use crate::fixture::{Cluster, DATA, apply, await_ready, eventually, json, resume, worker};
 
 /// Number of the publisher, and of its message.
 type Number = (usize, u64);
 
 /// Subscribers by client identifier, with filter and QoS. The first word of the identifier names the tally.
-const SUBSCRIBERS: [(&str, &str, u8); 5] = [
+const SUBSCRIBERS: [(&str, &str, u8); 9] = [
     ("a", "n/+", 1),
     ("b", "n/#", 1),
     ("exact", "n/+", 2),
     ("group 1", "$share/g/n/+", 1),
     ("group 2", "$share/g/n/+", 1),
+    ("queue 1", "$queue/jobs", 1),
+    ("queue 2", "$queue/jobs", 1),
+    ("audit", "$share/audit/$queue/jobs", 1),
+    ("rule", "$queue/mapped", 1),
 ];
 
 #[derive(Debug, Default)]
@@ -43,6 +47,7 @@ struct Tally {
 struct Run {
     /// Nodes that are running.
     alive: Mutex<Vec<SocketAddr>>,
+    sent: Mutex<BTreeSet<Number>>,
     acknowledged: Mutex<BTreeSet<Number>>,
     tallies: Mutex<BTreeMap<&'static str, Tally>>,
     /// Longest waits for a PUBACK or PUBREC, and for a CONNACK.
@@ -88,10 +93,13 @@ impl Run {
         let (mut link, _) = self.connect(turn, &wire::connect(Version::V5, ""))?;
         while !self.has_enough.load(Relaxed) {
             *number += 1;
+            lock(&self.sent).insert((publisher, *number));
+            let (topic, retain) = (format!("n/{publisher}"), *number % 10 == 1);
             let (begun, text) = (Instant::now(), format!("{publisher} {number}"));
             link.0
                 .try_send(
-                    &Publish { qos: 2, pid: Some(1), ..wire::publish(Version::V5, "n/x", text.as_bytes()) }.build(),
+                    &Publish { qos: 2, retain, pid: Some(1), ..wire::publish(Version::V5, &topic, text.as_bytes()) }
+                        .build(),
                 )
                 .ok()?;
             if let Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } = self.next(&mut link)? {
@@ -100,7 +108,7 @@ impl Run {
             }
             link.0.try_send(&wire::pubrel(1)).ok()?;
             self.next(&mut link)?;
-            thread::sleep(Duration::from_millis(2));
+            thread::sleep(Duration::from_millis(5));
         }
         Some(())
     }
@@ -187,6 +195,8 @@ impl Drop for End<'_> {
 fn run(count: usize) {
     let faults = std::env::var("PRIMER_FAULTS").map_or(5, |text| text.parse().expect("a number"));
     let mut cluster = Cluster::start_with(count, DATA);
+    json(&cluster.nodes[0], &["queue", "create", "jobs", "--bind", "n/+"]);
+    apply(&cluster, r#"rule("r", "n/+", |msg| { enqueue("mapped", msg); ok });"#);
     SUBSCRIBERS
         .iter()
         .for_each(|(id, filter, qos)| assert_eq!(resume(&cluster.nodes[0], id).subscribe(filter, *qos), *qos));
@@ -214,7 +224,15 @@ fn run(count: usize) {
             eventually("the missing messages arrive", || run.lost() != lost);
         }
     });
-    assert_eq!(lock(&run.tallies).len(), 4);
+    let counters = |node: &Broker| {
+        worker(node, "n/+").recv_publishes(SUBSCRIBERS.len()).iter().map(Publish::text).collect::<BTreeSet<_>>()
+    };
+    eventually("all nodes have the same retained counters", || {
+        cluster.nodes.iter().all(|node| counters(node) == counters(&cluster.nodes[0]))
+    });
+    let sent = lock(&run.sent);
+    assert!(lock(&run.tallies).values().all(|tally| tally.got.is_subset(&sent)), "ghosts");
+    assert_eq!(lock(&run.tallies).len(), 7);
     assert_eq!(lock(&run.tallies)["exact"].doubled, 0, "QoS 2");
 }
 

@@ -1,5 +1,7 @@
 //! Planned work on a cluster with persistent sessions: `ready`, `drain`, restarts, joining and leaving.
 
+use std::{ops::Range, process::Command};
+
 use primer_harness::{
     Broker, Client, TIMEOUT,
     port::free_port,
@@ -8,8 +10,8 @@ use primer_harness::{
 };
 
 use crate::fixture::{
-    Cluster, DATA, await_ready, cluster_args, expect_numbers, json, primer, publish_numbers, resume,
-    subscribe_and_leave,
+    Cluster, DATA, await_messages, await_ready, cluster_args, expect_numbers, json, primer, publish_numbers, resume,
+    subscribe_and_leave, worker,
 };
 
 #[test]
@@ -20,7 +22,9 @@ fn a_drained_node_has_nothing_that_others_lack() {
     publish_numbers(&cluster.nodes[0], "orders", 0..2_000);
     assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready"]).status.code(), Some(1));
 
-    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..3);
+    json(&cluster.nodes[0], &["queue", "create", "here", "--local"]);
+    publish_numbers(&cluster.nodes[0], "$queue/here", 0..3);
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..500);
     assert_eq!(json(&cluster.nodes[0], &["cluster", "drain"])["only_here"], 3);
     assert_eq!(connected.expect_closed(), Some(0x9C), "use another server");
     let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van").session_expiry(9));
@@ -31,6 +35,8 @@ fn a_drained_node_has_nothing_that_others_lack() {
 
     cluster.nodes[0].kill9();
     expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..2_000);
+    expect_numbers(&mut worker(&cluster.nodes[1], "$queue/jobs"), 0..500);
+    await_messages(&cluster.nodes[1], "here", 0);
 }
 
 #[test]
@@ -61,6 +67,7 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
     });
     subscribe_and_leave(&nodes[0], "van", "orders");
     publish_numbers(&nodes[0], "orders", 0..100);
+    publish_numbers(&nodes[0], "$queue/jobs", 0..100);
     let invitation = json(&nodes[0], &["cluster", "create"]);
     json(&nodes[1], &["cluster", "join", invitation["join"].as_str().expect("a line")]);
     await_ready(&nodes[0]);
@@ -71,6 +78,9 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
     let mut van = resume(&nodes[1], "van");
     publish_numbers(&nodes[1], "orders", 200..201);
     expect_numbers(&mut van, 0..201);
+    await_messages(&nodes[0], "jobs", 0);
+    await_messages(&nodes[1], "jobs", 100);
+    expect_numbers(&mut worker(&nodes[1], "$queue/jobs"), 0..100);
 }
 
 #[test]
@@ -78,6 +88,8 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..20);
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..20);
+    publish_numbers(&cluster.nodes[0], "$delayed/3/orders", 20..21);
     let follower = &mut cluster.nodes[1];
     follower.kill9();
     for arguments in [&["dump", "--data", "data", "all.jsonl"][..], &["restore", "--data", "restored", "all.jsonl"]] {
@@ -87,7 +99,8 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     follower.set_args(&["--data", "restored"]);
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
-    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..20);
+    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..21);
+    expect_numbers(&mut worker(&cluster.nodes[1], "$queue/jobs"), 0..20);
 }
 
 /// Regression: for 0.8 s after its death a node still counted as a copy, and a script wiped the last disk.
@@ -97,4 +110,43 @@ fn a_node_is_not_ready_just_after_the_death_of_the_other() {
     await_ready(&cluster.nodes[0]);
     cluster.nodes[1].kill9();
     assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready"]).status.code(), Some(1));
+}
+
+#[test]
+fn backups_restore_one_node_and_the_whole_cluster() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let shell = |node: &Broker, line: &str| {
+        assert!(Command::new("sh").args(["-c", line]).current_dir(node.dir()).status().expect("a shell").success());
+    };
+    let publish = |node: &Broker, numbers: Range<u32>| {
+        for topic in ["orders", "$queue/jobs"] {
+            publish_numbers(node, topic, numbers.clone());
+        }
+    };
+    let expect = |node: &Broker, numbers: Range<u32>| {
+        expect_numbers(&mut resume(node, "van"), numbers.clone());
+        expect_numbers(&mut worker(node, "$queue/jobs"), numbers);
+    };
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish(&cluster.nodes[0], 0..50);
+    for node in &mut cluster.nodes {
+        await_ready(node);
+        node.terminate();
+        assert!(node.wait(TIMEOUT).is_some());
+        shell(node, "cp -a data backup");
+        node.start_again();
+    }
+    await_ready(&cluster.nodes[0]);
+    publish(&cluster.nodes[0], 50..100);
+    let restore = |node: &mut Broker| {
+        shell(node, "rm -r data && cp -a backup data");
+        node.start_again();
+    };
+    cluster.nodes[0].kill9();
+    restore(&mut cluster.nodes[0]);
+    expect(&cluster.nodes[0], 0..100);
+
+    cluster.nodes.iter_mut().for_each(Broker::kill9);
+    cluster.nodes.iter_mut().for_each(restore);
+    expect(&cluster.nodes[1], 0..50);
 }

@@ -81,6 +81,18 @@ pub(super) struct Define {
     /// of the queue; --definition '{"bind":[]}' removes them.
     #[arg(long, value_name = "FILTER")]
     bind: Vec<String>,
+    /// In a cluster, keep a separate queue at each node, without copies (default false).
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    local: Option<bool>,
+    /// Number of nodes that have a message before its acknowledgement (default: as the cluster).
+    #[arg(long, value_name = "N")]
+    copies: Option<usize>,
+    /// Policy while too few nodes answer for the copies (default: as the cluster).
+    #[arg(long, value_name = "POLICY", value_parser = ["accept", "wait", "reject"])]
+    short: Option<String>,
+    /// Moment at which a copy counts: in memory, or after a group commit (default: as the cluster).
+    #[arg(long, value_name = "WHEN", value_parser = ["never", "group"])]
+    copy_sync: Option<String>,
     /// Definition as JSON, such as '{"messages_max": 1000}'. The other options take precedence.
     #[arg(long, value_name = "JSON")]
     definition: Option<String>,
@@ -138,6 +150,10 @@ impl Define {
             ("at_most_once", self.at_most_once.map(|yes| json!(yes))),
             ("by_key", self.by_key.map(|yes| json!(yes))),
             ("key", self.key_of),
+            ("local", self.local.map(Value::from)),
+            ("copies", self.copies.map(Value::from)),
+            ("short", self.short.map(Value::from)),
+            ("copy_sync", self.copy_sync.map(Value::from)),
             ("sync", sync.map(|sync| json!(sync))),
             ("bind", (!self.bind.is_empty()).then(|| json!(self.bind))),
         ] {

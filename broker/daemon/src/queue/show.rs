@@ -72,6 +72,12 @@ pub(super) fn queue(data: &Value) -> String {
         ("state", state(data).to_owned()),
         ("kept on disk", if data["is_kept"] == json!(true) { "yes" } else { "no" }.to_owned()),
     ];
+    if let (Some(home), Some(nodes)) = (data["home"].as_str(), data["copies_at"].as_array()) {
+        lines.extend([
+            ("home", plain(home)),
+            ("copies at", plain(&nodes.iter().map(text).collect::<Vec<_>>().join(", "))),
+        ]);
+    }
     lines.extend(definition(&data["definition"]));
     let mut shown = format!("queue {}\n", plain(text(&data["name"])));
     for (name, value) in lines {
@@ -104,7 +110,7 @@ fn definition(definition: &Value) -> Vec<(&'static str, String)> {
         0 => "no limit".to_owned(),
         most => units::count(most),
     };
-    vec![
+    let mut rows = vec![
         ("max messages", units::count(number(&definition["messages_max"]))),
         ("max size", units::bytes(number(&definition["bytes_max"]))),
         ("overflow", text(&definition["overflow"]).replace('_', "-")),
@@ -120,7 +126,11 @@ fn definition(definition: &Value) -> Vec<(&'static str, String)> {
         ("key of", key),
         ("sync", text(&definition["sync"]).to_owned()),
         ("bound to", if words.is_empty() { "nothing".to_owned() } else { plain(&words.join("  ")) }),
-    ]
+    ];
+    for name in ["local", "copies", "short", "copy sync"] {
+        rows.extend(definition.get(name.replace(' ', "_")).map(|value| (name, value.to_string().replace('"', ""))));
+    }
+    rows
 }
 
 fn yes_or_no(value: &Value) -> String {

@@ -77,10 +77,15 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     systemd::tell_ready(&status);
     let watchdog = tokio::spawn(systemd::feed_watchdog());
     let mut lost_lines = pin!(log.tell_lost());
+    let mut removed = None;
     loop {
         tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
+            why = broker.removed() => {
+                removed = Some(why);
+                break;
+            }
             () = &mut lost_lines => {}
             _ = hangup.recv() => {
                 systemd::tell_reloading();
@@ -101,7 +106,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     drop(parts);
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
-    Ok(())
+    removed.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
 }
 
 fn start(settings: &Settings, guard: &Guard, prepare: impl FnOnce(&Node)) -> anyhow::Result<Broker> {

@@ -10,7 +10,7 @@ use primer_core::commit::{Durable, Refused};
 use primer_mqtt::ReasonCode;
 
 use super::{
-    client_ids, notice,
+    client_ids, notice, questions,
     sessions::{copies, reports},
 };
 use crate::{
@@ -107,6 +107,7 @@ fn hear(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) -> Taken {
     match message.topic() {
         client_ids::TOPIC => client_ids::handle(hub, cluster, arrived),
         notice::TOPIC => taken.elsewhere.extend(reports::handle(hub, message.payload())),
+        questions::READY | questions::CLOCK => taken.elsewhere.push(questions::answer(hub, message)),
         _ => {} // of a later version
     }
     taken

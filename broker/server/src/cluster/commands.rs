@@ -6,7 +6,8 @@
 //! {"command":"join","join":"SECRET@HOST"}  join a cluster
 //! {"command":"leave"}                      leave it
 //! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node
-//! {"command":"ready"}                      whether the local node may be stopped now
+//! {"command":"readmit","node":"ID"}        let a forgotten node in again
+//! {"command":"ready","node":"NAME"}        whether the node may be stopped now; without "node", the local one
 //! {"command":"drain"}                      hand the sessions of the local node to the other nodes
 //! {"command":"resume"}                     end the draining
 //! {"command":"heals"}                      reports of the last network partitions
@@ -15,19 +16,19 @@
 use std::sync::{Arc, Weak};
 
 use primer::{
-    cluster::{Cluster, Peer, Presence, SILENT_MS},
+    cluster::{Cluster, NodeId, Peer, Presence, SILENT_MS},
     face::{Carrying, Commands, Fields},
 };
 use serde_json::{Value, json};
 
-use super::{Invitation, Secret, sessions::leaving};
+use super::{Invitation, Secret, questions, sessions::leaving};
 use crate::{hub::Hub, limits::DRAIN_PATIENCE};
 
 /// Handler of the commands.
 #[derive(Debug)]
 pub(crate) struct ClusterCommands(pub(crate) Weak<Hub>);
 
-const COMMANDS: &str = "status, create, join, leave, forget, ready, drain, resume, heals";
+const COMMANDS: &str = "status, create, join, leave, forget, readmit, ready, drain, resume, heals";
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -35,11 +36,11 @@ impl Commands for ClusterCommands {
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let hub = self.0.upgrade().ok_or("the broker is stopping")?;
-            let cluster = || hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or_else(|| ALONE.to_owned());
+            let cluster = || hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(ALONE);
             match command {
                 "status" => {
                     fields.finish()?;
-                    Ok(status(cluster()?))
+                    Ok(status(&hub, cluster()?))
                 }
                 "create" => {
                     fields.finish()?;
@@ -55,12 +56,27 @@ impl Commands for ClusterCommands {
                     fields.finish()?;
                     super::leave(&hub, cluster()?).await
                 }
-                "forget" => {
+                "forget" | "readmit" => {
                     let name = fields.text("node")?;
                     fields.finish()?;
-                    forget(cluster()?, &name)
+                    let done =
+                        if command == "forget" { forget(cluster()?, &name) } else { readmit(cluster()?, &name) }?;
+                    if hub.plane.node.sync().await {
+                        Ok(done)
+                    } else {
+                        Err("done, but the disk did not store that: check the disk".to_owned())
+                    }
                 }
-                "ready" | "drain" | "resume" | "heals" => {
+                "ready" => {
+                    let (name, cluster) = (fields.text_if_any("node")?, cluster()?);
+                    fields.finish()?;
+                    let node = name.map_or(Ok(cluster.node()), |name| find(cluster, &name).map(|peer| peer.id))?;
+                    let objection = questions::objection(&hub, cluster, node).await;
+                    let only_here = (node == cluster.node()).then(|| only_here(&hub));
+                    let all = objection.as_slice();
+                    Ok(json!({"is_ready": all.is_empty(), "objections": all, "only_here": only_here}))
+                }
+                "drain" | "resume" | "heals" => {
                     fields.finish()?;
                     cluster()?;
                     about_sessions(&hub, command).await
@@ -83,9 +99,13 @@ async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, String> {
         }
         _ => {}
     }
-    let objections = if command == "ready" { leaving::objections(hub).await } else { Vec::new() };
-    let only_here = hub.plane.delayed.len() + hub.plane.node.infos().iter().map(|queue| queue.messages).sum::<usize>();
-    Ok(json!({"is_ready": objections.is_empty(), "objections": objections, "only_here": only_here}))
+    Ok(json!({"only_here": only_here(hub)}))
+}
+
+/// Returns the number of messages that are never copied.
+fn only_here(hub: &Hub) -> usize {
+    let local = hub.plane.node.infos().into_iter().filter(|queue| queue.definition.local);
+    hub.plane.delayed.len() + local.map(|queue| queue.messages).sum::<usize>()
 }
 
 async fn create(hub: &Arc<Hub>) -> Result<Value, String> {
@@ -102,7 +122,7 @@ fn name_of(peer: &Peer) -> String {
     if peer.member.name.is_empty() { peer.id.to_string() } else { peer.member.name.clone() }
 }
 
-fn status(cluster: &Cluster) -> Value {
+fn status(hub: &Hub, cluster: &Cluster) -> Value {
     let peers = cluster.peers();
     let name = |id| peers.iter().find(|peer| peer.id == id).map(name_of);
     let node = |peer: &Peer| {
@@ -121,6 +141,10 @@ fn status(cluster: &Cluster) -> Value {
             "addresses": peer.member.addresses,
             "state": state,
             "is_draining": peer.member.is_draining,
+            "is_full": peer.member.is_full,
+            "is_unsteady": link.is_some_and(|link| link.is_unsteady),
+            "feature_level": peer.member.level,
+            "clock": hub.replication.clocks.lock().get(&peer.id),
             "through": link.and_then(|link| link.through).and_then(name),
             "heard_ms_ago": link.map(|link| link.heard_ms_ago),
             "waiting_bytes": link.map(|link| link.waiting_bytes),
@@ -147,17 +171,34 @@ fn blocked(peers: &[Peer]) -> Vec<Value> {
     blocked.map(|(from, to)| json!({"from": name_of(from), "to": name_of(to)})).collect()
 }
 
-fn forget(cluster: &Cluster, name: &str) -> Result<Value, String> {
-    let peers = cluster.peers();
-    let named: Vec<&Peer> = peers.iter().filter(|peer| name_of(peer) == name || peer.id.to_string() == name).collect();
-    let peer = match named.as_slice() {
-        [] => return Err(format!("there is no node {name:?}: `primer cluster status` lists them")),
-        [one] => one,
-        _ => return Err(format!("several nodes have the name {name:?}: give the identifier of one")),
-    };
-    if peer.is_steady() {
-        return Err(format!("the node {name:?} is connected: stop it first, or run `primer cluster leave` there"));
+fn find(cluster: &Cluster, name: &str) -> Result<Peer, String> {
+    let mut named = cluster.peers().into_iter().filter(|peer| name_of(peer) == name || peer.id.to_string() == name);
+    match (named.next(), named.next()) {
+        (None, _) => Err(format!("there is no node {name:?}: `primer cluster status` lists them")),
+        (Some(one), None) => Ok(one),
+        _ => Err(format!("several nodes have the name {name:?}: give the identifier of one")),
     }
-    cluster.forget(peer.id);
-    Ok(json!({"name": name_of(peer), "id": peer.id.to_string()}))
+}
+
+fn identifier(text: &str) -> Option<NodeId> {
+    u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
+}
+
+fn forget(cluster: &Cluster, name: &str) -> Result<Value, String> {
+    let node = match find(cluster, name) {
+        Ok(peer) if peer.is_steady() => {
+            return Err(format!("the node {name:?} is connected: stop it first, or run `primer cluster leave` there"));
+        }
+        Ok(peer) => peer.id,
+        Err(why) => identifier(name).ok_or(why)?, // no node that has heard of it may be running any more
+    };
+    cluster.forget(node);
+    Ok(json!({"name": name, "id": node.to_string()}))
+}
+
+fn readmit(cluster: &Cluster, id: &str) -> Result<Value, String> {
+    match identifier(id).is_some_and(|node| cluster.readmit(node)) {
+        true => Ok(json!({"id": id})),
+        false => Err(format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused")),
+    }
 }

@@ -6,10 +6,12 @@
 mod arrivals;
 pub(crate) mod client_ids;
 pub(crate) mod commands;
+mod delayed;
 mod invitation;
 mod keys;
 pub(crate) mod notice;
 pub(crate) mod options;
+mod questions;
 pub(crate) mod replication;
 pub(crate) mod retained;
 pub(crate) mod retained_notes;
@@ -18,7 +20,7 @@ mod transport;
 
 use std::{io, sync::Arc};
 
-use primer::cluster::Cluster;
+use primer::{cluster::Cluster, face::name};
 use primer_core::address::FilterAddress;
 use serde_json::{Value, json};
 
@@ -77,6 +79,18 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     Ok(())
 }
 
+/// Starts the tasks of a broker in a cluster. A broker that has left may still have delayed messages of the cluster.
+pub(crate) fn start(hub: &Arc<Hub>) {
+    sessions::turns::start(hub);
+    let cluster = hub.plane.node.cluster().filter(|_| hub.replication.is_on());
+    if cluster.is_some() || hub.plane.node.find_queue(name::DELAYED).is_some() {
+        tokio::spawn(delayed::run(Arc::clone(hub)));
+    }
+    if let Some(cluster) = cluster {
+        tokio::spawn(questions::watch_clocks(Arc::clone(hub), cluster.clone()));
+    }
+}
+
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     let table = hub.plane.node.table(TABLE);
     let key = match table.get(KEY).and_then(|bytes| NodeKey::read(&bytes)) {
@@ -124,7 +138,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
         transport.find_any(&invitation.seeds).await?;
     }
     prepare(hub, &known, transport);
-    sessions::turns::start(hub);
+    start(hub);
     // A filter that is subscribed to at this moment may be announced twice, and then stays until the next start.
     for session in hub.registry.all().into_iter().filter(|session| session.lock().replica.is_none()) {
         let filters = session.lock().subscriptions.all();
@@ -144,6 +158,7 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
     if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
         return Err("the other nodes do not have all messages of this node yet: run the command again".to_owned());
     }
+    let _the_messages_of_these_stay_here = hub.plane.node.queues_at_risk().await;
     cluster.leave().await;
     sessions::leaving::set_draining(hub, false);
     sessions::leaving::forget_all(hub);

@@ -2,6 +2,9 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
+use primer::cluster::{CopySync, Short};
+use primer_core::topic;
+
 use super::{keys::Secret, transport::CLUSTER_PORT};
 
 /// Options of a broker in a cluster.
@@ -13,14 +16,12 @@ pub struct ClusterOptions {
     pub is_remembered: bool,
     /// Address for connections from other nodes.
     pub bind: SocketAddr,
-    /// Name, addresses, and addresses of other nodes. The default name is that of the machine.
+    /// Name, copies, addresses, and addresses of other nodes. The default name is that of the machine.
     pub node: primer::cluster::ClusterOptions,
-    /// Number of nodes that hold each message of a persistent session, at least 1. Default: 2.
-    pub copies: usize,
-    /// True if a message is refused while it cannot have all its copies. Otherwise the message is counted as short.
-    pub rejects_short: bool,
-    /// True if the copy at a follower counts once it is on the disk. Otherwise the copy counts in memory.
-    pub syncs_copies: bool,
+    /// Treatment of messages for sessions with too few copies, by topic filter. The strictest matching entry counts.
+    pub short_by_topic: Vec<(String, Short)>,
+    /// Topic filters whose copies for sessions count once they are on the disk.
+    pub synced_topics: Vec<String>,
 }
 
 impl Default for ClusterOptions {
@@ -30,9 +31,20 @@ impl Default for ClusterOptions {
             is_remembered: false,
             bind: (Ipv6Addr::UNSPECIFIED, CLUSTER_PORT).into(),
             node: Default::default(),
-            copies: 2,
-            rejects_short: false,
-            syncs_copies: false,
+            short_by_topic: Vec::new(),
+            synced_topics: Vec::new(),
         }
+    }
+}
+
+impl ClusterOptions {
+    pub(crate) fn short(&self, topic: &str) -> Short {
+        let matching = self.short_by_topic.iter().filter(|(filter, _)| topic::matches(filter, topic));
+        matching.map(|(_, short)| *short).max().unwrap_or(self.node.redundancy.short)
+    }
+
+    pub(crate) fn syncs_copies(&self, topic: &str) -> bool {
+        self.node.redundancy.copy_sync == CopySync::Group
+            || self.synced_topics.iter().any(|filter| topic::matches(filter, topic))
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::{BuildHasher, RandomState},
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -12,7 +13,7 @@ use std::{
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
     cluster::{
-        Cluster, LOST_MS, NodeId, Peer, QUIET_MS, Stamp,
+        Cluster, Confirmation, LOST_MS, NodeId, Peer, QUIET_MS, SILENT_MS, Stamp,
         replica::{Candidate, View},
     },
     face::{Clock, RetainedMessage},
@@ -21,7 +22,7 @@ use primer::{
 use primer_core::{deadlines::Deadlines, message::Message};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::limits::{ASLEEP_MS, FETCHES_MAX, HEALING_MS, REPLICA_TURN, WAKING_MS};
+use crate::limits::{ASLEEP_MS, CONFLICTS_MAX, FETCHES_MAX, HEALING_MS, REPLICA_TURN, WAKING_MS};
 
 /// State of the replication at one node.
 #[derive(Debug)]
@@ -36,6 +37,10 @@ pub(crate) struct Replication {
     pub(super) retained_wills: Mutex<RetainedWills>,
     /// Latest reports of healed partitions, oldest first.
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
+    /// Conflicts for the next report.
+    pub(super) conflicts: Mutex<Vec<serde_json::Value>>,
+    /// Nodes whose clocks are far from the local clock: `ahead` or `behind`.
+    pub(super) clocks: Mutex<BTreeMap<NodeId, &'static str>>,
     /// True if at the last look all holders had their messages.
     pub(super) is_in_step: AtomicBool,
     view: RwLock<Arc<View>>,
@@ -61,6 +66,8 @@ pub(super) struct Work {
     pub(super) deferred: BTreeSet<Box<str>>,
     /// Time of the next look at all sessions.
     pub(super) sweep_at_ms: Option<u64>,
+    /// Publishers that wait until all sessions have their copies again.
+    pub(super) awaiting_copies: Vec<Arc<Confirmation>>,
 }
 
 /// Retained wills of the connected clients.
@@ -83,6 +90,10 @@ struct Times {
     turn_ms: Option<u64>,
     waking_until_ms: u64,
     healing_until_ms: u64,
+    /// Times of the stamps during the last partition.
+    partition: Option<Range<u64>>,
+    /// Time of the stamps at which each absent node was last heard.
+    parted: BTreeMap<NodeId, u64>,
 }
 
 impl Replication {
@@ -95,6 +106,8 @@ impl Replication {
             fetches: Semaphore::new(FETCHES_MAX),
             retained_wills: Mutex::default(),
             heals: Mutex::default(),
+            conflicts: Mutex::default(),
+            clocks: Mutex::default(),
             is_in_step: AtomicBool::new(true),
             view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
             view_number: AtomicU64::new(0),
@@ -119,15 +132,10 @@ impl Replication {
 
     /// Updates the view.
     pub(crate) fn look(&self, cluster: &Cluster, now_ms: u64) {
+        let stamp_ms = cluster.next_stamp().unix_ms;
         let mut times = self.times.lock();
-        let candidate = |Peer { id, term, member, link }| Candidate {
-            node: id,
-            term,
-            steady_since_ms: link.map_or(0, |link| link.steady_since_ms),
-            zone: member.zone,
-            is_draining: member.is_draining,
-        };
-        let (nodes, before) = (cluster.peers().into_iter().filter(Peer::is_steady).map(candidate), self.view());
+
+        let (nodes, before) = (cluster.peers().into_iter().filter(Peer::is_steady).map(Candidate::from), self.view());
         let view = View { own: cluster.node(), nodes: nodes.collect(), copies: before.copies };
         if view == *before {
             return;
@@ -136,6 +144,17 @@ impl Replication {
             times.awake_since_ms = now_ms;
         }
         times.absent.extend(before.others().filter(|node| view.get(*node).is_none()).map(|node| (node, now_ms)));
+        times.parted.extend(
+            before
+                .others()
+                .filter(|node| view.get(*node).is_none())
+                .map(|node| (node, stamp_ms.saturating_sub(QUIET_MS + SILENT_MS / 2))),
+        );
+        if let Some(since_ms) =
+            times.parted.extract_if(.., |node, _| view.get(*node).is_some()).map(|(_, at_ms)| at_ms).min()
+        {
+            times.partition = Some(since_ms..stamp_ms);
+        }
         // A node that has started during a partition meets the other side for the first time.
         let is_late = now_ms >= times.awake_since_ms + LOST_MS && view.others().any(|node| before.get(node).is_none());
         if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 || is_late {
@@ -156,6 +175,27 @@ impl Replication {
     /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
     pub(crate) fn new_actor(&self, cluster: &Cluster) -> u64 {
         cluster.next_stamp().unix_ms << 22 | RandomState::new().hash_one(cluster.node()) >> 42
+    }
+
+    /// Returns the confirmation that enough nodes answer, and that all holders have their messages.
+    pub(crate) fn await_copies(&self) -> Arc<Confirmation> {
+        let copied = Confirmation::of(1);
+        self.work.lock().awaiting_copies.push(Arc::clone(&copied));
+        copied
+    }
+
+    /// Lists something that both sides of a partition have changed, for the next report.
+    pub(crate) fn note_conflict(&self, conflict: serde_json::Value) {
+        let mut conflicts = self.conflicts.lock();
+        if conflicts.len() < CONFLICTS_MAX {
+            conflicts.push(conflict);
+        }
+    }
+
+    /// Returns true if a value was written during the partition that is healing now.
+    pub(super) fn is_of_partition(&self, now_ms: u64, stamp: Stamp) -> bool {
+        self.is_healing(now_ms)
+            && self.times.lock().partition.as_ref().is_some_and(|times| times.contains(&stamp.unix_ms))
     }
 
     /// Lists a session whose replica has work.
@@ -214,6 +254,11 @@ impl Replication {
         while is_waking(clock.now_ms()) {
             Box::pin(tokio::time::sleep(REPLICA_TURN)).await; // boxed, because every connection has this future
         }
+    }
+
+    /// Returns true if a connected client has a retained will with the topic.
+    pub(super) fn has_will(&self, topic: &str) -> bool {
+        self.retained_wills.lock().by_topic.contains_key(topic)
     }
 
     /// Forgets the retained will of a client whose connection ends.

@@ -15,6 +15,7 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
 };
 use primer_mqtt::codec::packet::QoS;
+use serde_json::json;
 
 use super::retained_notes::Notes;
 use crate::{
@@ -30,6 +31,8 @@ use crate::{
 
 /// Maximum number of refused messages that are tried again at once.
 const AGAIN_MAX: usize = 1024;
+/// Maximum length of a payload in the report of a partition.
+const SHOWN_CHARS_MAX: usize = 200;
 
 /// Retains a message at all nodes. Returns the answer of the store, and the confirmation that the publisher waits for.
 pub(crate) fn retain(
@@ -81,6 +84,20 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
         None => (deletion_of(topic), QoS::AtMostOnce),
     };
+    if let Some(before) = present.as_ref().filter(|before| before.message.payload() != message.payload())
+        && before
+            .stamp
+            .as_deref()
+            .is_some_and(|own| own.node != stamp.node && hub.replication.is_of_partition(batch.now_ms, *own))
+        && hub.replication.is_of_partition(batch.now_ms, stamp)
+        && !hub.replication.has_will(topic)
+    {
+        let shown = |message: &Message| {
+            String::from_utf8_lossy(message.payload()).chars().take(SHOWN_CHARS_MAX).collect::<String>()
+        };
+        hub.replication
+            .note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(&before.message)}));
+    }
     present.into_iter().for_each(|before| hub.replication.note_replaced(batch.now_ms, before, &message));
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use primer::{
     DeadLetter, Message, Queue,
+    cluster::Receivers,
     drops::reason_of,
     face::{Offered, Offering, Sent},
 };
@@ -15,6 +16,7 @@ use primer_core::{
     properties::Properties,
     topic,
 };
+use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     hub::Hub,
@@ -63,6 +65,7 @@ pub(crate) fn enqueue(
             queue.forget_unless_used();
             continue;
         }
+        let mut accepted = 0;
         for index in 0..burst.len() {
             let mut delivered = offer(hub, batch, burst, index, &queue, delay_ms);
             if let Err(Refused::Deleted) = delivered {
@@ -75,12 +78,60 @@ pub(crate) fn enqueue(
             if let Err(why) = &delivered {
                 hub.plane.drops.add(reason_of(*why), 1);
             }
+            accepted += u64::from(delivered.is_ok());
             answer(index, delivered.unwrap_or_else(|why| Delivered::Queued(Err(why))));
+        }
+        if let Delivered::Elsewhere(copied) = await_copies(batch, burst.first().qos, &queue, accepted) {
+            (0..burst.len()).for_each(|index| answer(index, Delivered::Elsewhere(copied)));
         }
         if !queue.exists() {
             queue.forget_unless_used(); // the queue has accepted nothing
         }
     }
+}
+
+/// Returns the answer that makes an acknowledgement wait until the last messages of a queue have their copies.
+fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> Delivered {
+    let copied = (qos != QoS::AtMostOnce && messages > 0).then(|| queue.await_copies(messages)).flatten();
+    batch.elsewhere(copied.map_or(Receivers::None, Receivers::Awaited))
+}
+
+/// Answers for one message: that of its queue, and that of the other nodes.
+pub(crate) type Answers = [Delivered; 2];
+
+/// Counts a refusal, and returns it as the answers.
+pub(crate) fn refusal(hub: &Hub, why: Refused) -> Answers {
+    hub.plane.drops.add(reason_of(why), 1);
+    [Delivered::Queued(Err(why)), Delivered::Gone]
+}
+
+/// Gives a delayed publish to the cluster's queue for such messages. `note` has the options of the publish.
+pub(crate) fn enqueue_delayed(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    delay_ms: u64,
+    note: Vec<u8>,
+) -> Result<Answers, Refused> {
+    batch.next_burst();
+    let queue = hub
+        .plane
+        .node
+        .delayed_queue()
+        .ok()
+        .filter(|_| hub.delayed() < hub.options.node.delayed_max)
+        .ok_or(Refused::StoreFull)?;
+    let burst = Burst::one(publication);
+    let given = give(
+        hub,
+        batch,
+        burst,
+        0,
+        &queue,
+        Offering { delay_ms: Some(delay_ms), note: Some(note), ..Offering::default() },
+    );
+    batch.store(hub, burst);
+    Ok([given?, await_copies(batch, publication.qos, &queue, 1)])
 }
 
 /// Returns true if a publish may go to this queue. A queue that the publish creates is charged to the publisher.
@@ -112,40 +163,36 @@ pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> 
 }
 
 /// Gives one message to the queue of `address`. Consumers see the topic of the publication.
-pub(crate) fn enqueue_shown(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    address: &str,
-    publication: &Publication<'_>,
-) -> Delivered {
+pub(crate) fn enqueue_shown(hub: &Hub, batch: &mut Batch<'_>, address: &str, publication: &Publication<'_>) -> Answers {
     batch.next_burst();
     let burst = Burst::one(publication);
     let queue = hub.plane.node.queues_of(address).ok().and_then(|mut queues| queues.pop());
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
         let may = may_begin(hub, publication, &queue);
         let offered = if may { offer(hub, batch, burst, 0, &queue, None) } else { Err(Refused::QueueFull) };
+        let offered = offered.map(|here| [here, await_copies(batch, publication.qos, &queue, 1)]);
         if offered.is_err() {
             queue.forget_unless_used();
         }
         offered
     });
     batch.store(hub, burst);
-    offered.unwrap_or_else(|why| {
-        hub.plane.drops.add(reason_of(why), 1);
-        Delivered::Queued(Err(why))
-    })
+    offered.unwrap_or_else(|why| refusal(hub, why))
 }
 
-/// Gives a message that a rule has created to the queue with this name.
-pub(crate) fn enqueue_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Message) -> Delivered {
-    let offered = offer_product(hub, batch, queue, message);
-    offered.unwrap_or_else(|why| {
-        hub.plane.drops.add(reason_of(why), 1);
-        Delivered::Queued(Err(why))
-    })
+/// Gives a message that a rule has created to the queue with this name. `qos` is that of the original publish.
+pub(crate) fn enqueue_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Message, qos: QoS) -> Answers {
+    let offered = offer_product(hub, batch, queue, message, qos);
+    offered.unwrap_or_else(|why| refusal(hub, why))
 }
 
-fn offer_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Message) -> Result<Delivered, Refused> {
+fn offer_product(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    queue: &str,
+    message: &Message,
+    qos: QoS,
+) -> Result<Answers, Refused> {
     batch.next_burst();
     let queue = hub.plane.node.queue(queue).map_err(|_| Refused::InvalidTopic)?;
     let default_topic = queue_topic(queue.name());
@@ -153,7 +200,7 @@ fn offer_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Messag
     let publication = of_program(&built, message, batch.now_ms);
     let ticket = hub.plane.journal().map(|_| batch.ticket(0));
     let offered = queue.offer_message(message, &built, ticket.as_ref());
-    let delivered = offered.map(|offered| take(batch, 0, offered));
+    let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
     batch.store(hub, Burst::one(&publication));
     delivered
 }
@@ -179,7 +226,7 @@ fn offer(
     queue: &Queue,
     delay_ms: Option<u64>,
 ) -> Result<Delivered, Refused> {
-    give(hub, batch, burst, index, queue, (delay_ms, None))
+    give(hub, batch, burst, index, queue, Offering { delay_ms, ..Offering::default() })
 }
 
 /// Moves a message for which a session has no room to the dead letters of the sessions. The group of the dead letter is
@@ -199,7 +246,7 @@ pub(crate) fn dead_letter(
         died_unix_ms: hub.plane.clock.unix_ms(),
     };
     let dead = hub.plane.node.dead_letters(SESSIONS).map_err(|_| Refused::QueueFull)?;
-    give(hub, batch, burst, index, &dead, (None, Some(letter)))
+    give(hub, batch, burst, index, &dead, Offering { letter: Some(letter), ..Offering::default() })
 }
 
 fn give(
@@ -208,13 +255,13 @@ fn give(
     burst: Burst<'_, '_>,
     index: usize,
     queue: &Queue,
-    (delay_ms, letter): (Option<u64>, Option<DeadLetter>),
+    how: Offering<'_>,
 ) -> Result<Delivered, Refused> {
     let Publication { publisher, user, qos, retain, .. } = *burst.get(index);
     let sent = Sent { qos: qos as u8, retain, hops: 0 };
     let message = batch.own_message(burst, index);
     let ticket = hub.plane.journal().map(|_| batch.ticket(index));
-    let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), delay_ms, letter };
+    let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), ..how };
     let offered = queue.offer(&message, how)?;
     Ok(take(batch, index, offered))
 }

@@ -133,8 +133,8 @@ fn produce(
 ) {
     let Product { queue, message } = product;
     if let Some(queue) = queue {
-        let delivered = enqueue::enqueue_product(hub, batch, queue, message);
-        return collector.count_queue(0, delivered);
+        let answers = enqueue::enqueue_product(hub, batch, queue, message, source.qos);
+        return answers.into_iter().for_each(|answer| collector.count_queue(0, answer));
     }
     let Ok(built) = message.stored(batch.now_ms, "") else { return refuse(hub, collector, Refused::InvalidTopic) };
     let before = delay.map(|delay| delay.seconds);

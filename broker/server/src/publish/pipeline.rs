@@ -179,8 +179,7 @@ pub(crate) fn commit_now_or_later(
         return;
     };
     for (index, one) in publications.iter().enumerate() {
-        let held = hold(hub, batch, one, delay);
-        collector.count(index, held);
+        hold(hub, batch, one, delay).into_iter().for_each(|answer| collector.count(index, answer));
     }
 }
 
@@ -200,14 +199,13 @@ fn push_shown(
 ) {
     for (index, one) in publications.iter().enumerate() {
         let shown = Publication { topic: enqueue::shown_topic(one).unwrap_or(one.topic), ..*one };
-        let delivered = if hub.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
+        let answers = if hub.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
             enqueue::enqueue_shown(hub, batch, one.topic, &shown)
         } else {
-            hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
             tell_denied(hub, batch.now_ms, identity, &shown, &"it may not write there");
-            Delivered::Queued(Err(Refused::NotAuthorized))
+            enqueue::refusal(hub, Refused::NotAuthorized)
         };
-        collector.count_queue(index, delivered);
+        answers.into_iter().for_each(|answer| collector.count_queue(index, answer));
     }
 }
 
@@ -406,14 +404,14 @@ fn admit<'a>(hub: &Hub, identity: &Identity, publication: &Publication<'a>) -> R
     Ok(target)
 }
 
-fn hold(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, delay: Delay<'_>) -> Delivered {
-    match try_to_hold(hub, batch, publication, delay) {
-        Ok(delivered) => delivered,
-        Err(why) => {
-            hub.plane.drops.add(reason_of(why), 1);
-            Delivered::Queued(Err(why))
-        }
-    }
+fn hold(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, delay: Delay<'_>) -> enqueue::Answers {
+    let held = if hub.replication.is_on() {
+        let note = schema::delayed_note(publication.qos, publication.retain, 0, delay.by.map(|by| &**by));
+        enqueue::enqueue_delayed(hub, batch, publication, u64::from(delay.seconds) * 1000, note)
+    } else {
+        try_to_hold(hub, batch, publication, delay).map(|held| [held, Delivered::Gone])
+    };
+    held.unwrap_or_else(|why| enqueue::refusal(hub, why))
 }
 
 fn try_to_hold(

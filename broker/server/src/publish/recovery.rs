@@ -41,33 +41,38 @@ pub(crate) fn publish_due(hub: &Hub, batch: &mut Batch<'_>) {
         }
         let due = hub.plane.delayed.pop_due(&hub.plane.budget, batch.now_ms);
         let Some(later) = due else { break };
-        let is_expired = later.message.is_expired(batch.now_ms);
-        let is_allowed = is_expired || later.is_allowed(hub);
+        let is_published = publish_later(hub, batch, &later);
         if let (Some(kept), Some(journal)) = (later.kept.clone(), hub.plane.journal()) {
-            match is_expired || !is_allowed {
-                true => batch.draft.change(kept.gone(journal.delayed.id)),
-                false => batch.draft.when_durable(kept.moves(journal.delayed.id)),
+            match is_published {
+                false => batch.draft.change(kept.gone(journal.delayed.id)),
+                true => batch.draft.when_durable(kept.moves(journal.delayed.id)),
             }
         }
-        if is_expired {
-            hub.plane.drops.add(Reason::Expired, 1);
-            continue;
-        }
-        if !is_allowed {
-            let client = later.by.as_ref().map(|by| by.client_id.escape_debug().to_string()).unwrap_or_default();
-            let topic = later.message.topic().escape_debug();
-            let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
-            hub.denials.tell(batch.now_ms, what);
-            hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
-            continue;
-        }
-        let publication = Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms);
-        pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
-        moved.push(later);
+
+        moved.extend(is_published.then_some(later));
     }
     if !moved.is_empty() && hub.plane.journal().is_some() {
         batch.moves(hub, Moved::Delayed(moved));
     }
+}
+
+/// Publishes a delayed message that is due. Returns false if the message has expired or is not allowed any more.
+pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> bool {
+    if later.message.is_expired(batch.now_ms) {
+        hub.plane.drops.add(Reason::Expired, 1);
+        return false;
+    }
+    if !later.is_allowed(hub) {
+        let client = later.by.as_ref().map(|by| by.client_id.escape_debug().to_string()).unwrap_or_default();
+        let topic = later.message.topic().escape_debug();
+        let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
+        hub.denials.tell(batch.now_ms, what);
+        hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
+        return false;
+    }
+    let publication = Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms);
+    pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
+    true
 }
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.

@@ -42,6 +42,14 @@ struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
+    /// Returns the confirmation that all nodes keep messages for the group of a subscription to a queue.
+    fn await_group(&self, hub: &Hub) -> Option<Arc<Confirmation>> {
+        let Some(FilterAddress::Queue { name, .. }) = self.address.filter(|_| self.refused.is_none()) else {
+            return None;
+        };
+        hub.plane.node.queue(name).ok()?.known_everywhere()
+    }
+
     const fn is_browse(&self) -> bool {
         matches!(self.address, Some(FilterAddress::Browse { .. }))
     }
@@ -75,6 +83,7 @@ pub(crate) fn subscribe(
         .map(|one| (one.whole, schema::subscription(one.options, packet.subscription_id)));
     let changes = stored.clone().map(|(whole, value)| (whole, Some(value)));
     confirmation = Rows::lock(hub).and_then(|rows| rows.subscribe(session, changes)).or(confirmation);
+    confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub)).chain(confirmation));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     let why = wanted.iter().find_map(|one| one.refused).map(ReasonCode::name);
     let mut guard = session.lock();

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use primer::face::QueueCopies;
+
 macro_rules! counters {
     ($($field:ident: $text:literal,)*) => {
         /// Totals since the start.
@@ -40,17 +42,17 @@ counters! {
 
 impl Counters {
     /// Returns the counters of the replication, with their public names.
-    pub(crate) fn of_cluster(&self) -> [(&'static str, u64); 7] {
+    pub(crate) fn of_cluster(&self, queues: &QueueCopies) -> [(&'static str, u64); 8] {
         [
-            ("short", &self.short),
-            ("merged", &self.repaired),
-            ("sessions_moved", &self.sessions_moved),
-            ("sessions_adopted", &self.sessions_adopted),
-            ("wills_adopted", &self.wills_adopted),
-            ("wills_withdrawn", &self.wills_withdrawn),
-            ("conflicts", &self.conflicts),
+            ("short", self.short.get() + queues.short),
+            ("merged", self.repaired.get() + queues.merged.values().sum::<u64>()),
+            ("queues_adopted", queues.adopted),
+            ("sessions_moved", self.sessions_moved.get()),
+            ("sessions_adopted", self.sessions_adopted.get()),
+            ("wills_adopted", self.wills_adopted.get()),
+            ("wills_withdrawn", self.wills_withdrawn.get()),
+            ("conflicts", self.conflicts.get()),
         ]
-        .map(|(name, count)| (name, count.get()))
     }
 }
 

@@ -130,7 +130,7 @@ impl Snapshot {
             queued_bytes,
             retained: hub.plane.retained.len() as u64,
             retained_bytes: hub.plane.retained.bytes() as u64,
-            delayed: hub.plane.delayed.len() as u64,
+            delayed: hub.delayed() as u64,
             subscriptions,
             shared_subscriptions,
             memory_bytes: hub.plane.budget.used() as u64,
@@ -140,7 +140,12 @@ impl Snapshot {
             queues: hub.plane.node.infos(),
             store: hub.plane.journal().map(|journal| journal.store().figures()),
             alarm: store::alarm(hub),
-            cluster: hub.plane.node.cluster().map(|_| c.of_cluster().into()).unwrap_or_default(),
+            cluster: hub
+                .plane
+                .node
+                .cluster()
+                .map(|_| c.of_cluster(&hub.plane.node.queue_copies()).into())
+                .unwrap_or_default(),
         }
     }
 

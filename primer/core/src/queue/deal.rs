@@ -69,7 +69,10 @@ impl<T: Content> Queue<T> {
     }
 
     fn has_taker(&self, slot: usize) -> bool {
-        self.groups.get(slot).and_then(Option::as_ref).is_some_and(|group| !group.ring.is_empty() && group.pending > 0)
+        self.groups
+            .get(slot)
+            .and_then(Option::as_ref)
+            .is_some_and(|group| !group.ring.is_empty() && group.pending > 0 && self.role.deals(group.options.mode))
     }
 
     /// Deals one message. Returns false if no message can be dealt.

@@ -25,7 +25,9 @@ struct Known {
 }
 
 impl<T: Content> Queue<T> {
-    pub(super) fn known(&self, now_ms: u64, id: &[u8]) -> Option<Position> {
+    /// Returns the position of the message with an identifier, within the window.
+    #[must_use]
+    pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<Position> {
         let dedupe = self.dedupe.as_ref().filter(|_| self.terms.dedupe_window_ms > 0)?;
         // An expired identifier may still be in the map until the next cleanup.
         let known = dedupe.known.get(id).filter(|known| known.until_ms > now_ms)?;

@@ -79,17 +79,19 @@ pub(super) struct Consumer {
     pub(super) overdue: u32,
     /// True while the consumer is in the ring.
     pub(super) is_free: bool,
+    /// True while the consumer gets no messages, whatever its credit.
+    pub(super) is_standby: bool,
 }
 
 impl Consumer {
     pub(super) const fn free(&self) -> u32 {
-        self.credit.messages.saturating_sub(self.leased)
+        if self.is_standby { 0 } else { self.credit.messages.saturating_sub(self.leased) }
     }
 
     /// Returns true if the consumer can own keys. A consumer without credit, or with expired leases for all of its
     /// credit, would block the keys.
     pub(super) const fn can_own(&self) -> bool {
-        self.credit.messages > self.overdue
+        self.credit.messages > self.overdue && !self.is_standby
     }
 }
 
@@ -377,7 +379,7 @@ impl<T: Content> Queue<T> {
         self.next_consumer = self.next_consumer.checked_add(1)?;
         group.idle_since_ms = None;
         assert!(group.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
-        group.consumers.push(Consumer { id, credit, leased: 0, overdue: 0, is_free: false });
+        group.consumers.push(Consumer { id, credit, leased: 0, overdue: 0, is_free: false, is_standby: false });
         group.offer(id);
         group.review_keys(id);
         Some(id)

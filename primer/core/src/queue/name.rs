@@ -13,6 +13,9 @@ use crate::limits::NAME_BYTES_MAX;
 /// Prefix of the queues of dead letters.
 pub const DEAD: &str = "$dead/";
 
+/// Queue of the delayed publishes in a cluster. Clients and programs cannot use the name.
+pub const DELAYED: &str = "$delayed";
+
 /// Name of the group for consumers that name none.
 pub const DEFAULT_GROUP: &str = "default";
 

@@ -148,17 +148,26 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         if let Frame::Switch(number) = frame {
             if number > peer.life.switched {
+                peer.life.previous = peer.life.receiving;
                 (peer.life.receiving, peer.life.switched, peer.life.is_comparing) = (Some(path), number, false);
                 self.repeat_unanswered(node); // answers may be lost with the earlier path
             }
             return;
         }
         if peer.life.receiving != Some(path) {
+            if let Frame::Live(audience, content) = frame {
+                let is_in_order = peer.life.previous == Some(path);
+                self.tell(if is_in_order {
+                    Event::Arrived { from: origin, number: None, audience, content }
+                } else {
+                    Event::Dropped(1)
+                });
+            }
             return; // the peer has repeated on its present path whatever was not answered
         }
         peer.hear(now_ms);
         match frame {
-            Frame::Hello { .. } | Frame::Switch(_) => {} // see above
+            Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
             Frame::Beat { heard, misses } => {
                 peer.life.misses = misses.into_iter().collect();
                 if heard != peer.life.heard_there {
@@ -190,6 +199,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 numbers.into_iter().for_each(|number| self.on_answer(node, number, answer));
             }
             Frame::Live(audience, content) => {
+                peer.life.previous = None;
                 self.tell(Event::Arrived { from: origin, number: None, audience, content });
             }
         }

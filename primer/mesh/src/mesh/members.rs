@@ -10,6 +10,8 @@ pub struct PeerInfo {
     pub node: NodeId,
     /// How long the node has been silent.
     pub presence: Presence,
+    /// See [`Mesh::unsteady`].
+    pub is_unsteady: bool,
     /// Node between the two if they do not reach each other directly.
     pub through: Option<NodeId>,
     /// Nodes that the node knows and does not reach directly.
@@ -35,6 +37,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let info = |(node, peer): (&NodeId, &Peer<C>)| PeerInfo {
             node: *node,
             presence: peer.presence,
+            is_unsteady: peer.life.is_unsteady,
             through: match peer.sending {
                 Some(Path::Relay(through)) => Some(through),
                 _ => None,
@@ -48,6 +51,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             waiting_bytes: peer.outgoing.bytes(),
         };
         self.peers.iter().filter(|(_, peer)| !peer.life.has_left).map(info).collect()
+    }
+
+    /// Returns the nodes that answer now, but have fallen silent twice of late. Publishers wait only briefly for them.
+    pub fn unsteady(&self) -> impl Iterator<Item = NodeId> {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.life.is_unsteady && peer.presence == Presence::Steady)
+            .map(|(node, _)| *node)
     }
 
     /// Deletes all that the cluster knows about a lost node: its address, its subscribers, and the messages for them.

@@ -61,6 +61,8 @@ pub(super) struct Life {
     pub(super) term: u64,
     /// Path on which the peer sends.
     pub(super) receiving: Option<Path>,
+    /// Path on which the peer has sent before, until a message without an answer arrives on the present path.
+    pub(super) previous: Option<Path>,
     /// Number of the peer's last switch to another path.
     pub(super) switched: u64,
     /// Rows that the peer had when it last said so.
@@ -84,6 +86,9 @@ pub(super) struct Life {
     pub(super) heard_there: u64,
     /// Bytes from the peer since the last heartbeat of this node.
     pub(super) recent_bytes: usize,
+    /// Time at which the peer has last fallen silent.
+    pub(super) quiet_ms: Option<u64>,
+    pub(super) is_unsteady: bool,
 }
 
 /// State of a node that has left the cluster. If the node returns, neither end confuses old messages with new ones.

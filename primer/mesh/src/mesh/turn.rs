@@ -5,7 +5,7 @@ use crate::{
     feed::{Batch, RowValue},
     frame::Frame,
     id::{NodeId, Origin},
-    limits::{EXCHANGE_MS, LOST_MS, REDIAL_MS, TURN_MS},
+    limits::{EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TURN_MS, UNSTEADY_MS},
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -44,6 +44,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         };
         let presence = peer.presence_at(now_ms);
+        if peer.presence == Presence::Steady && presence != Presence::Steady {
+            peer.life.is_unsteady =
+                peer.life.quiet_ms.replace(now_ms).is_some_and(|last_ms| now_ms < last_ms + FLAPPING_MS);
+        } else if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNSTEADY_MS) {
+            peer.life.is_unsteady = false;
+        }
         if std::mem::replace(&mut peer.presence, presence) == presence {
             return;
         }

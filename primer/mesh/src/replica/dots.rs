@@ -83,6 +83,11 @@ impl DotSet {
         other.runs().for_each(|(first, last)| self.insert_run(first, last));
     }
 
+    /// Removes all dots of another set.
+    pub fn subtract(&mut self, other: &Self) {
+        other.runs().for_each(|(first, last)| self.remove_run(first, last));
+    }
+
     /// Returns the dots that `other` lacks.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {

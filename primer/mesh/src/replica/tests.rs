@@ -9,7 +9,15 @@ const OTHER: NodeId = NodeId(2);
 
 /// Returns the home of a session with this many messages, at the positions from 0.
 fn home(messages: u64) -> (Replica, View) {
-    let candidate = |node| Candidate { node, term: 0, steady_since_ms: 0, zone: String::new(), is_draining: false };
+    let candidate = |node| Candidate {
+        node,
+        term: 0,
+        steady_since_ms: 0,
+        zone: String::new(),
+        is_draining: false,
+        is_full: false,
+        is_unsteady: false,
+    };
     let view = View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2 };
     let mut replica = Replica::new(7, DotSet::default());
     replica.place(&view, "a", view.own);

@@ -15,6 +15,10 @@ pub struct Candidate {
     pub zone: String,
     /// True if the node is about to stop, and takes no new copies.
     pub is_draining: bool,
+    /// True if the disk of the node is nearly full, or has failed. Other nodes are preferred.
+    pub is_full: bool,
+    /// True if the node has fallen silent twice of late.
+    pub is_unsteady: bool,
 }
 
 /// Nodes that one node reaches at the moment. Views of two nodes may differ without harm.
@@ -48,7 +52,9 @@ impl View {
         while chosen.iter().filter(|one| !one.is_draining).count() < self.copies {
             let free = self.nodes.iter().filter(|one| !one.is_draining && !chosen.contains(one));
             let is_new = |zone: &str| chosen.iter().all(|one| one.is_draining || one.zone != zone);
-            let Some(next) = free.max_by_key(|one| (is_new(&one.zone), weight(name, one.node))) else { break };
+            let Some(next) = free.max_by_key(|one| (!one.is_full, is_new(&one.zone), weight(name, one.node))) else {
+                break;
+            };
             chosen.push(next);
         }
         if chosen.is_empty() { vec![self.own] } else { chosen.into_iter().map(|one| one.node).collect() }
@@ -63,8 +69,8 @@ impl View {
     /// Returns the node that takes over a session from a lost or draining home.
     #[must_use]
     pub fn successor(&self, name: &str) -> Option<NodeId> {
-        let staying = self.nodes.iter().filter(|one| !one.is_draining).map(|one| one.node);
-        staying.max_by_key(|node| weight(name, *node))
+        let staying = self.nodes.iter().filter(|one| !one.is_draining);
+        staying.max_by_key(|one| (!one.is_full, weight(name, one.node))).map(|one| one.node)
     }
 }
 
@@ -84,6 +90,8 @@ mod tests {
 
     fn view(zones: &[&str]) -> View {
         let candidate = |(zone, node): (&&str, u64)| Candidate {
+            is_full: false,
+            is_unsteady: false,
             node: NodeId(node),
             term: 0,
             steady_since_ms: 0,

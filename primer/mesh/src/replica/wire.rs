@@ -3,6 +3,12 @@
 
 pub use prost::Message;
 
+use prost::{
+    DecodeError,
+    bytes::{Buf, BufMut},
+    encoding::{DecodeContext, WireType},
+};
+
 use super::{
     dots::{Dot, DotSet},
     report::{Purpose, Report},
@@ -242,5 +248,33 @@ impl From<&Runs> for DotSet {
             set.insert_run(Dot { actor, number }, number.saturating_add(more));
         }
         set
+    }
+}
+
+/// A set travels as [`Runs`].
+impl Message for DotSet {
+    fn encode_raw(&self, out: &mut impl BufMut) {
+        Runs::from(self).encode_raw(out);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        bytes: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        let mut runs = Runs::default();
+        runs.merge_field(tag, kind, bytes, context)?;
+        self.add(&Self::from(&runs));
+        Ok(())
+    }
+
+    fn encoded_len(&self) -> usize {
+        Runs::from(self).encoded_len()
+    }
+
+    fn clear(&mut self) {
+        *self = Self::default();
     }
 }

@@ -31,6 +31,7 @@ const COMPARE: u8 = 7;
 const KNOWS: u8 = 8;
 const MESSAGE: u8 = 9;
 const ANSWER: u8 = 10;
+const REMOVED: u8 = 11;
 
 /// Appends a frame: its kind, the length of the head as a varint, the head, and the content.
 pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
@@ -42,6 +43,7 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
             head.padding = vec![0; HELLO_BYTES_MIN.saturating_sub(head.encoded_len())];
             put(HELLO, &head, out);
         }
+        Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
         Frame::Beat { heard, misses } => {
             let misses = misses.iter().map(|node| node.0).collect();
@@ -88,6 +90,7 @@ pub(super) fn decode<V: Content, C: Content>(
             let origin = Origin { node: NodeId(node), term };
             Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer }
         }
+        REMOVED => Frame::Removed,
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
             let BeatHead { heard, misses } = take(*kind, &mut rest)?;

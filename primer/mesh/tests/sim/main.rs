@@ -11,8 +11,10 @@
 mod clients;
 mod faults;
 mod network;
+mod queues;
 mod random;
 mod replicas;
+mod seeds;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

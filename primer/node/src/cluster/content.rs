@@ -79,7 +79,14 @@ pub struct Member {
     pub version: String,
     /// True if the node is about to stop, and hands its sessions to other nodes.
     pub is_draining: bool,
+    /// True if the disk of the node is nearly full, or has failed.
+    pub is_full: bool,
+    /// The [`FEATURE_LEVEL`] of the node.
+    pub level: u32,
 }
+
+/// Features of this version: 0 replicates sessions, 1 also queues. Two nodes use the features that both have.
+pub const FEATURE_LEVEL: u32 = 1;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,15 +4,25 @@ use std::{
     future::Future,
     io,
     sync::{Arc, atomic::Ordering},
+    task::Waker,
     time::Duration,
 };
 
-use primer_mesh::{limits::LOST_MS, mesh::ConnectionId};
-use tokio::time::{sleep, sleep_until, timeout};
+use primer_mesh::{
+    frame::Frame,
+    limits::{LOST_MS, UNSTEADY_PATIENCE_MS},
+    mesh::{ConnectionId, Value},
+    wire::Encoder,
+};
+use tokio::{
+    io::AsyncWriteExt,
+    time::{sleep, sleep_until, timeout},
+};
 
 use super::{
     PeerStream, Shared,
-    content::Common,
+    content::{Common, Forwarded},
+    host::Departure,
     link::LinkTask,
     state::{Link, Target},
 };
@@ -53,11 +63,13 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 
 async fn keep_time(shared: Arc<Shared>) {
     loop {
-        let next_ms = shared.act_now(|state, now_ms| {
+        let (next_ms, replaced, wakers) = shared.act_now(|state, now_ms| {
             state.mesh.handle_turn(now_ms);
-            state.forget_predecessors(now_ms);
-            state.mesh.next_deadline_ms()
+            let tick_ms = state.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
+            (state.mesh.next_deadline_ms().min(tick_ms), state.forget_predecessors(now_ms), state.end_long_waits())
         });
+        wakers.into_iter().for_each(Waker::wake);
+        replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(Departure::Replaced)));
         sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.started_unix_ms)).into()).await;
     }
 }
@@ -140,6 +152,9 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         Some(Target::Seed(seed)) => Some(seed),
         _ => None,
     };
+    if shared.host.departure(peer.node) == Some(Departure::Removed) {
+        return turn_away(shared, peer);
+    }
     let id = shared.act_now(|state, now_ms| {
         if shared.has_ended.load(Ordering::Acquire) {
             return None;
@@ -169,5 +184,23 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
                 state.mesh.handle_closed(id);
             }
         });
+    });
+}
+
+/// Tells a node that an operator has removed it. Nothing that the node sends is used.
+fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
+    if shared.state.lock().told.insert(node.to_string()) {
+        tracing::warn!("Refused the removed node {node}: `primer cluster forget --undo {node}` lets it in again");
+    }
+    let (mut encoder, mut bytes) = (Encoder::default(), Vec::new());
+    encoder.push(0, &Frame::<Value<Common>, Forwarded>::Removed);
+    encoder.take(&mut bytes, usize::MAX);
+    spawn(shared, async move {
+        let told = async {
+            stream.write_all(&bytes).await?;
+            stream.flush().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        let _the_node_dials_again = timeout(DIAL_TIMEOUT, told).await;
     });
 }

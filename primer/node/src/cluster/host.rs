@@ -2,6 +2,8 @@
 
 use std::fmt::Debug;
 
+use primer_mesh::id::NodeId;
+
 use super::{Cluster, state::Arrived};
 
 /// Node that takes over messages and values of other nodes. All functions may be called by several threads.
@@ -21,6 +23,21 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Notes that a node has begun or ceased to answer.
     fn change_nodes(&self);
 
+    /// Returns the way in which a node has gone for good, if it has.
+    fn departure(&self, node: NodeId) -> Option<Departure>;
+
+    /// Records the departure of a node at all nodes, or takes the departure back.
+    fn set_departure(&self, node: NodeId, departure: Option<Departure>);
+
     /// Takes over a value that all nodes have.
     fn change(&self, cluster: &Cluster, table: &str, key: &str);
+}
+
+/// Way in which a node has gone for good. The numbers are in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// Another node has its name and address. The old disk is welcome, because it may have messages.
+    Replaced = 0,
+    /// An operator has removed the node, which is refused from then on.
+    Removed = 1,
 }

@@ -94,6 +94,10 @@ impl LinkTask {
         if frames.iter().any(is_foreign) {
             return Err(io::Error::other("the other node uses the identifier of a third one"));
         }
+        if frames.iter().any(|frame| matches!(frame, Frame::Removed)) {
+            self.cluster.is_removed.send_replace(true);
+            return Err(io::Error::other("this node was removed from the cluster"));
+        }
         self.cluster.act_now(|state, now_ms| {
             state.mesh.handle_bytes(now_ms, self.id, len);
             for frame in frames {

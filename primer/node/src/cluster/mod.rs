@@ -9,6 +9,7 @@ mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
+mod redundancy;
 mod sessions;
 mod state;
 mod transport;
@@ -24,6 +25,15 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_mesh::id::Origin;
+use tokio::sync::{Notify, watch};
+
+use self::{
+    content::{Common, common_key, read_common_key},
+    host::{Departure, Host},
+    state::{State, Todo, retained_key},
+};
+use crate::clock::Clock;
+
 pub use primer_mesh::{
     id::Stamp,
     limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, LOST_MS, QUIET_MS, SILENT_MS},
@@ -31,20 +41,14 @@ pub use primer_mesh::{
     replica,
     routes::{Audience, Interest},
 };
-use tokio::sync::Notify;
 
 pub use self::{
     confirmation::Confirmation,
-    content::{Forwarded, Member},
+    content::{FEATURE_LEVEL, Forwarded, Member},
+    redundancy::{CopySync, Redundancy, Short},
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
-use self::{
-    content::{Common, common_key, read_common_key},
-    host::Host,
-    state::{State, Todo, retained_key},
-};
-use crate::clock::Clock;
 
 /// Settings of a node in a cluster.
 #[derive(Debug, Clone, Default)]
@@ -60,6 +64,8 @@ pub struct ClusterOptions {
     /// True for the node that has created the cluster. Its values from before the cluster replace those of the nodes
     /// that join.
     pub is_first: bool,
+    /// Copies that an acknowledgement stands for, unless a queue has its own settings.
+    pub redundancy: Redundancy,
 }
 
 /// A node's place in its cluster. Cheap to clone.
@@ -85,6 +91,7 @@ struct Shared {
     /// True once the node has stopped or has left the cluster.
     has_ended: AtomicBool,
     ended: Notify,
+    is_removed: watch::Sender<bool>,
     host: Box<dyn Host>,
 }
 
@@ -118,6 +125,15 @@ impl Peer {
     #[must_use]
     pub fn is_steady(&self) -> bool {
         self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
+    }
+}
+
+impl From<Peer> for replica::Candidate {
+    fn from(Peer { id, term, member, link }: Peer) -> Self {
+        let is_unsteady = link.as_ref().is_some_and(|link| link.is_unsteady);
+        let (Member { zone, is_draining, is_full, .. }, steady_since_ms) =
+            (member, link.map_or(0, |link| link.steady_since_ms));
+        Self { node: id, term, steady_since_ms, zone, is_draining, is_full, is_unsteady }
     }
 }
 
@@ -282,13 +298,17 @@ impl Cluster {
     /// Waits until the node knows the subscribers at the other nodes, 3 seconds at most. A client that publishes
     /// earlier may not reach all of them.
     pub async fn ready(&self) {
-        let is_ready = || self.0.is_ready.load(Ordering::Acquire) || self.has_ended();
+        let is_ready = || self.is_ready() || self.has_ended();
         while !is_ready() {
             let ready = self.0.became_ready.notified();
             if !is_ready() {
                 ready.await;
             }
         }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.0.is_ready.load(Ordering::Acquire)
     }
 
     /// Returns the name of this node.
@@ -303,9 +323,25 @@ impl Cluster {
         self.0.transport.node()
     }
 
-    /// Deletes all that the cluster knows about a lost node. The node is a member again as soon as it connects.
+    /// Deletes all that the cluster knows about a lost node. The node is refused from then on.
     pub fn forget(&self, node: NodeId) {
         self.0.act_now(|state, now_ms| state.mesh.forget(now_ms, node));
+        self.0.host.set_departure(node, Some(Departure::Removed));
+    }
+
+    /// Lets a [forgotten](Self::forget) node in again. Returns false if the node was not forgotten.
+    #[must_use]
+    pub fn readmit(&self, node: NodeId) -> bool {
+        let was_removed = self.0.host.departure(node) == Some(Departure::Removed);
+        if was_removed {
+            self.0.host.set_departure(node, None);
+        }
+        was_removed
+    }
+
+    /// Waits until another node says that an operator has removed this node. The program should then stop the node.
+    pub async fn removed(&self) {
+        let _the_sender_is_in_self = self.0.is_removed.subscribe().wait_for(|is_removed| *is_removed).await.is_ok();
     }
 
     /// Leaves the cluster: the other nodes forget this one, and the node is alone until its next start.
@@ -361,10 +397,16 @@ impl Shared {
         (transport, host): (Arc<dyn Transport>, Box<dyn Host>),
     ) -> Self {
         let started_unix_ms = clock.unix_ms().saturating_sub(clock.now_ms());
-        let ClusterOptions { name, zone, addresses, seeds, is_first } = options;
+        let ClusterOptions { name, zone, addresses, seeds, is_first, .. } = options;
         let own_name = Box::from(name.as_str());
-        let member =
-            Member { name, zone, addresses, version: env!("CARGO_PKG_VERSION").to_owned(), is_draining: false };
+        let member = Member {
+            name,
+            zone,
+            addresses,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: FEATURE_LEVEL,
+            ..Member::default()
+        };
         let origin = Origin { node: transport.node(), term };
         let state = State::new(started_unix_ms + clock.now_ms(), origin, member, seeds.len());
         Self {
@@ -381,6 +423,7 @@ impl Shared {
             became_ready: Notify::new(),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
+            is_removed: watch::Sender::new(false),
             host,
         }
     }

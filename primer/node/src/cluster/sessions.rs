@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
+use primer_core::message::Message;
 use primer_mesh::{
     forwards::Parcel,
     id::{NodeId, Stamp},
@@ -69,9 +70,24 @@ impl Cluster {
 
     /// Tells all nodes whether the local node is draining. A restart ends the draining.
     pub fn set_draining(&self, is_draining: bool) {
+        self.change_member(|member| member.is_draining = is_draining);
+    }
+
+    /// Sends a message of the node itself. Returns `None` if the message was not sent, and never arrives.
+    pub(crate) fn try_send(&self, node: NodeId, message: &Message) -> Option<Arc<Confirmation>> {
+        let parcel = Parcel::new(
+            message.len(),
+            Audience::default(),
+            Forwarded { message: message.clone(), qos: 1, retain: false },
+        );
+        self.0.act_now(|state, _| state.try_send_to(node, Parcel { may_use_reserve: true, ..parcel }))
+    }
+
+    pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {
         self.0.act_now(|state, now_ms| {
-            if let Some(Common::Member(member)) = state.mesh.member(state.mesh.node()).cloned() {
-                state.mesh.set_member(now_ms, Common::Member(Member { is_draining, ..member }));
+            if let Some(Common::Member(mut member)) = state.mesh.member(state.mesh.node()).cloned() {
+                change(&mut member);
+                state.mesh.set_member(now_ms, Common::Member(member));
             }
         });
     }

@@ -109,6 +109,8 @@ pub(super) struct State {
     pub(super) dialling: BTreeMap<Target, usize>,
     /// Publishes that wait for the answer to a message.
     publishes: BTreeMap<(NodeId, u64), Arc<Confirmation>>,
+    /// Publishes that wait for unsteady nodes: since the last tick, and for longer.
+    impatient: [Vec<(NodeId, u64)>; 2],
     /// Subscribers and publishers that wait until all nodes know a row.
     rows: BTreeMap<u64, Vec<Arc<Confirmation>>>,
     /// Changes of retained messages that the face is carrying out, by number.
@@ -138,6 +140,7 @@ impl State {
             next_link: 0,
             dialling: BTreeMap::new(),
             publishes: BTreeMap::new(),
+            impatient: Default::default(),
             rows: BTreeMap::new(),
             changing: BTreeSet::new(),
             next_change: 0,
@@ -169,12 +172,33 @@ impl State {
 
     /// Sends a message to one node.
     pub(super) fn send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Arc<Confirmation> {
-        let confirmation = Confirmation::of(1);
-        match self.mesh.send_to(node, parcel) {
-            Some(number) => drop(self.publishes.insert((node, number), Arc::clone(&confirmation))),
-            None => drop(confirmation.give_up()),
+        self.try_send_to(node, parcel).unwrap_or_else(|| {
+            let unanswered = Confirmation::of(1);
+            unanswered.give_up();
+            unanswered
+        })
+    }
+
+    pub(super) fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<Arc<Confirmation>> {
+        let is_publish = parcel.audience.addressees.is_some();
+        let (number, confirmation) = (self.mesh.send_to(node, parcel)?, Confirmation::of(1));
+        self.publishes.insert((node, number), Arc::clone(&confirmation));
+        if is_publish {
+            self.limit_wait(node, number);
         }
-        confirmation
+        Some(confirmation)
+    }
+
+    fn limit_wait(&mut self, to: NodeId, number: u64) {
+        if self.mesh.unsteady().any(|node| node == to) {
+            self.impatient[0].push((to, number));
+        }
+    }
+
+    /// Ends the waits for unsteady nodes that have lasted a whole tick.
+    pub(super) fn end_long_waits(&mut self) -> Vec<Waker> {
+        self.impatient.swap(0, 1);
+        self.impatient[0].drain(..).filter_map(|sent| self.publishes.remove(&sent)?.give_up()).collect()
     }
 
     fn await_answers(&mut self, sent: Vec<Sent>) -> Receivers {
@@ -189,6 +213,7 @@ impl State {
         }
         let confirmation = Confirmation::of(awaited.len());
         for Sent { to, number, .. } in awaited {
+            number.into_iter().for_each(|number| self.limit_wait(to, number));
             match number {
                 Some(number) => drop(self.publishes.insert((to, number), Arc::clone(&confirmation))),
                 None => drop(confirmation.answer(Err(Refused::ByNode(QUOTA_EXCEEDED)))),
@@ -360,12 +385,12 @@ impl State {
     }
 
     /// Forgets lost nodes whose name and address this node has now: the same machine has started with an empty disk.
-    pub(super) fn forget_predecessors(&mut self, now_ms: u64) {
+    pub(super) fn forget_predecessors(&mut self, now_ms: u64) -> Vec<NodeId> {
         if now_ms < self.started_ms + 2 * LOST_MS {
-            return; // other nodes may not have answered yet
+            return Vec::new(); // other nodes may not have answered yet
         }
         let own = self.mesh.node();
-        let Some(Common::Member(Member { name, addresses, .. })) = self.mesh.member(own) else { return };
+        let Some(Common::Member(Member { name, addresses, .. })) = self.mesh.member(own) else { return Vec::new() };
         let is_predecessor = |node: &NodeId| match self.mesh.member(*node) {
             Some(Common::Member(other)) => {
                 other.name == *name && other.addresses.iter().any(|address| addresses.contains(address))
@@ -374,11 +399,12 @@ impl State {
         };
         let lost = self.mesh.peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
         let predecessors: Vec<NodeId> = lost.filter(is_predecessor).collect();
-        for node in predecessors {
+        for &node in &predecessors {
             let lost = self.name_of(node);
             tracing::info!("Removed the lost {lost} from the cluster: this node has the same name and address");
             self.mesh.forget(now_ms, node);
         }
+        predecessors
     }
 
     /// Adds an address of this node, unless the addresses are configured.

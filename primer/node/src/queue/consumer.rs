@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
     time::Duration,
 };
@@ -14,10 +14,10 @@ use primer_core::queue::{ConsumerId, Credit, GroupId, LeaseId, Position, Stale, 
 use super::{
     DeadLetter,
     envelope::Envelope,
-    inbox::{Inbox, Parcel},
+    inbox::{Answer, Dealer, Inbox, Parcel},
     item::Wishes,
     record::RULE,
-    shared_queue::SharedQueue,
+    shared_queue::{QueueState, SharedQueue},
 };
 use crate::{
     clock::millis,
@@ -42,25 +42,42 @@ impl Membership {
         node: &Node,
         shared_queue: &Arc<SharedQueue>,
         (group, name): (GroupId, &str),
-        credit: Credit,
+        terms: (Credit, bool),
     ) -> Option<Arc<Self>> {
-        let (consumer, inbox) = shared_queue.attach(&node.inner, (group, name), credit)?;
+        let (consumer, inbox) = shared_queue.attach(&node.inner, (group, name), terms)?;
         Some(Arc::new(Self { node: node.clone(), shared_queue: Arc::clone(shared_queue), group, consumer, inbox }))
     }
 
-    /// Settles a message. `why` is the reason of a rejection, which the dead letter carries.
-    fn end_lease(
+    /// Answers a delivery, at the node that has dealt it. `why` is the reason of a rejection, for the dead letter.
+    #[inline]
+    fn answer(
         &self,
-        position: Position,
-        lease: LeaseId,
-        verdict: Verdict,
+        (state, now_ms): (&mut QueueState, u64),
+        (position, lease, dealer): (Position, LeaseId, Option<&Dealer>),
+        answer: Answer,
         why: Option<Box<str>>,
     ) -> Result<(), Stale> {
-        self.shared_queue.with(&self.node.inner, |state, now_ms| {
-            let settled = state.machine.end_lease(now_ms, self.group, position, lease, verdict);
-            state.reject_reason = why.filter(|_| settled.is_ok());
-            settled
-        })
+        match (dealer, answer) {
+            (Some(dealer), _) => state.answer((self.group, self.consumer), dealer, answer, why),
+            (None, Answer::End(verdict)) => {
+                state.machine.end_lease(now_ms, self.group, position, lease, verdict)?;
+                state.reject_reason = why;
+            }
+            (None, Answer::Extend(lease_ms)) => state.machine.extend(now_ms, self.group, position, lease, lease_ms)?,
+            (None, Answer::Taken) => state.machine.taken(self.group, self.consumer, 1),
+        }
+        Ok(())
+    }
+
+    /// Returns a message with a lease, or frees the credit of a message without a lease.
+    fn let_go(&self, locked: (&mut QueueState, u64), parcel: &Parcel) {
+        let answer = parcel.lease.map_or(Answer::Taken, |_| Answer::End(Verdict::Release));
+        let _it_may_be_over = self.answer(
+            locked,
+            (parcel.position, parcel.lease.unwrap_or(LeaseId(0)), parcel.dealer.as_deref()),
+            answer,
+            None,
+        );
     }
 
     /// Returns unread messages to the queue without counting the delivery. At-most-once messages cannot return: they
@@ -73,18 +90,19 @@ impl Membership {
         let gone = unseen.iter().filter(|parcel| parcel.lease.is_none()).count();
         self.node.inner.drops.add(Reason::Abandoned, gone as u64);
         self.shared_queue.with(&self.node.inner, |state, now_ms| {
-            for parcel in unseen.iter().rev() {
-                if let Some(lease) = parcel.lease {
-                    let verdict = Verdict::Release;
-                    let _it_may_be_over = state.machine.end_lease(now_ms, self.group, parcel.position, lease, verdict);
-                }
-            }
+            unseen
+                .iter()
+                .rev()
+                .filter(|parcel| parcel.lease.is_some())
+                .for_each(|parcel| self.let_go((state, now_ms), parcel));
         });
     }
 
     fn set_credit(&self, messages: u32) {
-        self.shared_queue
-            .with(&self.node.inner, |state, _| state.machine.set_credit(self.group, self.consumer, messages));
+        self.shared_queue.with(&self.node.inner, |state, _| {
+            state.machine.set_credit(self.group, self.consumer, messages);
+            state.change_consumers();
+        });
     }
 }
 
@@ -94,6 +112,7 @@ impl Drop for Membership {
         self.shared_queue.with(&self.node.inner, |state, now_ms| {
             state.machine.detach(now_ms, self.group, self.consumer);
             state.inboxes.remove(&(self.group, self.consumer));
+            state.change_consumers();
         });
     }
 }
@@ -121,13 +140,16 @@ pub struct ConsumeOptions {
     /// True if the consumer may hold messages for as long as it exists, unless this struct or the queue's definition
     /// sets a lease.
     pub keeps_leases: bool,
+    /// True if, in a cluster, only the exclusive consumers of one node get the messages of the group. Those at other
+    /// nodes stand by, and take over when that node is lost. Each side of a network partition has an active node.
+    pub is_exclusive: bool,
 }
 
 impl ConsumeOptions {
     /// Returns options for `prefetch` messages at a time, with the queue's lease.
     #[must_use]
     pub const fn prefetch(prefetch: u32) -> Self {
-        Self { prefetch, lease: None, keeps_leases: false }
+        Self { prefetch, lease: None, keeps_leases: false, is_exclusive: false }
     }
 
     pub(crate) fn credit(self, of_definition: Option<Duration>) -> Credit {
@@ -217,7 +239,15 @@ impl Consumer {
     /// Returns true if the queue was deleted. No more messages arrive.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        self.place.shared_queue.state.lock().is_ended
+        self.place.shared_queue.state.lock().is_ended || self.place.inbox.is_deleted.load(Ordering::Relaxed)
+    }
+
+    /// Returns false while the consumer stands by for an [exclusive](ConsumeOptions::is_exclusive) consumer at another
+    /// node, or while the queue has no home.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.state.lock().is_active(&node.inner, *group, *consumer)
     }
 
     fn deliver(&self, parcel: Parcel) -> Delivery {
@@ -226,10 +256,11 @@ impl Consumer {
 
     /// Frees the credit of messages without a lease, which are settled as soon as they leave the inbox.
     fn free_credit(&self) {
-        let once = self.taken.iter().filter(|parcel| parcel.lease.is_none()).count();
-        if let Ok(once @ 1..) = u32::try_from(once) {
-            let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-            shared_queue.with(&node.inner, |state, _| state.machine.taken(*group, *consumer, once));
+        let (place, mut once) = (&self.place, self.taken.iter().filter(|parcel| parcel.lease.is_none()).peekable());
+        if once.peek().is_some() {
+            place
+                .shared_queue
+                .with(&place.node.inner, |state, now_ms| once.for_each(|parcel| place.let_go((state, now_ms), parcel)));
         }
     }
 }
@@ -299,6 +330,7 @@ pub struct Delivery {
     envelope: Envelope,
     lease: Option<LeaseId>,
     attempt: u32,
+    dealer: Option<Box<Dealer>>,
 }
 
 /// Receipt for a settled message. The result holds in this process at once; [`durable`](Self::durable) waits for the
@@ -335,9 +367,9 @@ impl Settled {
 
 impl Delivery {
     fn new(place: &Arc<Membership>, parcel: Parcel) -> Self {
-        let Parcel { lease, position, attempt, item } = parcel;
+        let Parcel { lease, position, attempt, item, dealer } = parcel;
         let envelope = Envelope::new(item.0, position);
-        Self { place: Arc::clone(place), envelope, lease, attempt }
+        Self { place: Arc::clone(place), envelope, lease, attempt, dealer }
     }
 
     /// Acknowledges the message: the group has handled it.
@@ -359,7 +391,14 @@ impl Delivery {
                 let ack = |delivery: &mut Self| {
                     let Some(lease) = delivery.lease.take() else { return false };
                     let position = delivery.envelope.position();
-                    state.machine.end_lease(now_ms, place.group, position, lease, Verdict::Ack).is_err()
+                    place
+                        .answer(
+                            (state, now_ms),
+                            (position, lease, delivery.dealer.as_deref()),
+                            Answer::End(Verdict::Ack),
+                            None,
+                        )
+                        .is_err()
                 };
                 same.iter_mut().map(ack).filter(|is_over| *is_over).count()
             });
@@ -399,13 +438,7 @@ impl Delivery {
     /// Fails if the lease is over.
     pub fn extend(&self, lease: Duration) -> Result<(), LeaseOver> {
         let Some(id) = self.lease else { return Ok(()) };
-        let lease_ms = millis(lease).max(1);
-        let place = &self.place;
-        let position = self.envelope.position();
-        place
-            .shared_queue
-            .with(&place.node.inner, |state, now_ms| state.machine.extend(now_ms, place.group, position, id, lease_ms))
-            .map_err(|Stale| LeaseOver)
+        self.answer(id, Answer::Extend(millis(lease).max(1)), None)
     }
 
     /// Sends `payload` to the response topic of the message, if there is one, and acknowledges the message. This
@@ -478,10 +511,18 @@ impl Delivery {
 
     /// Returns where the store records that the group has handled the message.
     pub(crate) fn in_store(&self) -> Option<(QueueId, Position)> {
-        self.lease?;
+        self.lease.filter(|_| self.dealer.is_none())?;
         let state = self.place.shared_queue.state.lock();
         let queue = *state.kept.as_ref()?.groups.get(&self.place.group)?;
         Some((queue, self.envelope.position()))
+    }
+
+    fn answer(&self, lease: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
+        let (place, lease) = (&self.place, (self.envelope.position(), lease, self.dealer.as_deref()));
+        place
+            .shared_queue
+            .with(&place.node.inner, |state, now_ms| place.answer((state, now_ms), lease, answer, why))
+            .map_err(|Stale| LeaseOver)
     }
 
     fn say(&mut self, verdict: Verdict) -> Result<Settled, LeaseOver> {
@@ -491,7 +532,7 @@ impl Delivery {
     fn end_with(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
         let node = self.place.node.clone();
         let Some(lease) = self.lease.take() else { return Ok(Settled { node, commit: None }) };
-        self.place.end_lease(self.envelope.position(), lease, verdict, why).map_err(|Stale| LeaseOver)?;
+        self.answer(lease, Answer::End(verdict), why)?;
         // The change is in the next commit or in an earlier one.
         let commit = node.inner.journal().map(|journal| journal.store().last());
         Ok(Settled { node, commit })
@@ -510,7 +551,7 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         if let Some(lease) = self.lease.take() {
             let verdict = Verdict::Nack { delay_ms: None };
-            let _it_may_be_over = self.place.end_lease(self.envelope.position(), lease, verdict, None);
+            let _it_may_be_over = self.answer(lease, Answer::End(verdict), None);
         }
     }
 }

@@ -93,6 +93,7 @@ impl SharedQueue {
         };
         if self.is_dead() {
             inner.drops.add(Reason::RejectedByConsumer, 1);
+            inner.replicator.end_moved((self.key.0, position.0), None);
             leave(&mut state.draft, &leaves, at);
             return;
         }
@@ -253,6 +254,12 @@ impl PendingDeadLetter {
             }
             Err(_) => Err(Refused::QueueFull),
         };
+        if matches!(pushed, Ok(_) | Err(Refused::QueueFull)) {
+            inner.replicator.end_moved(
+                (self.origin.key.0, self.position.0),
+                dead.ok().and_then(|dead| dead.await_copies(inner, 1)),
+            );
+        }
         match pushed {
             Ok(pushed) => {
                 if !pushed.is_kept {

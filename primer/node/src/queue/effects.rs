@@ -1,23 +1,24 @@
 //! Effects of a queue's state machine: puts deliveries into inboxes, writes changes to the store, counts dropped
 //! messages, moves dead letters, loads messages, and sets the timer for the next deadline.
 
-use std::{sync::Arc, task::Waker};
+use std::{collections::VecDeque, sync::Arc, task::Waker};
 
 use primer_core::{
     commit::Refused,
     message::Message,
-    pending::{Decided, Pending},
     queue::{ConsumerId, Event, Fate, GroupId, Left, Position},
 };
 
 use super::{
+    cluster::replicated::DOT_BYTES,
     dead_letter::Verdict,
     inbox::{Inbox, Parcel},
-    item::{Item, Wishes},
+    item::{Item, Shared, Wishes},
     record,
     shared_queue::{Offer, QueueState, SharedQueue, whereabouts},
 };
 use crate::{
+    cluster::Confirmation,
     drops::Reason,
     inner::Inner,
     journal::{Change, CommitId, Draft, Whereabouts, content},
@@ -38,17 +39,67 @@ impl SharedQueue {
         now_ms: u64,
         wakers: &mut Vec<Waker>,
     ) {
+        if inner.replicator.is_on() {
+            self.begin_cluster_turn(inner, state, now_ms);
+        }
         state.machine.deal(now_ms);
         let mut held: Vec<Held> = Vec::new();
         let mut events = std::mem::take(&mut state.events);
         state.machine.swap_events(&mut events);
+        if state.replicated.is_some() {
+            state.share_events(now_ms, &events);
+        }
+        self.carry_out(inner, state, &mut events, &mut held, wakers);
+        if state.replicated.is_some() {
+            state.keep_summary(now_ms, !held.is_empty() || inner.is_stopping());
+        }
+        if events.capacity() <= EVENTS_KEPT_MAX {
+            state.events = events;
+        }
+        self.load(inner, state);
+        state.forget_ids();
+        let dead_letters =
+            if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(inner, now_ms) };
+        let mut commit = None;
+        if !held.is_empty() {
+            commit = self.deliver_when_durable(inner, state, held);
+        } else if let Some(journal) = inner.journal()
+            && !state.draft.is_empty()
+        {
+            commit = Some(journal.store().note(std::mem::take(&mut state.draft)));
+        }
+        if !dead_letters.is_empty() {
+            inner.dead_letters.add(commit, dead_letters);
+        }
+        self.arm(inner, state);
+        let bytes = QUEUE_BYTES
+            + self.name.len()
+            + state.machine.memory()
+            + state.replicated.as_ref().map_or(0, |_| QUEUE_BYTES + state.machine.len() * DOT_BYTES);
+        let bytes = if state.is_ended { 0 } else { bytes };
+        let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
+        state.charge.keep(&inner.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
+        if let Some((party, charge)) = &mut state.begun_by {
+            charge.set(party, bytes);
+        }
+    }
+
+    #[inline]
+    fn carry_out(
+        self: &Arc<Self>,
+        inner: &Arc<Inner>,
+        state: &mut QueueState,
+        events: &mut Vec<Event<Shared>>,
+        held: &mut Vec<Held>,
+        wakers: &mut Vec<Waker>,
+    ) {
         for event in events.drain(..) {
             match event {
                 Event::Deliver { group, consumer, lease, position, attempt, item } => {
                     state.note_attempt(group, position, attempt);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
-                    let parcel = Parcel { lease, position, attempt, item };
-                    if lease.is_none() && state.kept.is_some() {
+                    let parcel = Parcel { lease, position, attempt, item, dealer: None };
+                    if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
                         held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
                     } else {
                         inbox.put(parcel, wakers);
@@ -80,32 +131,6 @@ impl SharedQueue {
                     }
                 }
             }
-        }
-        if events.capacity() <= EVENTS_KEPT_MAX {
-            state.events = events;
-        }
-        self.load(inner, state);
-        state.forget_ids();
-        let dead_letters =
-            if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(inner, now_ms) };
-        let mut commit = None;
-        if !held.is_empty() {
-            commit = self.deliver_when_durable(inner, state, held);
-        } else if let Some(journal) = inner.journal()
-            && !state.draft.is_empty()
-        {
-            commit = Some(journal.store().note(std::mem::take(&mut state.draft)));
-        }
-        if !dead_letters.is_empty() {
-            inner.dead_letters.add(commit, dead_letters);
-        }
-        self.arm(inner, state);
-        let bytes = QUEUE_BYTES + self.name.len() + state.machine.memory();
-        let bytes = if state.is_ended { 0 } else { bytes };
-        let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
-        state.charge.keep(&inner.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
-        if let Some((party, charge)) = &mut state.begun_by {
-            charge.set(party, bytes);
         }
     }
 
@@ -145,7 +170,7 @@ impl QueueState {
 
     /// Forgets the identifier of a message that was not accepted, so that a repeated publish is not a duplicate.
     fn unremember(&mut self, item: &Item, position: Position) {
-        let Some(id) = item.extra.as_ref().and_then(|extra| extra.id.as_deref()) else { return };
+        let Some(id) = item.id() else { return };
         if self.machine.unremember(id, position)
             && let Some(kept) = &self.kept
         {
@@ -195,10 +220,18 @@ pub(super) struct Held {
     parcel: Parcel,
 }
 
+/// Deliveries that wait for one commit, and for the other nodes.
+#[derive(Debug)]
+struct HeldBatch {
+    commit: Option<CommitId>,
+    known: Option<Arc<Confirmation>>,
+    held: Vec<Held>,
+}
+
 /// Deliveries that wait for their commits.
 #[derive(Debug, Default)]
 pub(crate) struct Holding {
-    pending: Pending<CommitId, Vec<Held>>,
+    pending: VecDeque<HeldBatch>,
     /// True while a task waits for the first commit.
     is_awaited: bool,
 }
@@ -212,29 +245,32 @@ impl SharedQueue {
         state: &mut QueueState,
         held: Vec<Held>,
     ) -> Option<CommitId> {
-        let (Some(commit), Some(runtime)) = (state.submit(inner), inner.runtime()) else { return None };
-        state.holding.pending.add(commit, held);
+        let (commit, known, runtime) = (state.submit(inner), state.await_summary(inner), inner.runtime()?);
+        state.holding.pending.push_back(HeldBatch { commit, known, held });
         if !std::mem::replace(&mut state.holding.is_awaited, true) {
             runtime.spawn(Arc::clone(self).hand_over(Arc::clone(inner)));
         }
-        Some(commit)
+        commit
     }
 
     /// Puts held deliveries into the inboxes as their commits end. Each queue has one such task, which keeps the order.
     async fn hand_over(self: Arc<Self>, inner: Arc<Inner>) {
-        let Some(journal) = inner.journal() else { return };
         loop {
             let first = {
                 let holding = &mut self.state.lock().holding;
-                let first = holding.pending.first();
+                let first = holding.pending.pop_front();
                 holding.is_awaited = first.is_some();
                 first
             };
-            let Some(commit) = first else { return };
-            journal.store().ended(commit).await;
-            let decided = self.state.lock().holding.pending.take_decided(journal);
-            let Some(Decided { value: held, result, .. }) = decided else { continue };
-            if result.is_ok() {
+            let Some(HeldBatch { commit, known, held }) = first else { return };
+            if let Some(known) = known {
+                let _a_stopping_node_keeps_the_token = known.wait().await;
+            }
+            let is_durable = match inner.journal().zip(commit) {
+                Some((journal, commit)) => journal.store().ended(commit).await,
+                None => true,
+            };
+            if is_durable {
                 let mut wakers = Vec::new();
                 for Held { group, consumer, inbox, parcel } in held {
                     if self.state.lock().inboxes.contains_key(&(group, consumer)) {
@@ -242,6 +278,9 @@ impl SharedQueue {
                     } else {
                         inner.drops.add(Reason::Abandoned, 1); // the consumer has left
                     }
+                }
+                if inner.replicator.is_on() {
+                    self.with(&inner, |_, _| ()); // sends the messages of proxies
                 }
                 wakers.into_iter().for_each(Waker::wake);
                 continue;
@@ -255,9 +294,18 @@ impl SharedQueue {
         }
     }
 
-    /// Releases a number of holds. The queue delivers again after the last one.
-    pub(crate) fn let_go(self: &Arc<Self>, inner: &Arc<Inner>, holds: usize) {
-        self.with(inner, |state, _| (0..holds).for_each(|_| state.machine.unhold()));
+    /// Releases the holds of messages. The queue delivers again after the last one.
+    pub(crate) fn let_go(self: &Arc<Self>, inner: &Arc<Inner>, held: &[Position]) {
+        self.with(inner, |state, _| {
+            for position in held {
+                state.machine.unhold();
+                if let Some(replicated) = &mut state.replicated
+                    && replicated.withheld.remove(&position.0)
+                {
+                    replicated.replica.rewind(position.0);
+                }
+            }
+        });
     }
 
     /// Pushes a message as part of a draft. A queue in memory adds nothing to the draft.
@@ -274,7 +322,15 @@ impl SharedQueue {
         let ticket = inner.journal().map(|_| Arc::default());
         let (unix_ms, ticket_of_it) = (inner.clock.unix_ms(), ticket.as_ref());
         let (message_of_it, wishes) = (message.compact(), wishes.clone());
-        let offer = Offer { message: message_of_it, wishes, unix_ms, time_unix_ms, ticket: ticket_of_it, is_own };
+        let offer = Offer {
+            message: message_of_it,
+            wishes,
+            unix_ms,
+            time_unix_ms,
+            ticket: ticket_of_it,
+            is_own,
+            copy_of: None,
+        };
         let mut wakers = Vec::new();
         let mut state = self.state.lock();
         let taken = self.accept(inner, &mut state, now_ms, offer);
@@ -291,6 +347,9 @@ impl SharedQueue {
             let is_held = is_held && !is_duplicate;
             if is_held {
                 state.machine.hold();
+                if let Some(replicated) = &mut state.replicated {
+                    replicated.withheld.insert(position.0);
+                }
             }
             PushedInDraft { position, is_kept: true, is_held, is_duplicate }
         });

@@ -1,9 +1,13 @@
 //! Groups: each group receives every message, and one of its consumers handles it.
 
-use std::{sync::Arc, task::Waker, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    task::Waker,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use primer_core::queue::{Credit, GroupId};
+use primer_core::queue::{Credit, GroupId, Role};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -12,6 +16,9 @@ use super::{
     shared_queue::SharedQueue,
 };
 use crate::{clock::millis, node::Node};
+
+/// Shortest wait of a pull for messages that another node deals.
+const HOME_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A group of consumers. Each group of a queue receives every message, and one consumer of the group handles it. A
 /// group exists until it is [removed](Self::remove), or has had no consumer for the time in
@@ -88,7 +95,7 @@ impl Group {
     /// Fails if the queue or the group no longer exists.
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<Consumer, QueueError> {
         let lease = self.shared_queue.state.lock().definition.lease;
-        self.place(options.credit(lease)).map(Consumer::new)
+        self.place(options.credit(lease), options.is_exclusive).map(Consumer::new)
     }
 
     /// Takes up to `messages_max` messages. Waits up to `wait` for the first message, and returns an empty list if none
@@ -102,6 +109,8 @@ impl Group {
         let place = &puller.place;
         let mut consumer = Consumer::new(Arc::clone(place));
         self.ask(place, messages);
+        let is_follower = self.shared_queue.state.lock().machine.role() == Role::Follower;
+        let wait = if is_follower { wait.max(HOME_PATIENCE) } else { wait };
         let end = Instant::now() + wait;
         let first = match consumer.try_next() {
             Some(first) => Some(first),
@@ -137,8 +146,8 @@ impl Group {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    fn place(&self, credit: Credit) -> Result<Arc<Membership>, QueueError> {
-        Membership::join(&self.node, &self.shared_queue, (self.group, &self.name), credit)
+    fn place(&self, credit: Credit, is_exclusive: bool) -> Result<Arc<Membership>, QueueError> {
+        Membership::join(&self.node, &self.shared_queue, (self.group, &self.name), (credit, is_exclusive))
             .ok_or_else(|| QueueError::Unknown(self.shared_queue.name.to_string()))
     }
 
@@ -152,7 +161,7 @@ impl Group {
             Some(place) => place,
             None => {
                 let lease = self.shared_queue.state.lock().definition.lease.unwrap_or(LEASE);
-                self.place(Credit { messages: 0, lease_ms: Some(millis(lease)) })?
+                self.place(Credit { messages: 0, lease_ms: Some(millis(lease)) }, false)?
             }
         };
         Ok(Puller { group: self, place })
@@ -172,7 +181,11 @@ impl Group {
             if self.node.inner.is_stopping() {
                 return;
             }
-            let has = state.machine.has(self.group, place.consumer);
+            let has = state
+                .machine
+                .has(self.group, place.consumer)
+                .saturating_add(place.inbox.dealt_elsewhere.load(Ordering::Relaxed));
+            state.change_consumers();
             state.machine.set_credit(self.group, place.consumer, has.saturating_add(messages));
         });
     }

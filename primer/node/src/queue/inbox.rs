@@ -3,11 +3,13 @@
 
 use std::{
     collections::VecDeque,
+    sync::atomic::{AtomicBool, AtomicU32},
     task::{Context, Poll, Waker},
 };
 
 use parking_lot::Mutex;
-use primer_core::queue::{LeaseId, Position};
+use primer_core::queue::{LeaseId, Position, Verdict};
+use primer_mesh::{id::NodeId, replica::Dot};
 
 use super::item::Shared;
 
@@ -19,6 +21,28 @@ pub(crate) struct Parcel {
     pub(crate) position: Position,
     pub(crate) attempt: u32,
     pub(crate) item: Shared,
+    /// Node that has dealt the message, unless that is the local node.
+    pub(crate) dealer: Option<Box<Dealer>>,
+}
+
+/// Replica at another node that has dealt a message, with the lease there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dealer {
+    pub(crate) node: NodeId,
+    pub(crate) actor: u64,
+    pub(crate) lease: u64,
+    pub(crate) position: u64,
+    pub(crate) dot: Option<Dot>,
+}
+
+/// Answer of a consumer to a [`Dealer`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Answer {
+    End(Verdict),
+    /// New duration of the lease, in milliseconds.
+    Extend(u64),
+    /// The consumer has taken a message without a lease.
+    Taken,
 }
 
 #[derive(Debug, Default)]
@@ -32,9 +56,21 @@ struct InboxState {
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
+    /// See [`ConsumeOptions::is_exclusive`](crate::ConsumeOptions::is_exclusive).
+    pub(crate) is_exclusive: bool,
+    /// True if the consumer is at another node.
+    pub(crate) is_proxy: bool,
+    /// True if the inbox was closed because another node has deleted the queue.
+    pub(crate) is_deleted: AtomicBool,
+    /// Number of unanswered messages from other nodes.
+    pub(crate) dealt_elsewhere: AtomicU32,
 }
 
 impl Inbox {
+    pub(crate) fn new(is_exclusive: bool, is_proxy: bool) -> Self {
+        Self { is_exclusive, is_proxy, ..Self::default() }
+    }
+
     /// Adds a parcel. The caller wakes the waker after it has released the queue's lock.
     pub(crate) fn put(&self, parcel: Parcel, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();

@@ -8,11 +8,11 @@ use primer_core::{
     properties::Properties,
     queue::Content,
 };
+use primer_storage::Whereabouts;
 
 use crate::{
     clock::time_of,
     definition::{Definition, KeyOf},
-    journal::Whereabouts,
 };
 
 /// Approximate bytes that a message takes in a queue beyond its own.
@@ -182,6 +182,10 @@ impl Item {
 
     pub(crate) fn published_at(&self) -> SystemTime {
         time_of(self.time_unix_ms)
+    }
+
+    pub(crate) fn id(&self) -> Option<&[u8]> {
+        self.extra.as_ref()?.id.as_deref()
     }
 
     pub(crate) fn dead(&self) -> Option<&DeadLetter> {

@@ -1,6 +1,7 @@
 //! Queues and groups for use by a program. [`primer_core::queue`] contains the state machine and defines the semantics.
 
 mod browse;
+pub(crate) mod cluster;
 mod consumer;
 mod dead_letter;
 mod dead_letter_log;
@@ -22,11 +23,18 @@ mod timers;
 
 use std::{sync::Arc, time::SystemTime};
 
-pub use primer_core::queue::name::DEFAULT_GROUP;
 use primer_core::{
     address::queue_topic,
     queue::{Counts, GroupFigures, GroupOptions},
 };
+
+use crate::{
+    cluster::{Confirmation, NodeId},
+    definition::Definition,
+    node::Node,
+};
+
+pub use primer_core::queue::name::DEFAULT_GROUP;
 
 pub use self::{
     browse::{Browse, BrowseFrom, Page, Seen},
@@ -49,7 +57,6 @@ pub(crate) use self::{
     shared_queue::{QueueKey, SharedQueue},
     timers::{Timers, run},
 };
-use crate::{definition::Definition, node::Node};
 
 /// A message queue of a node. Cheap to clone; all clones refer to the same queue.
 ///
@@ -101,6 +108,10 @@ pub struct QueueInfo {
     pub oldest: Option<SystemTime>,
     /// Groups of the queue.
     pub groups: Vec<GroupInfo>,
+    /// Node of the cluster that deals the messages; `None` without a cluster, and for a local queue.
+    pub home: Option<NodeId>,
+    /// Other nodes whose copies are complete.
+    pub followers: Vec<NodeId>,
 }
 
 /// State and figures of a group.
@@ -146,7 +157,9 @@ impl Queue {
     /// # Errors
     /// Fails if the definition is invalid or the queue was deleted.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
-        self.node.inner.registry.redefine(&self.node.inner, &self.shared_queue, definition)
+        self.node.inner.registry.redefine(&self.node.inner, &self.shared_queue, definition)?;
+        self.share_definition();
+        Ok(())
     }
 
     /// Returns the state and figures of the queue.
@@ -168,6 +181,8 @@ impl Queue {
             counts: *state.machine.counts(),
             oldest: state.machine.first_item().map(|item| item.0.published_at()),
             groups: groups.collect(),
+            home: state.replicated.as_ref().and_then(|one| one.replica.summary().home.holder()),
+            followers: state.replicated.iter().flat_map(|one| one.replica.in_step()).collect(),
         }
     }
 
@@ -220,12 +235,7 @@ impl Queue {
         let inner = &self.node.inner;
         self.shared_queue.with(inner, |state, _| {
             self.shared_queue.make_known(inner, state);
-            if is_paused {
-                state.machine.pause();
-            } else {
-                state.machine.resume();
-            }
-            state.keep_paused();
+            state.set_paused(inner, is_paused);
         });
     }
 
@@ -244,6 +254,14 @@ impl Queue {
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.shared_queue.state.lock().is_ended
+    }
+
+    /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
+    /// queue; `None` without a cluster.
+    #[must_use]
+    pub fn known_everywhere(&self) -> Option<Arc<Confirmation>> {
+        let inner = &self.node.inner;
+        inner.replicator.is_on().then(|| self.shared_queue.with(inner, |state, _| state.await_summary(inner)))?
     }
 
     /// Returns the node of the queue.

@@ -104,6 +104,8 @@ impl Queue {
             let group = journal.store().submit(draft);
             inner.dead_letters.moved(group, &self.shared_queue, seen.envelope.position());
         }
+        let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(inner, 1);
+        inner.replicator.end_moved((self.shared_queue.key.0, seen.envelope.position().0), copied);
         Some(is_taken.is_ok())
     }
 
@@ -114,6 +116,7 @@ impl Queue {
         // The move in the draft replaces the event about the removal.
         drop(state.machine.take_events());
         let Some(left) = left else { return false };
+        state.replicated.iter_mut().for_each(|one| one.begin_move(position.0));
         if let Some(kept) = &state.kept {
             let (queue, position) = (kept.id, position.0);
             let at = match &left {

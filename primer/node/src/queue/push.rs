@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     budget::{Budget, Charge},
+    cluster::Confirmation,
     definition::Definition,
     journal::{CommitId, QueueId, Ticket, content},
     message::{Message, MessageError},
@@ -60,7 +61,8 @@ impl Receipt {
     }
 }
 
-/// Error of a message that was not accepted. Nothing was added to the queue, so the push may be retried.
+/// Error of a message that was not accepted. Nothing was added to the queue, so the push may be retried. In a
+/// cluster, a message whose copies have failed may be delivered nevertheless.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -102,6 +104,9 @@ pub struct Offering<'a> {
     pub delay_ms: Option<u64>,
     /// Origin and reason, for a message that goes to a dead-letter queue.
     pub letter: Option<DeadLetter>,
+    /// Data of the face, which replaces the message's key, identifier and priority.
+    /// For [`Node::delayed_queue`](crate::Node::delayed_queue).
+    pub note: Option<Vec<u8>>,
 }
 
 /// Result of offering a message to a queue.
@@ -128,7 +133,12 @@ pub enum Offered {
 /// Message that is in the queue while its publisher may still wait for the store.
 pub(crate) enum Underway {
     Done(Result<Receipt, PushError>),
-    Waits { notifier: Notifier<(Position, bool)>, commit: CommitId },
+    Waits {
+        notifier: Notifier<(Position, bool)>,
+        commit: CommitId,
+    },
+    /// The publisher also waits for other nodes.
+    Copying(Box<Self>, Arc<Confirmation>),
 }
 
 impl Queue {
@@ -183,7 +193,14 @@ impl Queue {
             let last = inner.journal().filter(|_| is_kept).map(|journal| journal.store().last());
             let mut notifier = Notifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
-            each.map(|one| one.map(|taken| self.underway(taken, commit.or(last), &mut notifier))).collect()
+            let mut underway = |taken| {
+                let here = self.underway(taken, commit.or(last), &mut notifier);
+                match state.await_copies(inner, 1) {
+                    Some(copied) => Underway::Copying(Box::new(here), copied),
+                    None => here,
+                }
+            };
+            each.map(|one| one.map(&mut underway)).collect()
         })
     }
 
@@ -198,7 +215,15 @@ impl Queue {
         let inner = &self.node.inner;
         let ticket = state.may_keep(inner).then(Arc::<Ticket>::default);
         let copy = ticket.is_some().then(|| message.clone());
-        let offer = Offer { message, wishes, unix_ms, time_unix_ms: None, ticket: ticket.as_ref(), is_own: false };
+        let offer = Offer {
+            message,
+            wishes,
+            unix_ms,
+            time_unix_ms: None,
+            ticket: ticket.as_ref(),
+            is_own: false,
+            copy_of: None,
+        };
         let mut taken = self.shared_queue.accept(inner, state, now_ms, offer).map_err(|why| self.refused(why))?;
         if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
             (ticket, copy, taken.note.take(), inner.journal())
@@ -231,7 +256,11 @@ impl Queue {
     }
 
     /// Waits until the store has written or refused the message.
-    pub(crate) async fn await_push(&self, underway: &Underway) {
+    pub(crate) async fn await_push(&self, mut underway: &Underway) {
+        if let Underway::Copying(here, copied) = underway {
+            let _finish_push_asks_again = copied.wait().await;
+            underway = here;
+        }
         if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.node.inner.journal()) {
             let _finish_push_asks_again = journal.store().ended(*commit).await;
         }
@@ -241,6 +270,14 @@ impl Queue {
         self.await_push(&underway).await;
         let (mut notifier, commit) = match underway {
             Underway::Done(receipt) => return receipt,
+            Underway::Copying(here, copied) => {
+                let receipt = Box::pin(self.finish_push(*here)).await?;
+                return copied
+                    .wait()
+                    .await
+                    .map(|()| receipt)
+                    .map_err(|why| PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why });
+            }
             Underway::Waits { notifier, commit } => (notifier, commit),
         };
         if let Some(journal) = self.node.inner.journal()
@@ -297,11 +334,14 @@ impl Queue {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
-        let Offering { publisher, user, sent, ticket, delay_ms, letter } = how;
+        let Offering { publisher, user, sent, ticket, delay_ms, letter, note } = how;
         self.offer_as(message, ticket, |definition| {
             let mut wishes = Wishes::of(message, publisher, definition);
             wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
             (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
+            if let Some(note) = note {
+                (wishes.extra.key, wishes.extra.id, wishes.priority) = (Some(note.into()), None, 0);
+            }
             if letter.is_some() {
                 // The message's own delay and identifier were meant for the queue that did not take it.
                 (wishes.delay_ms, wishes.extra.id, wishes.extra.dead) = (0, None, letter);
@@ -336,7 +376,7 @@ impl Queue {
             let ticket = ticket.filter(|_| state.may_keep(inner));
             let message = message.compact();
             let unix_ms = inner.clock.unix_ms();
-            let offer = Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false };
+            let offer = Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false, copy_of: None };
             let Taken { position, accepted, note, is_at_once, is_duplicate } =
                 self.shared_queue.accept(inner, state, now_ms, offer)?;
             Ok(match note {
@@ -347,6 +387,13 @@ impl Queue {
                 None => Offered::Accepted(accepted),
             })
         })
+    }
+
+    /// Returns the confirmation that the messages offered so far have their copies; `None` without a cluster. The
+    /// confirmation stands for the last `messages` messages.
+    #[must_use]
+    pub fn await_copies(&self, messages: u64) -> Option<Arc<Confirmation>> {
+        self.shared_queue.await_copies(&self.node.inner, messages)
     }
 
     /// Returns true if the queue is too full for a message of `bytes` bytes (topic, properties, payload).

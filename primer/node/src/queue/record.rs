@@ -7,6 +7,7 @@
 //! entries of a queue
 //!   "d"        definition as JSON, if set for this queue
 //!   "p"        present while the queue is paused
+//!   "r"        in a cluster: u64 actor of the messages without a dot, `primer_mesh::queue::Summary`
 //!   "i" id     message identifier: u64 expiry (steady time), u64 position
 //! entries of a group
 //!   "o"        u8 flags: 1 at most once, 2 by key; u64 first position that the group receives
@@ -18,6 +19,7 @@
 //!   2 string publisher     4 string key     8 string identifier
 //!   64 u8 QoS, u8 1 if retained, u8 number of mapping rules passed     128 string user name
 //!   16 dead letter: string queue, string group, u8 reason, u32 deliveries, u64 time (milliseconds since 1970)
+//!   at the end, in a cluster: dot (u64 actor, u64 number)
 //! ```
 //! Numbers are little-endian. A string is preceded by its length (u32). Steady time is explained in [`crate::clock`].
 //! [`crate::journal::content`] specifies the content of a message.
@@ -25,6 +27,7 @@
 use std::sync::Arc;
 
 use primer_core::queue::{GroupOptions, Mode, Order};
+use primer_mesh::replica::Dot;
 
 use super::item::{DeadLetter, Extra, Item, Sent};
 use crate::journal::QueueId;
@@ -37,6 +40,8 @@ pub const GROUP: u8 = b'Q';
 pub const DEFINITION: &[u8] = b"d";
 /// Key of the empty entry of a paused queue.
 pub const PAUSED: &[u8] = b"p";
+/// Key of the state of a replica.
+pub const REPLICA: &[u8] = b"r";
 /// First byte of the keys of message identifiers.
 pub const ID: u8 = b'i';
 /// Key of a group's options.
@@ -132,8 +137,9 @@ pub(crate) fn read_idle(value: &[u8]) -> Option<(u64, bool)> {
 }
 
 /// Writes the note of a message in a queue.
-pub(crate) fn note(out: &mut Vec<u8>, item: &Item) {
+pub(crate) fn note(out: &mut Vec<u8>, item: &Item, dot: Option<Dot>) {
     write_note(out, item.priority, item.time_unix_ms, item.extra.as_deref());
+    dot.into_iter().for_each(|dot| out.extend_from_slice(&dot.to_bytes()));
 }
 
 /// Writes the note of a message with this priority and publishing time.
@@ -191,6 +197,8 @@ pub struct Note {
     pub time_unix_ms: u64,
     /// Data that only some messages have.
     pub extra: Extra,
+    /// Identifier of the message in a cluster.
+    pub dot: Option<Dot>,
 }
 
 /// Decodes a note. Returns `None` if the note is malformed.
@@ -227,7 +235,7 @@ pub fn read_note(bytes: &[u8]) -> Option<Note> {
     if flags & USER != 0 {
         extra.user = Some(text(reader.bytes()?)?);
     }
-    Some(Note { priority, time_unix_ms, extra })
+    Some(Note { priority, time_unix_ms, extra, dot: reader.array().map(Dot::from_bytes) })
 }
 
 fn text(bytes: &[u8]) -> Option<Arc<str>> {
@@ -295,7 +303,7 @@ mod tests {
             sent: Sent { qos: 2, retain: true, hops: 3 },
         };
         let mut bytes = Vec::new();
-        note(&mut bytes, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()));
+        note(&mut bytes, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()), None);
         let read = read_note(&bytes).unwrap();
         assert_eq!((read.priority, read.time_unix_ms, read.extra.due_unix_ms), (7, 5, Some(77)));
         assert_eq!(read.extra.expires_unix_ms, Some(88));
@@ -303,7 +311,7 @@ mod tests {
         assert_eq!((read.extra.id, read.extra.dead), (extra.id, extra.dead));
         assert_eq!((read.extra.user, read.extra.sent), (extra.user, extra.sent));
         assert!((0..bytes.len()).all(|len| read_note(&bytes[..len]).is_none()));
-        note(&mut bytes, &Item::new(message, Whereabouts::Nowhere, 5, 4, Extra::default()));
+        note(&mut bytes, &Item::new(message, Whereabouts::Nowhere, 5, 4, Extra::default()), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
         let wanted = GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey };

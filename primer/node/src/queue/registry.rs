@@ -139,7 +139,7 @@ impl Registry {
     /// Returns the queue with this name. A missing queue is created with the most specific matching definition, but is
     /// not listed before it is defined or receives a message.
     pub(crate) fn get_or_make(&self, inner: &Arc<Inner>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
-        if let Some(known) = self.get(name) {
+        if let Some(known) = self.get(name).filter(|_| name != name::DELAYED) {
             return Ok(known);
         }
         check_name(name)?;
@@ -217,33 +217,43 @@ impl Registry {
 
     /// Returns the dead-letter queue of a queue.
     pub(crate) fn dead_letters_of(&self, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
-        let dead = format!("{}{name}", name::DEAD);
-        if let Some(known) = self.get(&dead) {
-            return Ok(known);
-        }
-        let definition = self.patterns.read().of(&dead).0;
-        self.add(&dead, definition, false)
+        self.get_or_add(&format!("{}{name}", name::DEAD))
+    }
+
+    /// Returns a queue that the node itself needs. A missing queue is added without being listed.
+    pub(crate) fn get_or_add(&self, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
+        self.get(name).map_or_else(|| self.restore(name, None), Ok)
     }
 
     /// Adds a queue found in the store.
     pub(crate) fn restore(&self, name: &str, definition: Option<Definition>) -> Result<Arc<SharedQueue>, QueueError> {
-        check_name(name)?;
+        if name != name::DELAYED {
+            check_name(name)?;
+        }
         let is_own = definition.is_some();
         let definition = definition.unwrap_or_else(|| self.patterns.read().of(name).0);
         self.add(name, definition, is_own)
     }
 
     /// Deletes a queue with its messages and ends the streams of its consumers. Its dead-letter queue stays.
-    pub(crate) fn remove(&self, inner: &Arc<Inner>, name: &str) -> Result<usize, QueueError> {
+    /// Returns the number of messages; `None` if `agrees` has returned false under the queue's lock.
+    pub(crate) fn remove(
+        &self,
+        inner: &Arc<Inner>,
+        name: &str,
+        agrees: impl FnOnce(&Arc<SharedQueue>, &mut QueueState, &mut Vec<Waker>) -> bool,
+    ) -> Result<Option<usize>, QueueError> {
         let _one_at_a_time = self.changes.lock();
         let shared_queue = self
             .get(name)
             .filter(|shared_queue| shared_queue.is_known())
             .ok_or_else(|| QueueError::Unknown(name.to_owned()))?;
-        self.unbind(&shared_queue);
         let mut wakers = Vec::new();
         let gone = shared_queue.with(inner, |state, _| {
-            state.is_ended = true;
+            if !agrees(&shared_queue, state, &mut wakers) {
+                return None;
+            }
+            (state.is_ended, state.replicated) = (true, None);
             let left = state.machine.drain();
             for inbox in std::mem::take(&mut state.inboxes).into_values() {
                 inbox.close(&mut wakers);
@@ -256,11 +266,14 @@ impl Registry {
                     state.draft.change(Change::Drop(group));
                 }
             }
-            left.len()
+            Some(left.len())
         });
-        // Only after the store has the removal. Two queues with the same name could not be restored after a crash.
-        self.by_name.write().remove(name);
-        self.by_key.write().remove(&shared_queue.key);
+        if gone.is_some() {
+            self.unbind(&shared_queue);
+            // Only after the store has the removal. Two queues with the same name could not be restored after a crash.
+            self.by_name.write().remove(name);
+            self.by_key.write().remove(&shared_queue.key);
+        }
         wakers.into_iter().for_each(Waker::wake);
         Ok(gone)
     }
@@ -271,7 +284,8 @@ impl Registry {
     pub(crate) fn forget_unused(&self, inner: &Arc<Inner>, shared_queue: &Arc<SharedQueue>, now_ms: u64) -> bool {
         let idle_since_ms = {
             let mut state = shared_queue.state.lock();
-            let is_idle = Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.holds_nothing(shared_queue, &state);
+            let is_idle =
+                Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.holds_nothing(inner, shared_queue, &state);
             let since_ms = is_idle.then(|| state.idle_since_ms.unwrap_or(now_ms));
             state.idle_since_ms = since_ms;
             since_ms
@@ -291,10 +305,10 @@ impl Registry {
             else {
                 return false;
             };
-            if state.is_ended || !self.holds_nothing(shared_queue, &state) {
+            if state.is_ended || !self.holds_nothing(inner, shared_queue, &state) {
                 return false;
             }
-            state.is_ended = true;
+            (state.is_ended, state.replicated) = (true, None);
             if let (Some(kept), Some(journal)) = (state.kept.take(), inner.journal()) {
                 // Before another queue can get this name. Two queues with the same name could not be restored after a
                 // crash.
@@ -310,9 +324,12 @@ impl Registry {
     }
 
     /// Returns true if the queue has nothing to lose, and a new queue with the same name would be identical.
-    fn holds_nothing(&self, shared_queue: &SharedQueue, state: &QueueState) -> bool {
+    fn holds_nothing(&self, inner: &Inner, shared_queue: &SharedQueue, state: &QueueState) -> bool {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
-        !shared_queue.is_known() || (state.machine.is_unused() && !is_said())
+        // An absent node has yet to learn which messages are done.
+        let is_awaited = state.replicated.is_some() && inner.replicator.lacks_nodes.load(Ordering::Relaxed);
+        state.inboxes.is_empty()
+            && (!shared_queue.is_known() || (state.machine.is_unused() && !is_said() && !is_awaited))
     }
 
     /// Returns the number of further queues that the node can have.

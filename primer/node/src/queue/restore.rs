@@ -6,8 +6,10 @@ use std::{
 };
 
 use primer_core::queue::{GroupId, Idle, Position, Stub};
+use primer_mesh::replica::Dot;
 
 use super::{
+    cluster::replicated::FoundReplica,
     item, record,
     shared_queue::{SharedQueue, StoredQueue},
 };
@@ -25,6 +27,7 @@ struct Found {
     stub: Stub,
     priority: u8,
     due_unix_ms: Option<u64>,
+    dot: Option<Dot>,
 }
 
 /// Messages of queues, collected while the store is opened.
@@ -55,7 +58,12 @@ impl FoundQueues {
             expires_at_ms: clock.from_steady_ms(note.extra.expires_unix_ms.or(stored.expires_unix_ms)),
         };
         let due_unix_ms = note.extra.due_unix_ms;
-        self.messages.entry(stored.queue).or_default().push(Found { stub, priority: note.priority, due_unix_ms });
+        self.messages.entry(stored.queue).or_default().push(Found {
+            stub,
+            priority: note.priority,
+            due_unix_ms,
+            dot: note.dot,
+        });
         true
     }
 
@@ -143,7 +151,7 @@ fn restore_one(
                 }
             }
         }
-        for Found { stub, priority, due_unix_ms } in &messages {
+        for Found { stub, priority, due_unix_ms, .. } in &messages {
             let due_ms = due_unix_ms.filter(|due| *due > steady_ms).map(|due| inner.clock.from_steady_ms(Some(due)));
             state.machine.restore(*priority, due_ms, stub, |group| {
                 progress
@@ -172,6 +180,7 @@ fn restore_one(
             state.machine.pause();
         }
         state.kept = Some(Box::new(kept));
+        state.found_replica = found_replica(known, &messages);
         shared_queue.make_known(inner, state);
     });
 }
@@ -182,6 +191,12 @@ fn put_in_order(messages: &mut Vec<Found>) {
     messages.dedup_by_key(|found| found.stub.position);
 }
 
+fn found_replica(known: &QueueState, messages: &[Found]) -> Option<Box<FoundReplica>> {
+    let dots: BTreeMap<_, _> = messages.iter().filter_map(|found| Some((found.stub.position.0, found.dot?))).collect();
+    let entry = known.entries.get(record::REPLICA).cloned();
+    (entry.is_some() || !dots.is_empty()).then(|| Box::new(FoundReplica { dots, entry: entry.unwrap_or_default() }))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,6 +204,7 @@ mod tests {
     #[test]
     fn a_position_has_one_message() {
         let found = |position, reference| Found {
+            dot: None,
             stub: Stub { position: Position(position), reference, len: 1, cost: 1, expires_at_ms: u64::MAX },
             priority: 4,
             due_unix_ms: None,

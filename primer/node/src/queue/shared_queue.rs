@@ -22,8 +22,10 @@ use primer_core::{
     message::Message,
     queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, name},
 };
+use primer_mesh::replica::Dot;
 
 use super::{
+    cluster::replicated::{FoundReplica, Replicated},
     dead_letter::PendingDeadLetter,
     effects::Holding,
     inbox::Inbox,
@@ -106,6 +108,9 @@ pub(crate) struct QueueState {
     pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
     /// At-most-once messages that wait until their delivery is durable.
     pub(crate) holding: Holding,
+    pub(crate) replicated: Option<Box<Replicated>>,
+    /// Replica of the last process, until the node is in its cluster.
+    pub(crate) found_replica: Option<Box<FoundReplica>>,
 }
 
 /// Result of a push.
@@ -134,6 +139,8 @@ pub(crate) struct Offer<'a> {
     /// True if the message moves within the node. Such a message is accepted regardless of memory, and also while the
     /// node stops.
     pub(crate) is_own: bool,
+    /// Dot of a message that another node has accepted. The watermarks do not apply.
+    pub(crate) copy_of: Option<Dot>,
 }
 
 impl std::fmt::Debug for SharedQueue {
@@ -162,6 +169,8 @@ impl SharedQueue {
             idle_since_ms: None,
             begun_by: None,
             holding: Holding::default(),
+            replicated: None,
+            found_replica: None,
         };
         Self {
             name: name.into(),
@@ -208,19 +217,10 @@ impl SharedQueue {
         now_ms: u64,
         offer: Offer<'_>,
     ) -> Result<Taken, Refused> {
-        if state.is_ended {
-            return Err(Refused::Deleted);
-        }
-        if inner.is_stopping() && !offer.is_own {
-            return Err(Refused::Stopping);
-        }
-        // Owners with few bytes in queues may continue while those with many are refused.
-        let has = || state.begun_by.as_ref().map_or(state.charge.bytes(), |(party, _)| party.used());
-        let is_too_much = || inner.budget.lacks_room_to_keep() && has() > inner.budget.limit() / SMALL_PART;
-        if !offer.is_own && (inner.budget.is_spent() || is_too_much()) {
-            return Err(Refused::MemoryFull);
-        }
+        state.check_room(inner, offer.is_own)?;
         self.make_known(inner, state);
+        self.replicate(inner, state, now_ms);
+        let dot = if offer.copy_of.is_some() { offer.copy_of } else { state.next_dot(inner, now_ms, !offer.is_own)? };
         let Wishes { priority, delay_ms, mut extra } = offer.wishes;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
         extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
@@ -243,13 +243,22 @@ impl SharedQueue {
         let item = Item::new(message, at, time_unix_ms, priority, extra);
         let mut note = Vec::new();
         if state.kept.is_some() {
-            record::note(&mut note, &item);
+            record::note(&mut note, &item, dot);
         }
-        let pushed = state.machine.push(now_ms, priority, due_ms, id.as_deref(), Shared(Arc::new(item)))?;
+        let (machine, item) = (&mut state.machine, Shared(Arc::new(item)));
+        let pushed = match offer.copy_of {
+            Some(_) => {
+                Pushed::New(machine.push_accepted(now_ms, priority, due_ms, id.as_deref(), item), machine.confirm())
+            }
+            None => machine.push(now_ms, priority, due_ms, id.as_deref(), item)?,
+        };
         let (position, accepted, is_duplicate) = match pushed {
             Pushed::New(position, accepted) => (position, accepted, false),
             Pushed::Duplicate(position, accepted) => (position, accepted, true),
         };
+        if let (Some(replicated), Some(dot), false) = (&mut state.replicated, dot, is_duplicate) {
+            replicated.replica.insert(position.0, dot);
+        }
         let is_at_once = state.definition.sync != Keeping::Group;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
         if let (Some((queue, _)), Some(id)) = (&note, &id) {
@@ -288,6 +297,7 @@ impl SharedQueue {
             if is_new {
                 let from = if from_now { state.machine.next_position().0 } else { 0 };
                 state.keep_group(inner, group, name, options, from);
+                state.share_group(inner, group);
             }
             Some(group)
         })
@@ -313,7 +323,7 @@ impl SharedQueue {
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         (group, name): (GroupId, &str),
-        credit: Credit,
+        (credit, is_exclusive): (Credit, bool),
     ) -> Option<(ConsumerId, Arc<Inbox>)> {
         self.with(inner, |state, _| {
             if state.is_ended || state.machine.group_named(name) != Some(group) {
@@ -322,7 +332,8 @@ impl SharedQueue {
             let is_stopping = inner.is_stopping();
             let credit = if is_stopping { Credit { messages: 0, ..credit } } else { credit };
             let consumer = state.machine.attach(group, credit)?;
-            let inbox = Arc::new(Inbox::default());
+            let inbox = Arc::new(Inbox::new(is_exclusive, false));
+            state.change_consumers();
             if is_stopping {
                 inbox.close(&mut Vec::new());
             }
@@ -333,6 +344,23 @@ impl SharedQueue {
 }
 
 impl QueueState {
+    /// Checks that the queue and the node take a message; see [`Offer::is_own`].
+    fn check_room(&self, inner: &Inner, is_own: bool) -> Result<(), Refused> {
+        if self.is_ended {
+            return Err(Refused::Deleted);
+        }
+        if inner.is_stopping() && !is_own {
+            return Err(Refused::Stopping);
+        }
+        // Owners with few bytes in queues may continue while those with many are refused.
+        let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
+        let is_too_much = || inner.budget.lacks_room_to_keep() && has() > inner.budget.limit() / SMALL_PART;
+        if !is_own && (inner.budget.is_spent() || is_too_much()) {
+            return Err(Refused::MemoryFull);
+        }
+        Ok(())
+    }
+
     /// Returns the position below which no message is left, neither in the machine nor in the store.
     pub(crate) fn floor(&self) -> u64 {
         let floor = self.machine.floor().0;
@@ -370,6 +398,7 @@ impl QueueState {
         if self.is_own {
             self.keep_definition();
         }
+        self.replicated.iter_mut().for_each(|one| one.replica.tell_all());
         if self.machine.is_paused() {
             self.keep_paused();
         }
@@ -380,8 +409,24 @@ impl QueueState {
         }
     }
 
+    /// Pauses or resumes the queue, also in the store and at other nodes.
+    pub(crate) fn set_paused(&mut self, inner: &Inner, is_paused: bool) {
+        if is_paused {
+            self.machine.pause();
+        } else {
+            self.machine.resume();
+        }
+        self.replicated.iter_mut().for_each(|one| one.replica.set_paused(inner.clock.unix_ms(), is_paused));
+        self.keep_paused();
+    }
+
+    /// Tells other nodes that a consumer has come, has gone, or has another credit.
+    pub(crate) fn change_consumers(&mut self) {
+        self.replicated.iter_mut().for_each(|one| one.change_consumers());
+    }
+
     /// Records in the store whether the queue is paused.
-    pub(crate) fn keep_paused(&mut self) {
+    fn keep_paused(&mut self) {
         let Some(queue) = self.kept.as_ref().map(|kept| kept.id) else { return };
         let key = record::PAUSED.into();
         self.draft.change(match self.machine.is_paused() {
@@ -406,6 +451,10 @@ impl QueueState {
 
     /// Removes a group and ends the streams of its consumers.
     pub(crate) fn remove_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
+        if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.name_of(group)) {
+            replicated.replica.remove_group(name);
+            replicated.change_consumers();
+        }
         self.machine.remove_group(group);
         self.inboxes.retain(|(of, _), inbox| {
             let stays = *of != group;

@@ -53,12 +53,12 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
             let queue = existing(node, &name)?;
             let definition = parse::changed(&queue.definition(), definition)?;
             queue.redefine(definition).map_err(|error| error.to_string())?;
-            common_queues::share(node, &queue);
+
             view::queue(node, &queue.info(), true)
         }
         Command::DeleteQueue { name } => {
             let messages = node.delete_queue(&name).map_err(|error| error.to_string())?;
-            node.share(common_queues::TABLE, &name, None);
+
             json!({"name": name, "messages": messages})
         }
         Command::PurgeQueue { name } => json!({"name": name, "messages": existing(node, &name)?.purge()}),
@@ -83,6 +83,10 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
             json!({"name": name, "group": group})
         }
     };
+    let named = changed["name"].as_str().or(changed["from"].as_str()).and_then(|name| node.inner.registry.get(name));
+    if let Some(known) = named.and_then(|queue| Queue::new(node.clone(), queue).known_everywhere()) {
+        let _absent_nodes_learn_later = known.wait().await;
+    }
     match node.sync().await {
         true => Ok(changed),
         false => Err("it was done, and the disk did not take it: after a restart it may be as it was".to_owned()),
@@ -114,7 +118,7 @@ fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
 fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Value, String> {
     let definition = parse::changed(&node.defined_as(name), definition)?;
     let queue = node.create_queue(name, definition).map_err(|error| error.to_string())?;
-    common_queues::share(node, &queue);
+
     Ok(view::queue(node, &queue.info(), true))
 }
 

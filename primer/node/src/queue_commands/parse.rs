@@ -169,6 +169,11 @@ fn header(given: Option<Value>) -> Result<Option<(String, Option<String>)>, Stri
 /// Returns a definition with some fields changed. Each field is also parsed alone, so that an error names the field.
 pub(super) fn changed(base: &Definition, changes: Map<String, Value>) -> Result<Definition, String> {
     let Ok(Value::Object(mut all)) = serde_json::to_value(base) else { return Ok(base.clone()) };
+    // Left out while unset, because older versions refuse fields that they do not know.
+    for field in ["copies", "short", "copy_sync"] {
+        all.entry(field).or_insert(Value::Null);
+    }
+    all.entry("local").or_insert(false.into());
     for (field, value) in changes {
         if !all.contains_key(&field) {
             let known: Vec<&str> = all.keys().map(String::as_str).collect();

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     BrowseFrom, Mode, Node, Order,
     clock::unix_ms_of,
+    cluster::NodeId,
     info::{Counts, GroupInfo, QueueInfo, Seen, Standing},
 };
 
@@ -25,6 +26,14 @@ pub(super) fn queue(node: &Node, info: &QueueInfo, with_definition: bool) -> Val
         "groups": groups,
         "counts": counts(&info.counts),
     });
+    if let Some((home, cluster)) = info.home.zip(node.cluster()) {
+        let peers = cluster.peers();
+        let name = |id: &NodeId| {
+            peers.iter().find(|peer| peer.id == *id).map_or_else(|| id.to_string(), |peer| peer.member.name.clone())
+        };
+        shown["home"] = name(&home).into();
+        shown["copies_at"] = [cluster.node()].iter().chain(&info.followers).map(name).collect();
+    }
     if with_definition
         && let (Some(shown), Ok(definition)) = (shown.as_object_mut(), serde_json::to_value(&*info.definition))
     {

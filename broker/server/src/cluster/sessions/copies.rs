@@ -10,7 +10,7 @@ use std::{
 
 use primer::{
     cluster::{
-        Confirmation, Forwarded, NodeId, Receivers,
+        Confirmation, Forwarded, NodeId, Receivers, Short,
         replica::{
             Dot, DotSet, Purpose, Report, Supply,
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
@@ -95,9 +95,10 @@ fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
 }
 
 /// Holds a message in place of a holder, and answers the publisher once the message is stored.
-fn stand_in(hub: &Arc<Hub>, message: &Message, mut addressees: Addressees, settled: Arc<Confirmation>) {
+fn stand_in(hub: &Arc<Hub>, message: &Message, mut addressees: Addressees, mut settled: Arc<Confirmation>) {
     hub.plane.drops.add(Reason::NodeBehind, addressees.all.extract_if(.., |one| one.number == 0).count() as u64);
-    if hub.options.cluster.rejects_short && !addressees.all.is_empty() {
+    let short = hub.options.cluster.short(message.topic());
+    if short == Short::Reject && !addressees.all.is_empty() {
         hub.plane.drops.add(Reason::TooFewCopies, 1);
         return settled.confirm(Err(Refused::TooFewCopies));
     }
@@ -105,7 +106,15 @@ fn stand_in(hub: &Arc<Hub>, message: &Message, mut addressees: Addressees, settl
     let holding = hold_all(hub, &mut batch, message, &addressees.all, (Supply::Repaired, true));
     let commit = batch.submit_all(hub).filter(|_| holding.awaits_store);
     batch.finish(hub);
-    hub.counters.short.add(holding.known + u64::from(holding.is_partial));
+    let missing = holding.known + u64::from(holding.is_partial);
+    if short == Short::Wait && missing > 0 && holding.refused.is_none() {
+        let (stored, outer) = (Confirmation::of(1), settled);
+        let both = Confirmation::all([Arc::clone(&stored), hub.replication.await_copies()]).unwrap_or_default();
+        both.then(move |answer| outer.confirm(answer.unwrap_or(Ok(()))));
+        settled = stored;
+    } else {
+        hub.counters.short.add(missing);
+    }
     match (holding.refused, commit) {
         (Some(why), _) => {
             hub.plane.drops.add(reason_of(why), 1);
@@ -182,7 +191,9 @@ fn hold_all(
             match state.hold(hub, batch, &Held { burst, index: 0, wish, dot, supply, is_first }) {
                 Delivered::Queued(Err(why)) if is_first => holding.refused = Some(why),
                 Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
-                Delivered::Stored => holding.awaits_store |= is_first || hub.options.cluster.syncs_copies,
+                Delivered::Stored => {
+                    holding.awaits_store |= is_first || hub.options.cluster.syncs_copies(message.topic());
+                }
                 _ => {}
             }
         } else if !state.is_restricted || state.may_read(hub, message.topic()) {

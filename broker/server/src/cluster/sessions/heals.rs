@@ -1,6 +1,9 @@
 //! End of a network partition: withdraws the wills of clients that were connected all the time, and writes a report.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 use primer::cluster::{Cluster, LOST_MS, NodeId, QUIET_MS};
 use serde_json::{Value, json};
@@ -22,21 +25,31 @@ pub(super) struct Heals {
     absences: BTreeMap<NodeId, Absence>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Absence {
     since_ms: u64,
     until_ms: Option<u64>,
     /// Counters at the beginning.
-    counters: [(&'static str, u64); 7],
+    counters: [(&'static str, u64); 8],
+    queues: BTreeMap<Arc<str>, u64>,
 }
 
 impl Heals {
     pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster, now_ms: u64) {
         let view = hub.replication.view();
-        let now = Absence { since_ms: now_ms, until_ms: None, counters: hub.counters.of_cluster() };
+        let queues = hub.plane.node.queue_copies();
+        let now = Absence {
+            since_ms: now_ms,
+            until_ms: None,
+            counters: hub.counters.of_cluster(&queues),
+            queues: queues.merged,
+        };
         if let Some((nodes, before)) = self.last.replace((view.others().collect(), now)) {
             for node in nodes.into_iter().filter(|node| view.get(*node).is_none()) {
-                self.absences.entry(node).or_insert(before).until_ms = None;
+                if self.absences.is_empty() {
+                    hub.replication.conflicts.lock().clear();
+                }
+                self.absences.entry(node).or_insert_with(|| before.clone()).until_ms = None;
             }
         }
         self.absences.retain(|node, absence| {
@@ -48,7 +61,7 @@ impl Heals {
         }
         withdraw_wills(hub);
         let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
-        let is_complete = hub.replication.is_in_step.load(Ordering::Acquire);
+        let is_complete = hub.replication.is_in_step.load(Ordering::Acquire) && hub.plane.node.are_queues_in_step();
         if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
             let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
             report(hub, cluster, &returned, (until_ms, is_complete));
@@ -82,14 +95,17 @@ fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, (u
         its.map(|peer| &*peer.member.name).collect()
     };
     let clock = &hub.plane.clock;
+    let queues = hub.plane.node.queue_copies();
+    let merged = queues.merged.iter().map(|(name, all)| (&**name, all - first.queues.get(name).unwrap_or(&0)));
     let mut report = json!({
         "id": clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
         "this_side": side(false),
         "other_side": side(true),
         "duration_ms": until_ms - first.since_ms + QUIET_MS,
         "is_complete": is_complete,
+        "merged_by_queue": merged.filter(|(_, count)| *count > 0).collect::<BTreeMap<_, _>>(),
     });
-    for ((name, before), (_, after)) in first.counters.into_iter().zip(hub.counters.of_cluster()) {
+    for ((name, before), (_, after)) in first.counters.into_iter().zip(hub.counters.of_cluster(&queues)) {
         report[name] = (after - before).into();
     }
     tracing::info!("Merged with {}: {report}", side(true).join(", "));
@@ -97,6 +113,8 @@ fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, (u
     let mut batch = Batch::of_task(hub);
     pipeline::publish_text(hub, &mut batch, &topic(&report), report.to_string().as_bytes(), true);
     let mut heals = hub.replication.heals.lock();
+    // Only for operators, because readers of `$SYS` may have no right to the topics.
+    report["changed_on_both_sides"] = std::mem::take(&mut *hub.replication.conflicts.lock()).into();
     heals.push_back(report);
     if heals.len() > HEALS_KEPT_MAX
         && let Some(oldest) = heals.pop_front()

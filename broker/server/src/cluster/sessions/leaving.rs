@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use primer::journal::{Change, Draft};
 use primer_mqtt::ReasonCode;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::rows::Rows;
 use crate::{hub::Hub, limits::REPLICA_TURN, session::end};
@@ -30,7 +30,8 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     set_draining(hub, true);
     let _a_stop_does_not_wait_for_long = timeout(patience, check_view(hub)).await;
     while has_successor(hub) && hub.replication.is_draining() {
-        let mut is_drained = true;
+        let mut is_drained =
+            timeout_at(end, hub.plane.node.queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
         for session in hub.registry.all() {
             let mut state = session.lock();
             let Some(replica) = &state.replica else { continue };
@@ -58,18 +59,22 @@ async fn check_view(hub: &Hub) {
     }
 }
 
-/// Returns the reasons why a stop of the local node would make messages unavailable.
-pub(crate) async fn objections(hub: &Hub) -> Vec<String> {
+/// Reasons against a stop. Nodes exchange the indexes, so new reasons go at the end.
+pub(crate) const OBJECTIONS: [&str; 4] = [
+    "all other nodes are lost or draining",
+    "messages of sessions are still being copied, or a node has no room for them",
+    "cluster.copies is 1: run `primer cluster drain` first",
+    "messages of queues are still being copied, or no node has room for them",
+];
+
+/// Returns the first of the [`OBJECTIONS`] against a stop of the local node.
+pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
+    let at_risk = hub.plane.node.queues_at_risk().await;
     check_view(hub).await;
-    let mut all = Vec::new();
-    if !has_successor(hub) {
-        all.push("all other nodes are lost or draining".to_owned());
-    } else if !hub.replication.is_in_step.load(Ordering::Acquire) {
-        all.push("messages of sessions are still being copied, or a node has no room for them".to_owned());
-    } else if hub.options.cluster.copies < 2 && !hub.replication.is_draining() {
-        all.push("cluster.copies is 1: run `primer cluster drain` first".to_owned());
-    }
-    all
+    let is_only_copy = hub.options.cluster.node.redundancy.copies < 2 && !hub.replication.is_draining();
+    [!has_successor(hub), !hub.replication.is_in_step.load(Ordering::Acquire), is_only_copy, !at_risk.is_empty()]
+        .iter()
+        .position(|is_so| *is_so)
 }
 
 /// Drops the sessions and rows of a cluster that the local node has left.

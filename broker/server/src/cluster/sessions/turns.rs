@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use primer::cluster::Cluster;
+use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
@@ -25,6 +26,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
             sleep(IDLE_TURN).await;
         }
         hub.replication.note_turn(None);
+        answer_awaiting(&hub, usize::MAX, Err(Refused::TooFewCopies));
     });
 }
 
@@ -42,6 +44,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         }
         let deferred = std::mem::take(&mut replication.work.lock().deferred);
         reconcile::changed(&hub, &Vec::from_iter(deferred));
+        let awaiting = replication.work.lock().awaiting_copies.len();
         let view = replication.view_number();
         let is_due = replication.work.lock().sweep_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
         if is_due {
@@ -50,6 +53,9 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
         replication.is_in_step.store(is_in_step && view == replication.view_number(), Ordering::Release);
+        if awaiting > 0 && has_all_copies(&hub) {
+            answer_awaiting(&hub, awaiting, Ok(()));
+        }
         alarm.look(&hub);
         heals.turn(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
@@ -57,6 +63,18 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
             let _time_for_a_look = timeout(IDLE_TURN, replication.has_work.notified()).await;
         }
     }
+}
+
+fn has_all_copies(hub: &Hub) -> bool {
+    let view = hub.replication.view();
+    view.nodes.iter().filter(|one| !one.is_draining).count() >= view.copies
+        && hub.replication.is_in_step.load(Ordering::Acquire)
+}
+
+/// Answers the first publishers that wait for copies.
+fn answer_awaiting(hub: &Hub, count: usize, answer: Result<(), Refused>) {
+    let first: Vec<_> = hub.replication.work.lock().awaiting_copies.extract_if(.., |_| true).take(count).collect();
+    first.iter().for_each(|copied| copied.confirm(answer));
 }
 
 /// Lets the busy replicas act. Returns true if all are in step.
@@ -95,14 +113,14 @@ struct ShortAlarm {
 
 impl ShortAlarm {
     fn look(&mut self, hub: &Hub) {
-        let (short, view) = (hub.counters.short.get(), hub.replication.view());
-        let is_whole = view.nodes.len() >= view.copies && hub.replication.is_in_step.load(Ordering::Acquire);
+        let short = hub.counters.short.get() + hub.plane.node.queue_copies().short;
+        let is_whole = has_all_copies(hub) && hub.plane.node.are_queues_in_step();
         let is_raised = std::mem::replace(&mut self.short, short) != short || self.is_raised && !is_whole;
         match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
             (false, true) => {
                 tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks");
             }
-            (true, false) => tracing::info!("All messages of sessions have their copies again"),
+            (true, false) => tracing::info!("All messages have their copies again"),
             _ => {}
         }
     }

@@ -4,9 +4,13 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::replica::{Admission, Dot, Supply, wire::Addressee},
+    cluster::{
+        Receivers, Short,
+        replica::{Admission, Dot, Supply, wire::Addressee},
+    },
     drops::Reason,
     journal::Whereabouts,
+    limits::COPIES_DISK_PERCENT,
 };
 use primer_core::commit::Refused;
 use primer_mqtt::codec::packet::QoS;
@@ -15,7 +19,7 @@ use super::SessionState;
 use crate::{
     access,
     hub::Hub,
-    limits::{COPIES_DISK_PERCENT, READY_KEPT_MAX},
+    limits::READY_KEPT_MAX,
     publish::batch::{Batch, Burst},
     schema::{self, Ids},
     session::delivery::{self, Delivered, Queued, Wish},
@@ -69,7 +73,19 @@ impl SessionState {
             Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
         for index in which {
             if is_kept(wish.qos) {
-                answer(index, self.copy(hub, batch, (burst, index, wish), &addressee));
+                let delivered = self.copy(hub, batch, (burst, index, wish), &addressee);
+                let is_short = self
+                    .replica
+                    .as_ref()
+                    .is_some_and(|one| one.messages.holders().len() < hub.options.cluster.node.redundancy.copies);
+                if is_short
+                    && !matches!(delivered, Delivered::Queued(Err(_)))
+                    && first.qos != QoS::AtMostOnce
+                    && hub.options.cluster.short(first.topic) == Short::Wait
+                {
+                    answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
+                }
+                answer(index, delivered);
             } else if let Some(replica) = &self.replica {
                 if replica.gone_at_ms.is_none() {
                     batch.address(index, replica.home, addressee.clone());
@@ -94,8 +110,9 @@ impl SessionState {
             return Delivered::Gone;
         };
         let (own, holders) = (cluster.node(), replica.messages.holders().to_vec());
-        let mut is_short = holders.len() < hub.options.cluster.copies;
-        if is_short && hub.options.cluster.rejects_short {
+        let short = || hub.options.cluster.short(burst.first().topic);
+        let mut is_short = holders.len() < hub.options.cluster.node.redundancy.copies;
+        if is_short && short() == Short::Reject {
             self.count_drops(hub, Reason::TooFewCopies, 1);
             return Delivered::Queued(Err(Refused::TooFewCopies));
         }
@@ -105,13 +122,13 @@ impl SessionState {
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
-            if is_first || hub.options.cluster.rejects_short {
+            if is_first || short() != Short::Accept {
                 replica.messages.revoke_dot();
                 return delivered;
             }
             (delivered, is_short) = (Delivered::Live, true);
         }
-        hub.counters.short.add(u64::from(is_short));
+        hub.counters.short.add(u64::from(is_short && short() == Short::Accept));
         for (rank, node) in holders.into_iter().enumerate().filter(|(_, node)| *node != own) {
             let Dot { actor, number } = dot;
             batch.address(index, node, Addressee { actor, number, is_first: rank == 0, ..addressee.clone() });
@@ -166,9 +183,9 @@ impl SessionState {
         }
         let Some(journal) = hub.plane.journal() else { return Ok(()) };
         // A copy that makes the store evict other messages is worse than a copy that is known to be missing.
-        let (taken, room) = journal.store().taken_of_room();
+
         let is_awaited = held.is_first || self.connected.is_some() && !self.queue.has_ready();
-        if !is_awaited && taken > room / 100 * COPIES_DISK_PERCENT {
+        if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
             return Err(Refused::DiskLimit);
         }
         journal.admits()

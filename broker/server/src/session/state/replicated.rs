@@ -229,7 +229,10 @@ impl SessionState {
         let is_new = self.close.replace(ReasonCode::SESSION_TAKEN_OVER) != Some(ReasonCode::SESSION_TAKEN_OVER);
         if hub.replication.is_healing(hub.plane.clock.now_ms()) {
             self.cancel_will(hub);
-            hub.counters.conflicts.add(u64::from(is_new));
+            if is_new {
+                hub.counters.conflicts.add(1);
+                hub.replication.note_conflict(serde_json::json!({"client": &*self.client_id, "kept": "other side"}));
+            }
         }
         self.wake();
     }

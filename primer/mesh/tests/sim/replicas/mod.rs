@@ -4,19 +4,13 @@
 mod node;
 mod world;
 
-use std::{panic::catch_unwind, sync::LazyLock};
+use std::panic::catch_unwind;
 
 use self::world::{Faults, Mutant, World};
-
-/// The only seed to run, whose frames are printed.
-static ONLY: LazyLock<Option<u64>> = LazyLock::new(|| number("PRIMER_SEED"));
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
+use crate::seeds::{ONLY, seeds};
 
 fn run(faults: Faults) {
-    let seeds = ONLY.map_or(0..number("PRIMER_SEEDS").unwrap_or(34_000), |seed| seed..seed + 1);
+    let seeds = seeds(34_000);
     let (mut messages, mut injected) = (0, 0);
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
         (messages, injected) = (messages + world.acknowledged.len(), injected + world.injected);

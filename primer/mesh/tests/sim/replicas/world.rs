@@ -212,6 +212,8 @@ impl World {
     fn look(&mut self, at: usize) {
         let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
         let candidate = |to: &usize| Candidate {
+            is_full: false,
+            is_unsteady: false,
             node: NodeId(*to as u64),
             term: self.nodes[*to].term,
             steady_since_ms: 0,

@@ -2,6 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod faults;
+mod queues;
+#[path = "../../../../storage/tests/sim/mod.rs"]
+mod sim;
+
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -67,14 +72,32 @@ impl Transport for Wires {
     }
 }
 
-/// Starts nodes of which each knows the address of the first one.
+/// Joins with the addresses of the first two nodes.
+fn join(node: &Node, listeners: &Listeners, id: u64) -> Cluster {
+    let options = ClusterOptions {
+        name: format!("box {id}"),
+        seeds: vec!["node1".to_owned(), "node2".to_owned()],
+        ..ClusterOptions::default()
+    };
+    node.join(options, Arc::new(Wires::listen(listeners, id)))
+}
+
+/// Waits until a condition holds.
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    timeout(PATIENCE, async {
+        while !is_so() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await
+    .expect(what);
+}
+
 async fn start(listeners: &Listeners, nodes: std::ops::RangeInclusive<u64>) -> Vec<(Node, Cluster)> {
     let mut all = Vec::new();
     for id in nodes {
         let node = Node::builder().start().await.unwrap();
-        let options =
-            ClusterOptions { name: format!("box {id}"), seeds: vec!["node1".to_owned()], ..ClusterOptions::default() };
-        let cluster = node.join(options, Arc::new(Wires::listen(listeners, id)));
+        let cluster = join(&node, listeners, id);
         all.push((node, cluster));
     }
     all
@@ -86,12 +109,7 @@ async fn whole(cluster: &Cluster, nodes: usize) {
         let peers = cluster.peers();
         peers.len() == nodes && peers.iter().all(Peer::is_steady)
     };
-    let waited = timeout(PATIENCE, async {
-        while !is_whole() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "{:?}", cluster.peers());
+    until("the cluster is whole", is_whole).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,12 +147,7 @@ async fn a_node_that_stops_is_noticed_and_a_new_one_is_found() {
     whole(&nodes[0].1, 2).await;
     nodes.pop().unwrap().0.shutdown(Duration::ZERO).await;
     let is_lost = || nodes[0].1.peers().iter().any(|peer| !peer.is_steady());
-    let waited = timeout(PATIENCE, async {
-        while !is_lost() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    });
-    waited.await.unwrap();
+    until("the node is lost", is_lost).await;
     nodes.extend(start(&listeners, 2..=2).await);
     whole(&nodes[0].1, 2).await;
     for (node, _) in nodes {

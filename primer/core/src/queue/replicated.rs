@@ -1,0 +1,99 @@
+//! A queue as one of several replicas: another node may deal, and may end messages.
+
+use super::{ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Overflow, Position, Queue, Role};
+
+impl Role {
+    pub(super) const fn deals(self, mode: Mode) -> bool {
+        matches!((self, mode), (Self::Home, _) | (Self::Successor, Mode::AtLeastOnce))
+    }
+}
+
+impl<T: Content> Queue<T> {
+    /// Sets the role. Unless the queue is a follower, applies the overflow policy to messages above the watermarks.
+    pub fn set_role(&mut self, now_ms: u64, role: Role) {
+        self.role = role;
+        if role != Role::Follower && (self.len > self.terms.messages_max || self.bytes > self.terms.bytes_max) {
+            self.make_room(now_ms, 0);
+        }
+    }
+
+    /// Returns the role.
+    #[must_use]
+    pub const fn role(&self) -> Role {
+        self.role
+    }
+
+    pub(super) fn is_trimmed_elsewhere(&self) -> bool {
+        self.role == Role::Follower && self.terms.overflow != Overflow::Reject
+    }
+
+    /// Ends a message that was handled at another node: for one group, or for all groups. Leases stay until their end.
+    pub fn settle(&mut self, group: Option<GroupId>, position: Position) {
+        match group {
+            Some(group) => {
+                self.note_ended(usize::from(group.0));
+                self.finish(usize::from(group.0), position.0, Fate::Acked, 0);
+            }
+            None => self.end(position.0, Fate::Acked),
+        }
+    }
+
+    /// Removes a group without ending a message. Call [`drop_finished`](Self::drop_finished) after the last change of
+    /// groups, so that the result does not depend on the order of the changes.
+    pub fn abandon_group(&mut self, group: GroupId) {
+        if self.groups.get_mut(usize::from(group.0)).and_then(Option::take).is_some() {
+            self.each_entry(|entry| entry.wanted &= !(1 << group.0));
+            self.soonest_expiry_ms = 0; // leased messages can expire now
+        }
+    }
+
+    /// Removes the messages that no group needs, unless there is no group.
+    pub fn drop_finished(&mut self) {
+        if self.all_groups() != 0 {
+            self.drop_unwanted();
+        }
+    }
+
+    /// Returns the positions of all messages, ascending.
+    #[must_use]
+    pub fn all_positions(&self) -> Vec<u64> {
+        let mut all = self.positions(|_| true);
+        all.sort_unstable();
+        all
+    }
+
+    /// Returns a message, or its reference in the store.
+    #[must_use]
+    pub fn get(&self, position: Position) -> Option<Left<T>> {
+        self.find(position.0)?.1.left()
+    }
+
+    /// Returns true if a group has not finished a message.
+    #[must_use]
+    pub fn is_pending(&self, group: GroupId, position: Position) -> bool {
+        self.wants(usize::from(group.0), position.0)
+    }
+
+    /// Returns the name of a group.
+    #[must_use]
+    pub fn name_of(&self, group: GroupId) -> Option<&str> {
+        Some(&self.groups.get(usize::from(group.0))?.as_ref()?.name)
+    }
+
+    /// Returns the credit of a consumer, with true while the consumer is on standby.
+    #[must_use]
+    pub fn credit(&self, group: GroupId, consumer: ConsumerId) -> Option<(Credit, bool)> {
+        let all = &self.groups.get(usize::from(group.0))?.as_ref()?.consumers;
+        all.get(all.binary_search_by_key(&consumer, |one| one.id).ok()?).map(|one| (one.credit, one.is_standby))
+    }
+
+    /// Stops or resumes the deliveries to a consumer. The consumer keeps its credit and its leases.
+    pub fn set_standby(&mut self, group: GroupId, consumer: ConsumerId, is_standby: bool) {
+        let known = self.groups.get_mut(usize::from(group.0)).and_then(|group| group.as_mut()?.consumer(consumer));
+        if let Some(known) = known.filter(|known| known.is_standby != is_standby) {
+            known.is_standby = is_standby;
+            let messages = known.credit.messages;
+            self.set_credit(group, consumer, messages);
+        }
+    }
+}

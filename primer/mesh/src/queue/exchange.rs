@@ -1,0 +1,134 @@
+//! Exchange of updates. Messages leave in the order of the queue, so that no message overtakes an older one.
+
+use super::{
+    Changes, QueueReplica,
+    round::{Round, Unconfirmed},
+    summary::Summary,
+    wire::Update,
+};
+use crate::{
+    id::NodeId,
+    limits::{PAGE_BYTES_MAX, REFUSAL_MS},
+    replica::{Dot, DotSet},
+};
+
+/// Answer of the host that is asked for a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// The message travels with the update, and has so many bytes.
+    Sent(usize),
+    /// The message has to be read first.
+    Later,
+    /// The message must not leave the node, until [`QueueReplica::rewind`].
+    Withheld,
+}
+
+impl<W> QueueReplica<W> {
+    /// Handles an update of the replica `actor` at another node.
+    pub fn handle(&mut self, now_ms: u64, (from, actor): (NodeId, u64), update: &Update) -> Changes {
+        self.last_round = self.last_round.max(update.round);
+        let Some(round) = self.rounds.get_mut(&from) else { return Changes::default() };
+        let is_for_us = update.receiver == 0 || update.receiver == self.last.actor;
+        if update.round > round.id && update.number == 1 {
+            *round = Round::begin(now_ms, update.round, actor);
+        }
+        if update.round < round.id && actor == round.actor {
+            return Changes::default(); // the first update of the present round has the same news
+        }
+        let is_next = (update.round, update.number) == (round.id, round.received + 1);
+        if !is_for_us || !is_next || round.actor != 0 && round.actor != actor {
+            self.last_round = self.last_round.saturating_add(1);
+            *round = Round::begin(now_ms, self.last_round, actor);
+            return Changes::default();
+        }
+        round.receive(now_ms, update);
+        if update.number == 1 {
+            (round.actor, round.horizon) = (actor, self.end);
+            if self.seen.without(&self.summary.done).without(&round.has).is_empty() {
+                round.cursor.position = self.end;
+            }
+        }
+        let takes_copies = round.refuses_until_ms.is_none();
+        Changes { takes_copies, ..self.merge(&update.summary) }
+    }
+
+    /// Records that the local node has no room. Other nodes stop sending, and try again after a pause.
+    pub fn refuse(&mut self, now_ms: u64) {
+        for round in self.rounds.values_mut().filter(|round| round.refuses_until_ms.is_none()) {
+            (round.refuses_until_ms, round.owes_answer) = (Some(now_ms + REFUSAL_MS), true);
+        }
+    }
+
+    /// Sends withheld messages after all, from a position on.
+    pub fn rewind(&mut self, position: u64) {
+        self.rounds.values_mut().for_each(|round| round.cursor.position = round.cursor.position.min(position));
+    }
+
+    /// Returns the next update for a node, if there is any. Calls `look` with each message that the node lacks.
+    pub fn poll(&mut self, now_ms: u64, to: NodeId, mut look: impl FnMut(u64, Dot) -> Lookup) -> Option<Update> {
+        let round = self.rounds.get_mut(&to)?;
+        if round.refuses_until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
+            self.last_round = self.last_round.saturating_add(1);
+            *round = Round::begin(now_ms, self.last_round, round.actor);
+        }
+        if round.is_stalled(now_ms) && !round.owes_answer {
+            return None;
+        }
+        let (before, mut bytes, mut is_last) = (round.cursor, 0, false);
+        if round.takes_messages() {
+            let rest = self.dots.range(before.position..);
+            let mut wanted = rest.filter(|(position, dot)| **position < round.horizon || dot.actor == self.last.actor);
+            let stop = wanted.find(|(position, dot)| {
+                if round.has.contains(**dot) {
+                    return false;
+                }
+                let found = if bytes < PAGE_BYTES_MAX { look(**position, **dot) } else { Lookup::Later };
+                if let Lookup::Sent(more) = found {
+                    bytes += more.max(1);
+                    round.has.insert(**dot);
+                }
+                found == Lookup::Later
+            });
+            (round.cursor.position, is_last) = (stop.map_or(self.end, |(position, _)| *position), stop.is_none());
+        }
+        round.cursor.wait = self.last_wait;
+        let is_awaited = before.wait < self.last_wait
+            || self
+                .publishers
+                .back()
+                .is_some_and(|(mark, _)| before.position < mark.position.min(round.cursor.position));
+        let catches_up = is_last && !round.is_caught_up && !round.unconfirmed.iter().any(|sent| sent.is_last);
+        let wants_answer = bytes > 0 || round.sent == 0 || is_awaited || catches_up;
+        if wants_answer {
+            if round.unconfirmed.is_empty() {
+                round.awaited_since_ms = now_ms;
+            }
+            round.unconfirmed.push_back(Unconfirmed { number: round.sent + 1, mark: round.cursor, bytes, is_last });
+        }
+        let is_backlog = before.position < round.horizon;
+        self.next_update(to, wants_answer, is_backlog)
+    }
+
+    fn next_update(&mut self, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
+        let round = self.rounds.get_mut(&to)?;
+        let (untold, tells_all) = (std::mem::take(&mut round.untold), std::mem::take(&mut round.tells_all));
+        if !(std::mem::take(&mut round.owes_answer) || wants_answer || tells_all || untold != Summary::default()) {
+            return None;
+        }
+        round.sent += 1;
+        round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
+        let Summary { home, keeper, deleted_ms, .. } = self.summary;
+        Some(Update {
+            receiver: round.actor,
+            round: round.id,
+            number: round.sent,
+            confirmed: round.received,
+            wants_answer,
+            is_backlog,
+            has_backlog: round.received == 0 || round.cursor.position < round.horizon,
+            is_refusing: round.refuses_until_ms.is_some(),
+            summary: if tells_all { self.summary.clone() } else { Summary { home, keeper, deleted_ms, ..untold } },
+            seen: if round.sent == 1 { self.seen.clone() } else { DotSet::default() },
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! Choice of the node that deals. A home stays until it is lost, drains or runs out of room.
+
+use primer_core::queue::Role;
+
+use super::{QueueReplica, summary::Tenure};
+use crate::{
+    id::NodeId,
+    limits::{HAND_OVER_MS, LOST_MS, QUIET_MS},
+    replica::View,
+};
+
+impl<W> QueueReplica<W> {
+    /// Takes the queue over or hands it over, as the view demands. `has_leases` is true while consumers hold messages.
+    pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
+        let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
+        let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
+        let view = if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..*view } } else { view };
+        let (home, successor) = (self.summary.home, view.successor(name).and_then(|node| view.get(node)));
+        let present = home.holder().and_then(|node| view.get(node));
+        let absent_ms = self.absent.filter(|(known, _)| *known == home).map_or(now_ms, |(_, since_ms)| since_ms);
+        self.absent = present.is_none().then_some((home, absent_ms));
+        let own = present.filter(|one| one.node == view.own);
+        let better = successor.filter(|next| own.is_some_and(|own| own.is_draining || own.is_full && !next.is_full));
+        self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
+        let is_vacant = home.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
+        let next = match self.resigned_ms {
+            Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + HAND_OVER_MS).map(|one| one.node),
+            None if is_vacant && self.is_agreed(now_ms) => {
+                Some(view.own).filter(|own| successor.is_none_or(|one| one.node == *own))
+            }
+            None => None,
+        };
+        if let Some(node) = next {
+            self.summary.home = home.next(node);
+            self.tell_all();
+        }
+    }
+
+    /// Brings the token of the at-most-once groups to the home. `is_gone` returns true for a node that never returns.
+    /// Returns true if the token has moved: the summary must then be durable before the next update leaves.
+    pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
+        let Some(home) = self.summary.home.holder().filter(|node| view.get(*node).is_some()) else { return false };
+        let (keeper, may_take) = (self.summary.keeper, home == view.own && self.is_agreed(now_ms));
+        self.summary.keeper = match keeper.holder() {
+            // Of two tokens from two sides of a partition, the older token stays.
+            None if may_take => Tenure { term: !self.last.actor >> 1, node: home.0 },
+            Some(node)
+                if node != home && (node == view.own || may_take && view.get(node).is_none() && is_gone(node)) =>
+            {
+                keeper.next(home)
+            }
+            _ => return false,
+        };
+        self.tell_all();
+        keeper.term > 0
+    }
+
+    /// Returns the groups to which the local node may deal now.
+    #[must_use]
+    pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
+        let is_home = self.summary.home.holder() == Some(own) && self.resigned_ms.is_none() && self.is_agreed(now_ms);
+        match (is_home, self.summary.keeper.holder() == Some(own)) {
+            (false, _) => Role::Follower,
+            (true, false) => Role::Successor,
+            (true, true) => Role::Home,
+        }
+    }
+
+    /// Returns true if all nodes name the same home and keeper. No other node deals then, and all have told their
+    /// state.
+    fn is_agreed(&self, now_ms: u64) -> bool {
+        let own = Some((self.summary.home, self.summary.keeper));
+        self.rounds.values().all(|round| round.agreed == own || round.is_stalled(now_ms))
+    }
+}

@@ -1,0 +1,296 @@
+//! Replicas of a queue with consumer groups (docs/decisions/0042).
+//!
+//! Every node has a replica, and accepts messages. The host keeps the messages, and passes only their positions, which
+//! differ between nodes. `exchange` brings the replicas into step, `home` chooses the node that deals, and `waits`
+//! decides when a publisher gets its answer.
+
+mod exchange;
+mod home;
+mod round;
+mod summary;
+mod waits;
+pub mod wire;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use self::round::{Mark, Round};
+pub use self::{
+    exchange::Lookup,
+    summary::{GroupState, Summary, Tenure},
+};
+use crate::{
+    id::NodeId,
+    limits::FORMER_MAX,
+    replica::{Dot, DotSet, View},
+};
+
+/// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// Positions of messages that have left the queue.
+    pub gone: Vec<u64>,
+    /// Removed groups. A new group may have the same name.
+    pub removed: Vec<String>,
+    /// True if the groups were removed by a deletion of the queue.
+    pub is_deleted: bool,
+    /// Positions of finished messages, by group.
+    pub finished: Vec<(String, Vec<u64>)>,
+    /// True if the host takes the messages of the update.
+    pub takes_copies: bool,
+}
+
+/// Knowledge of one node about one queue. `W` stands for a waiting publisher.
+#[derive(Debug)]
+pub struct QueueReplica<W> {
+    /// Last dot assigned by the replica.
+    last: Dot,
+    summary: Summary,
+    dots: BTreeMap<u64, Dot>,
+    positions: BTreeMap<Dot, u64>,
+    /// Position after the last message.
+    end: u64,
+    /// Held and done messages, and messages about to be done.
+    seen: DotSet,
+    /// Rounds with the nodes of the view.
+    rounds: BTreeMap<NodeId, Round>,
+    /// Highest known round.
+    last_round: u64,
+    /// Home outside of the view, with the beginning of the absence.
+    absent: Option<(Tenure, u64)>,
+    /// Time at which the local node has stopped dealing, to hand the queue over.
+    resigned_ms: Option<u64>,
+    last_wait: u64,
+    publishers: VecDeque<(Mark, W)>,
+    barriers: VecDeque<(Mark, W)>,
+    is_stored: bool,
+}
+
+impl<W> QueueReplica<W> {
+    /// Creates a replica without messages. The `actor` is not 0, rises with the time, and is never used again.
+    #[must_use]
+    pub fn new(actor: u64) -> Self {
+        Self {
+            last: Dot { actor, number: 0 },
+            summary: Summary::default(),
+            dots: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            end: 0,
+            seen: DotSet::default(),
+            rounds: BTreeMap::new(),
+            last_round: 0,
+            absent: None,
+            resigned_ms: None,
+            last_wait: 0,
+            publishers: VecDeque::new(),
+            barriers: VecDeque::new(),
+            is_stored: false,
+        }
+    }
+
+    /// Begins a new round with each node. The host calls the function whenever the view changes.
+    pub fn place(&mut self, now_ms: u64, view: &View) {
+        self.last_round = self.last_round.saturating_add(1);
+        let actor = |node| self.rounds.get(&node).map_or(0, |round| round.actor);
+        self.rounds = view.others().map(|node| (node, Round::begin(now_ms, self.last_round, actor(node)))).collect();
+    }
+
+    /// Returns the dot for the next message of a local publisher.
+    #[must_use]
+    pub const fn next_dot(&self) -> Dot {
+        Dot { actor: self.last.actor, number: self.last.number + 1 }
+    }
+
+    /// Records a message at the end of the host's queue.
+    ///
+    /// # Panics
+    /// If the position is not higher than all earlier positions, or if the message is held.
+    pub fn insert(&mut self, position: u64, dot: Dot) {
+        assert!(position >= self.end, "positions ascend");
+        assert!(self.positions.insert(dot, position).is_none(), "a message is held once");
+        self.dots.insert(position, dot);
+        self.seen.insert(dot);
+        self.end = position + 1;
+        if dot == self.next_dot() {
+            self.last = dot;
+        }
+    }
+
+    /// Records that a message has left the host's queue. The host then calls [`finish`](Self::finish) or
+    /// [`lose`](Self::lose). Returns `None` for a message that a merge has removed.
+    pub fn remove(&mut self, position: u64) -> Option<Dot> {
+        let dot = self.dots.remove(&position)?;
+        self.positions.remove(&dot);
+        Some(dot)
+    }
+
+    /// Ends a message at all nodes: for one group, or for all groups.
+    pub fn finish(&mut self, dot: Dot, group: Option<&str>) {
+        if self.is_done(dot, group) {
+            return;
+        }
+        self.is_stored = false;
+        let Some(name) = group else {
+            self.summary.done.insert(dot);
+            self.seen.insert(dot);
+            self.summary.groups.values_mut().for_each(|group| group.done.remove(dot));
+            return self.rounds.values_mut().for_each(|round| round.untold.done.insert(dot));
+        };
+        let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
+        group.done.insert(dot);
+        for round in self.rounds.values_mut() {
+            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.insert(dot);
+        }
+    }
+
+    /// Records that the local node alone has lost a message. Other nodes send the message again.
+    pub fn lose(&mut self, now_ms: u64, dot: Dot) {
+        if !self.summary.done.contains(dot) {
+            self.seen.remove(dot);
+            self.refuse(now_ms);
+        }
+    }
+
+    /// Creates a group at all nodes, unless the group is present.
+    pub fn add_group(&mut self, unix_ms: u64, name: &str, options: Vec<u8>) {
+        let group = self.summary.groups.entry(name.to_owned()).or_default();
+        if !group.is_present() {
+            (group.created_ms, group.options) = (unix_ms.max(group.removed_ms.saturating_add(1)), options);
+            self.tell_all();
+        }
+    }
+
+    /// Removes a group at all nodes. A later creation that the local node has not heard of stays.
+    pub fn remove_group(&mut self, name: &str) {
+        self.summary.groups.get_mut(name).into_iter().for_each(GroupState::remove);
+        self.tell_all();
+    }
+
+    /// Pauses or resumes the queue at all nodes. The last change counts.
+    pub fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
+        self.summary.set_paused(unix_ms, is_paused);
+        self.tell_all();
+    }
+
+    /// Returns a summary that removes all known messages and groups. Messages that the local node has not seen stay.
+    #[must_use]
+    pub fn tombstone(&self, unix_ms: u64) -> Summary {
+        let deleted_ms = unix_ms.max(self.summary.deleted_ms.saturating_add(1));
+        let mut summary = Summary { done: self.seen.clone(), deleted_ms, ..self.summary.clone() };
+        summary.groups.values_mut().for_each(GroupState::remove);
+        summary.set_paused(unix_ms, false);
+        summary
+    }
+
+    /// Merges a summary of another replica, or of the store.
+    pub fn merge(&mut self, summary: &Summary) -> Changes {
+        let is_deleted = summary.deleted_ms > self.summary.deleted_ms;
+        let news = self.summary.merge(summary);
+        self.is_stored &= news.done.is_empty() && news.done_by.is_empty();
+        if news.has_header {
+            self.tell_all();
+        }
+        self.seen.add(&news.done);
+        let gone = self.find(&news.done);
+        for position in &gone {
+            self.remove(*position);
+        }
+        let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
+        Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
+    }
+
+    /// Returns the summary for the host's store, if there are changes since the last call.
+    pub fn take_unstored(&mut self) -> Option<&Summary> {
+        if std::mem::replace(&mut self.is_stored, true) {
+            return None;
+        }
+        self.forget_former();
+        Some(&self.summary)
+    }
+
+    /// Returns the state without the messages.
+    #[must_use]
+    pub const fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// Returns the position and the dot of each held message, in order.
+    pub fn messages(&self) -> impl DoubleEndedIterator<Item = (u64, Dot)> {
+        self.dots.iter().map(|(position, dot)| (*position, *dot))
+    }
+
+    /// Returns the dot of a held message.
+    #[must_use]
+    pub fn dot_at(&self, position: u64) -> Option<Dot> {
+        self.dots.get(&position).copied()
+    }
+
+    /// Returns the position of a held message.
+    #[must_use]
+    pub fn position_of(&self, dot: Dot) -> Option<u64> {
+        self.positions.get(&dot).copied()
+    }
+
+    /// Returns true if the replica needs no copy of a message.
+    #[must_use]
+    pub fn has_seen(&self, dot: Dot) -> bool {
+        self.seen.contains(dot)
+    }
+
+    /// Returns true if a message has left the queue for good, or is finished by the given group.
+    #[must_use]
+    pub fn is_done(&self, dot: Dot, group: Option<&str>) -> bool {
+        let group = group.and_then(|name| self.summary.groups.get(name));
+        self.summary.done.contains(dot) || group.is_some_and(|group| group.done.contains(dot))
+    }
+
+    /// Returns the other nodes that have all older messages, and get new messages at once.
+    pub fn in_step(&self) -> impl Iterator<Item = NodeId> {
+        self.rounds.iter().filter(|(_, round)| round.is_caught_up).map(|(node, _)| *node)
+    }
+
+    /// Returns true while older messages are missing, here or at another node.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.rounds.values().any(|round| !round.is_caught_up || round.awaits_backlog)
+    }
+
+    /// Returns true if nothing is to do until the next input.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let is_calm =
+            |round: &Round| round.unconfirmed.is_empty() && round.refuses_until_ms.is_none() && !round.tells_all;
+        self.rounds.values().all(is_calm)
+            && self.is_stored
+            && self.absent.is_none()
+            && self.resigned_ms.is_none()
+            && self.publishers.is_empty()
+            && self.barriers.is_empty()
+    }
+
+    /// Tells the store and all nodes the whole summary again.
+    pub fn tell_all(&mut self) {
+        self.is_stored = false;
+        self.rounds.values_mut().for_each(|round| round.tells_all = true);
+    }
+
+    fn find(&self, dots: &DotSet) -> Vec<u64> {
+        let held = dots.runs().flat_map(|(first, number)| self.positions.range(first..=Dot { number, ..first }));
+        held.map(|(_, position)| *position).collect()
+    }
+
+    /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.
+    fn forget_former(&mut self) {
+        let Summary { groups, done, .. } = &mut self.summary;
+        let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_ms).collect();
+        if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
+            groups.retain(|_, group| group.is_present() || group.removed_ms > newest);
+        }
+        let mut actors: BTreeSet<u64> = done.runs().map(|(first, _)| first.actor).collect();
+        actors.retain(|actor| *actor != self.last.actor && self.rounds.values().all(|round| round.actor != *actor));
+        for actor in actors.into_iter().rev().skip(FORMER_MAX) {
+            let old = done.of_actor(actor, usize::MAX);
+            done.subtract(&old);
+            self.seen.subtract(&old);
+        }
+    }
+}

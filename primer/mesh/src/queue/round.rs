@@ -1,0 +1,108 @@
+//! One end of a round between two replicas of a queue.
+
+use std::collections::VecDeque;
+
+use super::{
+    summary::{Summary, Tenure},
+    wire::Update,
+};
+use crate::{
+    limits::{BACKLOG_PATIENCE_MS, LOST_MS, UNSTEADY_PATIENCE_MS, WINDOW_BYTES_MAX},
+    replica::DotSet,
+};
+
+/// Progress of a stream: all changes before a wait, and all messages before a position.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) wait: u64,
+    pub(super) position: u64,
+}
+
+impl Mark {
+    pub(super) const fn covers(self, other: Self) -> bool {
+        self.wait >= other.wait && self.position >= other.position
+    }
+}
+
+/// Update without a confirmation.
+#[derive(Debug)]
+pub(super) struct Unconfirmed {
+    pub(super) number: u64,
+    pub(super) mark: Mark,
+    pub(super) bytes: usize,
+    /// True if no further message was waiting.
+    pub(super) is_last: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    pub(super) id: u64,
+    pub(super) begun_ms: u64,
+    /// Actor of the peer; 0 if unknown.
+    pub(super) actor: u64,
+    pub(super) sent: u64,
+    pub(super) received: u64,
+    /// Messages that the peer has, or that are on their way there.
+    pub(super) has: DotSet,
+    /// Messages below the position are sent whatever their actor. Later messages reach the peer from their actors.
+    pub(super) horizon: u64,
+    pub(super) cursor: Mark,
+    pub(super) confirmed: Mark,
+    pub(super) unconfirmed: VecDeque<Unconfirmed>,
+    /// Beginning of the present wait for a confirmation.
+    pub(super) awaited_since_ms: u64,
+    /// Home and keeper as the peer has last named them; `None` until the peer has confirmed an update.
+    pub(super) agreed: Option<(Tenure, Tenure)>,
+    /// Changes for the next update.
+    pub(super) untold: Summary,
+    /// True if the next update has the whole summary.
+    pub(super) tells_all: bool,
+    pub(super) owes_answer: bool,
+    pub(super) is_caught_up: bool,
+    /// True if the peer has older messages that it has not sent yet.
+    pub(super) awaits_backlog: bool,
+    /// True if the peer takes no messages.
+    pub(super) is_refused: bool,
+    /// Time for a new round, if the local node takes no messages.
+    pub(super) refuses_until_ms: Option<u64>,
+}
+
+impl Round {
+    pub(super) fn begin(now_ms: u64, id: u64, actor: u64) -> Self {
+        Self { id, actor, begun_ms: now_ms, tells_all: true, ..Self::default() }
+    }
+
+    /// Records the next update of the peer.
+    pub(super) fn receive(&mut self, now_ms: u64, update: &Update) {
+        (self.received, self.awaits_backlog) = (update.number, update.has_backlog);
+        self.has.add(&update.seen);
+        self.owes_answer |= update.wants_answer;
+        self.is_refused |= update.is_refusing;
+        self.is_caught_up &= !self.is_refused;
+        self.agreed = (update.confirmed > 0).then_some((update.summary.home, update.summary.keeper));
+        while let Some(sent) = self.unconfirmed.pop_front_if(|sent| sent.number <= update.confirmed) {
+            self.awaited_since_ms = now_ms;
+            self.confirmed = if self.is_refused { Mark { position: 0, ..sent.mark } } else { sent.mark };
+            self.is_caught_up |= sent.is_last && !self.is_refused;
+        }
+    }
+
+    pub(super) fn takes_messages(&self) -> bool {
+        self.received > 0
+            && !self.is_refused
+            && self.unconfirmed.iter().map(|sent| sent.bytes).sum::<usize>() < WINDOW_BYTES_MAX
+    }
+
+    /// Returns true if the peer's node answers, and its replica does not.
+    pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
+        !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + LOST_MS
+    }
+
+    /// Returns true if the peer has not confirmed a mark, and is expected to do so soon.
+    pub(super) fn is_awaited(&self, now_ms: u64, mark: Mark, is_unsteady: bool) -> bool {
+        let is_late =
+            is_unsteady && !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + UNSTEADY_PATIENCE_MS;
+        let is_near = self.is_caught_up || !self.is_refused && now_ms < self.begun_ms + BACKLOG_PATIENCE_MS;
+        !self.confirmed.covers(mark) && !self.is_stalled(now_ms) && (is_near && !is_late || mark.position == 0)
+    }
+}

@@ -1,0 +1,151 @@
+//! State of a queue that all replicas agree on in the end. Each field merges by maximum or by union.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use crate::{id::NodeId, replica::DotSet};
+
+/// Node with a role. The highest term is valid; term 0 means that no node has the role.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Tenure {
+    /// Number rising with each change.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The node.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+}
+
+/// Consumer group, present or removed.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct GroupState {
+    /// Time of the last creation, in milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub created_ms: u64,
+    /// Time of the last creation that was removed.
+    #[prost(uint64, tag = "2")]
+    pub removed_ms: u64,
+    /// Options of the group, as in the store.
+    #[prost(bytes = "vec", tag = "3")]
+    pub options: Vec<u8>,
+    /// Messages that the group has finished, and that other groups still need.
+    #[prost(message, required, tag = "4")]
+    pub done: DotSet,
+}
+
+/// State of a queue without its messages. A summary with only some of the done messages is valid too.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Summary {
+    /// Node that deals.
+    #[prost(message, required, tag = "1")]
+    pub home: Tenure,
+    /// Node that may deal to at-most-once groups. Only the keeper itself names the next keeper.
+    #[prost(message, required, tag = "2")]
+    pub keeper: Tenure,
+    /// Twice the time of the last pause or resumption, plus 1 for a pause.
+    #[prost(uint64, tag = "3")]
+    pub pause: u64,
+    /// Time of the last deletion of a queue with the same name.
+    #[prost(uint64, tag = "4")]
+    pub deleted_ms: u64,
+    /// Groups by name.
+    #[prost(btree_map = "string, message", tag = "5")]
+    pub groups: BTreeMap<String, GroupState>,
+    /// Messages that have left the queue for good.
+    #[prost(message, required, tag = "6")]
+    pub done: DotSet,
+}
+
+impl Tenure {
+    /// Returns the node, if any node has the role.
+    #[must_use]
+    pub fn holder(self) -> Option<NodeId> {
+        (self.term > 0).then_some(NodeId(self.node))
+    }
+
+    pub(super) const fn next(self, node: NodeId) -> Self {
+        Self { term: self.term.saturating_add(1), node: node.0 }
+    }
+}
+
+impl GroupState {
+    /// Returns true unless the group is removed.
+    #[must_use]
+    pub const fn is_present(&self) -> bool {
+        self.created_ms > self.removed_ms
+    }
+
+    pub(super) fn remove(&mut self) {
+        (self.removed_ms, self.done) = (self.created_ms.max(self.removed_ms), DotSet::default());
+    }
+
+    /// Returns the group without done messages.
+    pub(super) fn header(&self) -> Self {
+        Self { done: DotSet::default(), options: self.options.clone(), ..*self }
+    }
+}
+
+/// News that a merge has brought.
+#[derive(Debug, Default)]
+pub(super) struct News {
+    pub(super) done: DotSet,
+    pub(super) done_by: Vec<(String, DotSet)>,
+    pub(super) removed: Vec<String>,
+    /// True if anything but done messages has changed.
+    pub(super) has_header: bool,
+}
+
+impl Summary {
+    /// Returns true while the queue is paused.
+    #[must_use]
+    pub const fn is_paused(&self) -> bool {
+        self.pause & 1 == 1
+    }
+
+    /// Returns the summary without done messages.
+    #[must_use]
+    pub fn header(&self) -> Self {
+        let groups = self.groups.iter().map(|(name, group)| (name.clone(), group.header())).collect();
+        Self { groups, done: DotSet::default(), ..*self }
+    }
+
+    /// Returns the groups that are not removed.
+    pub fn present(&self) -> impl Iterator<Item = (&String, &GroupState)> {
+        self.groups.iter().filter(|(_, group)| group.is_present())
+    }
+
+    pub(super) fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
+        self.pause = unix_ms.max((self.pause >> 1) + 1) << 1 | u64::from(is_paused);
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) -> News {
+        let header = |one: &Self| (one.home, one.keeper, one.pause, one.deleted_ms);
+        let before = header(self);
+        (self.home, self.keeper) = (self.home.max(other.home), self.keeper.max(other.keeper));
+        (self.pause, self.deleted_ms) = (self.pause.max(other.pause), self.deleted_ms.max(other.deleted_ms));
+        let mut news =
+            News { done: other.done.without(&self.done), has_header: header(self) != before, ..News::default() };
+        self.done.add(&news.done);
+        self.groups.values_mut().for_each(|group| group.done.subtract(&news.done));
+        for (name, theirs) in &other.groups {
+            let own = self.groups.entry(name.clone()).or_default();
+            if own.is_present() && own.created_ms <= theirs.removed_ms {
+                own.remove();
+                news.removed.push(name.clone());
+            }
+            own.removed_ms = own.removed_ms.max(theirs.removed_ms);
+            if (theirs.created_ms, &theirs.options) > (own.created_ms, &own.options) {
+                (own.created_ms, own.options) = (theirs.created_ms, theirs.options.clone());
+                news.has_header |= own.is_present();
+            }
+            let done = theirs.done.without(&own.done).without(&self.done);
+            if theirs.created_ms > own.removed_ms && !done.is_empty() {
+                own.done.add(&done);
+                news.done_by.push((name.clone(), done));
+            }
+        }
+        news.has_header |= !news.removed.is_empty();
+        news
+    }
+}

@@ -1,0 +1,54 @@
+//! Publishers and commands that wait for other nodes.
+
+use super::{QueueReplica, round::Mark};
+use crate::{
+    id::NodeId,
+    replica::{Candidate, View},
+};
+
+impl<W> QueueReplica<W> {
+    /// Waits until the messages so far are at the home, and have their copies.
+    pub fn await_copies(&mut self, waiter: W) {
+        self.last_wait += 1;
+        self.publishers.push_back((Mark { wait: self.last_wait, position: self.end }, waiter));
+    }
+
+    /// Waits until all nodes of the view have the present summary.
+    pub fn await_summary(&mut self, waiter: W) {
+        self.last_wait += 1;
+        self.barriers.push_back((Mark { wait: self.last_wait, position: 0 }, waiter));
+    }
+
+    /// Returns the next waiter that may go on, with true if its message has fewer than `copies` copies. With
+    /// `is_patient`, such a waiter stays.
+    pub fn take_settled(&mut self, now_ms: u64, view: &View, copies: usize, is_patient: bool) -> Option<(W, bool)> {
+        let awaits = |one: &Candidate, mark| {
+            self.rounds.get(&one.node).is_some_and(|round| round.is_awaited(now_ms, mark, one.is_unsteady))
+        };
+        let is_awaited = |mark| view.nodes.iter().any(|one| awaits(one, mark));
+        if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| !is_awaited(*mark)) {
+            return Some((waiter, false));
+        }
+        let mark = self.publishers.front()?.0;
+        let has_it =
+            |node| node == view.own || self.rounds.get(&node).is_some_and(|round| round.confirmed.covers(mark));
+        let holders = view.nodes.iter().filter(|one| has_it(one.node));
+        let is_short = holders.clone().count() < copies;
+        let home = self.summary.home.holder().and_then(|node| view.get(node));
+        let is_enough =
+            holders.filter(|one| !one.is_draining).count() >= copies && home.is_none_or(|home| !awaits(home, mark));
+        let is_over = is_enough || !(is_awaited(mark) || is_short && is_patient);
+        self.publishers.pop_front_if(|_| is_over).map(|(_, waiter)| (waiter, is_short))
+    }
+
+    /// Returns all waiters, because the replica ends.
+    pub fn take_waiters(&mut self) -> impl Iterator<Item = W> {
+        self.barriers.drain(..).chain(self.publishers.drain(..)).map(|(_, waiter)| waiter)
+    }
+
+    /// Returns true if a node has confirmed the messages up to a position.
+    #[must_use]
+    pub fn is_copied(&self, node: NodeId, position: u64) -> bool {
+        self.rounds.get(&node).is_some_and(|round| round.confirmed.position > position)
+    }
+}

@@ -1,0 +1,175 @@
+//! Data about queues as it travels between nodes, in the encoding of Protocol Buffers.
+
+pub use prost::Message;
+
+use super::summary::Summary;
+use crate::replica::DotSet;
+
+/// Message from one node to another. Packets arrive once and in order while both processes live.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Packet {
+    /// Sender.
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    /// Parts, each about one queue.
+    #[prost(message, repeated, tag = "2")]
+    pub parts: Vec<Part>,
+}
+
+/// Data about one queue.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Part {
+    /// Name of the queue.
+    #[prost(string, tag = "1")]
+    pub queue: String,
+    /// Actor of the sending replica.
+    #[prost(uint64, tag = "2")]
+    pub actor: u64,
+    /// True if the queue is listed at the sender.
+    #[prost(bool, tag = "3")]
+    pub exists: bool,
+    /// Step of the present round.
+    #[prost(message, optional, tag = "4")]
+    pub update: Option<Update>,
+    /// Messages of the update.
+    #[prost(message, repeated, tag = "5")]
+    pub copies: Vec<QueueMessage>,
+    /// Identifiers of acknowledged messages, whose copies may never have been sent.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub finished_ids: Vec<Vec<u8>>,
+    /// All consumers at the sender, after a change.
+    #[prost(message, optional, tag = "7")]
+    pub consumers: Option<Consumers>,
+    /// Messages for consumers at the receiver.
+    #[prost(message, repeated, tag = "8")]
+    pub deals: Vec<Deal>,
+    /// Answers of consumers at the sender.
+    #[prost(message, repeated, tag = "9")]
+    pub verdicts: Vec<Verdict>,
+}
+
+/// Step of a round between two replicas.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Update {
+    /// Actor of the receiving replica; 0 if unknown.
+    #[prost(uint64, tag = "1")]
+    pub receiver: u64,
+    /// The round. A higher round replaces a lower round.
+    #[prost(uint64, tag = "2")]
+    pub round: u64,
+    /// Number of the update in the round, from 1.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// Number of the last update carried out by the sender.
+    #[prost(uint64, tag = "4")]
+    pub confirmed: u64,
+    /// True if the receiver confirms the update at once.
+    #[prost(bool, tag = "5")]
+    pub wants_answer: bool,
+    /// True if the sender takes no further messages in the round.
+    #[prost(bool, tag = "6")]
+    pub is_refusing: bool,
+    /// Changes of the state; the whole state in the first update.
+    #[prost(message, required, tag = "7")]
+    pub summary: Summary,
+    /// Messages that the sender needs no copy of.
+    #[prost(message, required, tag = "8")]
+    pub seen: DotSet,
+    /// True if the messages with the update are older than the round.
+    #[prost(bool, tag = "9")]
+    pub is_backlog: bool,
+    /// True if further such messages may follow.
+    #[prost(bool, tag = "10")]
+    pub has_backlog: bool,
+}
+
+/// Message of a queue.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct QueueMessage {
+    /// Note with the dot, as in the store.
+    #[prost(bytes = "vec", tag = "1")]
+    pub note: Vec<u8>,
+    /// Expiry, topic, properties and payload.
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: Vec<u8>,
+    /// Time until the message is due.
+    #[prost(uint64, tag = "3")]
+    pub delay_ms: u64,
+}
+
+/// Consumers of a queue at one node.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Consumers {
+    /// The consumers.
+    #[prost(message, repeated, tag = "1")]
+    pub all: Vec<Consumer>,
+}
+
+/// Consumer with its credit.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Consumer {
+    /// Number at the node of the consumer.
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// Name of the group.
+    #[prost(string, tag = "2")]
+    pub group: String,
+    /// Maximum number of unanswered messages.
+    #[prost(uint32, tag = "3")]
+    pub credit: u32,
+    /// Duration of each lease; missing for no limit.
+    #[prost(uint64, optional, tag = "4")]
+    pub lease_ms: Option<u64>,
+    /// True if only one node of the cluster may have such a consumer active in the group.
+    #[prost(bool, tag = "5")]
+    pub is_exclusive: bool,
+}
+
+/// Delivery by the home.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Deal {
+    /// Actor of the replica with the consumer.
+    #[prost(uint64, tag = "1")]
+    pub receiver: u64,
+    /// Number of the consumer.
+    #[prost(uint32, tag = "2")]
+    pub consumer: u32,
+    /// Lease at the home; missing in an at-most-once group.
+    #[prost(uint64, optional, tag = "3")]
+    pub lease: Option<u64>,
+    /// Position at the home.
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    /// Number of the delivery, from 1.
+    #[prost(uint32, tag = "5")]
+    pub attempt: u32,
+    /// The message.
+    #[prost(message, required, tag = "6")]
+    pub message: QueueMessage,
+}
+
+/// Answer to a [`Deal`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Verdict {
+    /// Actor of the dealing replica.
+    #[prost(uint64, tag = "1")]
+    pub receiver: u64,
+    /// Number of the consumer.
+    #[prost(uint32, tag = "2")]
+    pub consumer: u32,
+    /// Lease at the home.
+    #[prost(uint64, tag = "3")]
+    pub lease: u64,
+    /// Position at the home.
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    /// 0 release, 1 acknowledge, 2 retry, 3 reject, 4 extend the lease, 5 taken without a lease.
+    #[prost(uint32, tag = "5")]
+    pub kind: u32,
+    /// Delay of a retry, or new duration of the lease.
+    #[prost(uint64, optional, tag = "6")]
+    pub time_ms: Option<u64>,
+    /// Reason of a rejection.
+    #[prost(string, optional, tag = "7")]
+    pub reason: Option<String>,
+}

@@ -1,0 +1,49 @@
+//! Simulator of a replicated queue with two at-least-once groups and an at-most-once group. Replicas and views are the
+//! real ones; disk, network and consumers are models. `PRIMER_SEEDS=N` runs N seeds of each scenario.
+
+mod world;
+
+use std::panic::catch_unwind;
+
+use self::world::{Faults, Mutant, World};
+use crate::seeds::seeds;
+
+fn run(faults: Faults) {
+    let (seeds, mut messages, mut injected) = (seeds(10_000), 0, 0);
+    for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
+        (messages, injected) = (messages + world.acknowledged.len(), injected + world.injected);
+    }
+    println!("queues, {faults:?}: seeds {seeds:?}, {injected} faults and repairs, {messages} acknowledged messages");
+}
+
+#[test]
+fn hand_overs_lose_nothing_repeat_nothing_and_keep_the_order() {
+    run(Faults::None);
+}
+
+#[test]
+fn the_loss_of_one_disk_loses_nothing() {
+    run(Faults::OneLoss);
+}
+
+#[test]
+fn crashes_and_cuts_lose_nothing() {
+    run(Faults::Many);
+}
+
+#[test]
+fn every_mutant_is_caught() {
+    use Mutant::*;
+    let all: [(Faults, &[Mutant]); 3] = [
+        (Faults::None, &[DealsWithoutAgreement, MergeOnlyAdds]),
+        (Faults::OneLoss, &[AcknowledgesAlone, TakesLossForDone, HidesRefusal]),
+        (Faults::Many, &[KeepsActor, KeepsRounds, IgnoresToken, ForgetsToStoreToken]),
+    ];
+    for (faults, mutant) in all.into_iter().flat_map(|(faults, mutants)| mutants.iter().map(move |one| (faults, *one)))
+    {
+        assert!(
+            (0..20_000).any(|seed| catch_unwind(|| World::run(seed, faults, Some(mutant))).is_err()),
+            "no check notices {mutant:?}"
+        );
+    }
+}

@@ -1,0 +1,356 @@
+//! Nodes with one queue, the links between them, and the checks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use primer_core::queue::Role;
+use primer_mesh::{
+    id::NodeId,
+    limits::PAGE_BYTES_MAX,
+    queue::{Lookup, QueueReplica, Summary, wire::Update},
+    replica::{Candidate, Dot, View},
+};
+
+use crate::{random::Random, seeds::ONLY};
+
+const GROUPS: [&str; 3] = ["a", "b", "once"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Faults {
+    /// Nodes drain and resume.
+    None,
+    /// Nodes refuse copies, and one node loses its disk or a record.
+    OneLoss,
+    /// Crashes, cuts and refusals.
+    Many,
+}
+
+/// Deliberate fault of the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mutant {
+    DealsWithoutAgreement,
+    MergeOnlyAdds,
+    AcknowledgesAlone,
+    TakesLossForDone,
+    HidesRefusal,
+    KeepsActor,
+    KeepsRounds,
+    IgnoresToken,
+    ForgetsToStoreToken,
+}
+
+/// Message with its number in the run.
+type Message = (Dot, u64);
+
+struct Node {
+    own: Candidate,
+    view: View,
+    replica: QueueReplica<u64>,
+    queue: BTreeMap<u64, Message>,
+    disk: (BTreeMap<u64, Message>, Summary),
+    side: u64,
+}
+
+impl Node {
+    fn store(&mut self) {
+        self.disk = (self.queue.clone(), self.replica.summary().clone());
+    }
+
+    /// Removes the messages that all groups have finished.
+    fn tidy(&mut self) {
+        self.queue.retain(|position, (dot, _)| {
+            let is_done = GROUPS.iter().all(|group| self.replica.is_done(*dot, Some(group)));
+            if is_done {
+                self.replica.remove(*position);
+                self.replica.finish(*dot, None);
+            }
+            !is_done
+        });
+    }
+}
+
+/// Sender with its actor, update and copies.
+type Packet = ((NodeId, u64), Update, Vec<Message>);
+
+pub(super) struct World {
+    seed: u64,
+    faults: Faults,
+    mutant: Option<Mutant>,
+    random: Random,
+    now_ms: u64,
+    /// Source of numbers for messages, positions and actors.
+    last: u64,
+    nodes: Vec<Node>,
+    links: BTreeMap<(usize, usize), VecDeque<Packet>>,
+    delivered: [Vec<Message>; 3],
+    has_lost: bool,
+    waiting: BTreeSet<u64>,
+    pub(super) acknowledged: BTreeSet<u64>,
+    pub(super) injected: u64,
+}
+
+impl World {
+    pub(super) fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Self {
+        let mut world = Self {
+            seed,
+            faults,
+            mutant,
+            random: Random(seed),
+            now_ms: 1,
+            last: 100,
+            nodes: Vec::new(),
+            links: BTreeMap::new(),
+            delivered: Default::default(),
+            has_lost: false,
+            waiting: BTreeSet::new(),
+            acknowledged: BTreeSet::new(),
+            injected: 0,
+        };
+        for at in 0..2 + world.random.index(3) {
+            let node = world.new_node();
+            world.nodes.push(node);
+            world.start(at);
+        }
+        world.settle();
+        (0..300).for_each(|_| world.step());
+        world.nodes.iter_mut().for_each(|node| (node.side, node.own.is_draining) = (0, false));
+        world.settle();
+        world.check_replicas();
+        for at in 0..world.nodes.len() {
+            (0..GROUPS.len()).for_each(|group| while world.deal(at, group) {});
+        }
+        world.settle();
+        world.check_deliveries();
+        world
+    }
+
+    fn is(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    fn number(&mut self) -> u64 {
+        self.last += 2;
+        self.last
+    }
+
+    fn new_node(&mut self) -> Node {
+        let node = NodeId(self.random.below(u64::MAX));
+        let own = Candidate {
+            node,
+            term: 0,
+            steady_since_ms: 0,
+            zone: String::new(),
+            is_draining: false,
+            is_full: false,
+            is_unsteady: false,
+        };
+        Node {
+            own,
+            view: View { own: node, nodes: Vec::new(), copies: 2 },
+            replica: QueueReplica::new(self.number()),
+            queue: BTreeMap::new(),
+            disk: Default::default(),
+            side: 0,
+        }
+    }
+
+    /// Starts a process from its disk. Packets for the last process may still arrive.
+    fn start(&mut self, at: usize) {
+        let actor = if self.is(Mutant::KeepsActor) { self.nodes[at].replica.next_dot().actor } else { self.number() };
+        self.links.retain(|(from, _), _| *from != at);
+        let node = &mut self.nodes[at];
+        node.replica.take_waiters().for_each(|number| assert!(self.waiting.remove(&number)));
+        (node.replica, node.queue) = (QueueReplica::new(actor), node.disk.0.clone());
+        node.queue.iter().for_each(|(position, (dot, _))| node.replica.insert(*position, *dot));
+        node.replica.merge(&node.disk.1);
+        GROUPS.iter().for_each(|name| node.replica.add_group(self.now_ms, name, Vec::new()));
+        node.own.term += 1;
+        node.view.nodes.clear();
+        self.look(at);
+    }
+
+    fn look(&mut self, at: usize) {
+        let nodes: Vec<Candidate> =
+            self.nodes.iter().filter(|one| one.side == self.nodes[at].side).map(|one| one.own.clone()).collect();
+        let (keeps_rounds, node) = (self.is(Mutant::KeepsRounds), &mut self.nodes[at]);
+        let before = std::mem::replace(&mut node.view.nodes, nodes);
+        if before != node.view.nodes && !(keeps_rounds && before.len() > 1) {
+            node.replica.place(self.now_ms, &node.view);
+        }
+    }
+
+    fn step(&mut self) {
+        let (at, other) = (self.random.index(self.nodes.len()), self.random.index(self.nodes.len()));
+        self.now_ms += self.random.below(if self.faults == Faults::Many { 150 } else { 8 });
+        match self.random.below(25) {
+            0..2 => self.publish(at),
+            2..6 => {
+                let group = self.random.index(GROUPS.len());
+                self.deal(at, group);
+            }
+            6..8 => self.look(at),
+            8 => self.fail(at),
+            9..14 => self.turn(at),
+            _ => {
+                let is_full = self.faults != Faults::None && self.random.once_in(20);
+                while self.receive(other, at, is_full) && !self.random.once_in(3) {}
+            }
+        }
+    }
+
+    fn fail(&mut self, at: usize) {
+        self.injected += 1;
+        match (self.faults, self.random.below(4)) {
+            (Faults::Many, 0) => self.start(at),
+            (Faults::Many, 1 | 2) => self.nodes[at].side = self.random.below(2),
+            (Faults::OneLoss, 0) if !self.has_lost => {
+                self.has_lost = true;
+                let Node { own, view, .. } = self.new_node();
+                let (is_done, node) = (self.is(Mutant::TakesLossForDone), &mut self.nodes[at]);
+                let mut acknowledged = node
+                    .queue
+                    .extract_if(.., |_, (_, number)| self.seed.is_multiple_of(2) && self.acknowledged.contains(number));
+                if let Some(dot) = acknowledged.next().and_then(|(position, _)| node.replica.remove(position)) {
+                    return if is_done { node.replica.finish(dot, None) } else { node.replica.lose(self.now_ms, dot) };
+                }
+                (node.own, node.view, node.disk) = (own, view, Default::default());
+                self.links.retain(|(_, to), _| *to != at);
+                self.start(at);
+            }
+            _ => self.nodes[at].own.is_draining ^= true,
+        }
+    }
+
+    fn publish(&mut self, at: usize) {
+        let (number, node) = (self.number(), &mut self.nodes[at]);
+        node.queue.insert(number, (node.replica.next_dot(), number));
+        node.replica.insert(number, node.replica.next_dot());
+        node.replica.await_copies(number);
+        node.store();
+        self.waiting.insert(number);
+    }
+
+    fn deal(&mut self, at: usize, group: usize) -> bool {
+        let (node, name) = (&self.nodes[at], GROUPS[group]);
+        let may_deal = match node.replica.role(self.now_ms, node.view.own) {
+            Role::Home => true,
+            Role::Successor => name != "once" || self.is(Mutant::IgnoresToken),
+            Role::Follower => self.is(Mutant::DealsWithoutAgreement) && node.view.successor("q") == Some(node.view.own),
+        };
+        let node = &mut self.nodes[at];
+        let Some(&message) = node.queue.values().find(|(dot, _)| may_deal && !node.replica.is_done(*dot, Some(name)))
+        else {
+            return false;
+        };
+        node.replica.finish(message.0, Some(name));
+        node.tidy();
+        if name == "once" {
+            node.store();
+        }
+        self.delivered[group].push(message);
+        true
+    }
+
+    fn turn(&mut self, at: usize) {
+        let all: Vec<NodeId> = self.nodes.iter().map(|one| one.view.own).collect();
+        let (copies, stores) =
+            (if self.is(Mutant::AcknowledgesAlone) { 1 } else { 2 }, !self.is(Mutant::ForgetsToStoreToken));
+        let node = &mut self.nodes[at];
+        node.replica.elect(self.now_ms, &node.view, "q", false);
+        if node.replica.pass_token(self.now_ms, &node.view, |keeper| !all.contains(&keeper)) && stores {
+            node.store();
+        }
+        while let Some((number, is_short)) =
+            node.replica.take_settled(self.now_ms, &node.view, copies, self.seed.is_multiple_of(3))
+        {
+            self.waiting.remove(&number);
+            self.acknowledged.extend((!is_short || self.faults != Faults::OneLoss).then_some(number));
+        }
+        for (to, id) in all.into_iter().enumerate() {
+            let mut copies = Vec::new();
+            let update = node.replica.poll(self.now_ms, id, |position, _| {
+                copies.push(node.queue[&position]);
+                Lookup::Sent(PAGE_BYTES_MAX / 2)
+            });
+            self.links
+                .entry((at, to))
+                .or_default()
+                .extend(update.map(|update| ((node.view.own, node.replica.next_dot().actor), update, copies)));
+        }
+    }
+
+    fn receive(&mut self, from: usize, to: usize, is_full: bool) -> bool {
+        let link = self.links.get_mut(&(from, to)).filter(|_| self.nodes[from].side == self.nodes[to].side);
+        let Some((sender, mut update, copies)) = link.and_then(VecDeque::pop_front) else { return false };
+        if ONLY.is_some() {
+            println!("{} ms, {from} to {to}: {update:?} {copies:?}", self.now_ms);
+        }
+        if self.is(Mutant::MergeOnlyAdds) {
+            update.summary = update.summary.header();
+        }
+        let takes_copies = self.nodes[to].replica.handle(self.now_ms, sender, &update).takes_copies;
+        if is_full && !copies.is_empty() && !self.is(Mutant::HidesRefusal) {
+            self.nodes[to].replica.refuse(self.now_ms);
+        }
+        for message in copies.into_iter().filter(|_| takes_copies && !is_full) {
+            let (position, node) = (self.number(), &mut self.nodes[to]);
+            if !node.replica.has_seen(message.0) {
+                node.replica.insert(position, message.0);
+                node.queue.insert(position, message);
+            }
+        }
+        self.nodes[to].tidy();
+        true
+    }
+
+    /// Runs without faults until no node has anything to do.
+    fn settle(&mut self) {
+        let count = self.nodes.len();
+        (0..count).for_each(|at| self.look(at));
+        for _ in 0..200 {
+            (0..count).for_each(|at| self.turn(at));
+            let is_silent = self.links.values().all(VecDeque::is_empty);
+            self.now_ms += if is_silent { 500 } else { 1 };
+            (0..count * count).for_each(|link| while self.receive(link / count, link % count, false) {});
+            for node in &mut self.nodes {
+                if node.replica.take_unstored().is_some() {
+                    node.store();
+                }
+            }
+            if is_silent && self.nodes.iter().all(|node| node.replica.is_idle()) {
+                return;
+            }
+        }
+        panic!("seed {}: the nodes do not come to rest", self.seed);
+    }
+
+    fn check_replicas(&self) {
+        let (seed, content) = (self.seed, |node: &Node| {
+            (node.queue.values().copied().collect::<BTreeSet<_>>(), node.replica.summary().clone())
+        });
+        for node in &self.nodes {
+            assert_eq!(content(node), content(&self.nodes[0]), "seed {seed}: replicas differ");
+            assert!(!node.replica.is_behind(), "seed {seed}: behind");
+        }
+        let roles = self.nodes.iter().map(|node| node.replica.role(self.now_ms, node.view.own));
+        assert!(roles.filter(|role| *role != Role::Follower).eq([Role::Home]), "seed {seed}: not one home");
+        assert!(self.waiting.is_empty(), "seed {seed}: a publisher waits for ever");
+    }
+
+    fn check_deliveries(&self) {
+        let seed = self.seed;
+        assert!(self.nodes.iter().all(|node| node.queue.is_empty()), "seed {seed}: a done message stays");
+        for (name, delivered) in GROUPS.iter().zip(&self.delivered) {
+            let numbers: BTreeSet<u64> = delivered.iter().map(|(_, number)| *number).collect();
+            assert!(self.acknowledged.is_subset(&numbers), "seed {seed}: {name} has lost a message");
+            if self.faults == Faults::None || *name == "once" && self.faults == Faults::Many {
+                assert_eq!(numbers.len(), delivered.len(), "seed {seed}: {name} has a message twice");
+            }
+            let mut last = BTreeMap::new();
+            for (dot, _) in delivered.iter().filter(|_| !self.has_lost) {
+                let last = last.entry(dot.actor).or_insert(0);
+                assert!(dot.number <= *last + 1, "seed {seed}: {name} has {dot:?} too early");
+                *last = dot.number.max(*last);
+            }
+        }
+    }
+}

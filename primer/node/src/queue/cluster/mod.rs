@@ -1,0 +1,12 @@
+//! Queues in a cluster (docs/decisions/0042): carries out [`primer_mesh::queue`].
+//!
+//! `changes` keeps a queue and its replica equal. `copies` and `proxies` build and apply the parts of packets, for
+//! messages and for consumers. `task` moves the packets and keeps the time.
+
+mod changes;
+mod copies;
+mod proxies;
+pub(crate) mod replicated;
+pub(crate) mod replicator;
+mod stopping;
+mod task;

@@ -1,0 +1,96 @@
+//! State of a node that all replicated queues share: the view of the cluster, and the work for the task.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::{Mutex, RwLock};
+use primer_mesh::replica::View;
+use tokio::sync::Notify;
+
+use crate::cluster::{Arrived, Confirmation, Redundancy};
+
+/// Topic of the packets about queues.
+pub(crate) const TOPIC: &str = "$cluster/queues";
+/// Shared table with the last summary of each deleted queue.
+pub(crate) const DELETED: &str = "$deleted";
+/// Shared table with the nodes that never return.
+pub(crate) const REMOVED: &str = "$removed";
+/// Maximum number of queues that [`QueueCopies::merged`] names.
+const NAMES_MAX: usize = 1_000;
+
+/// Counters about the copies of queues since the start of the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueueCopies {
+    /// Messages acknowledged with too few copies.
+    pub short: u64,
+    /// Queues taken over from another home.
+    pub adopted: u64,
+    /// Messages taken in late, by queue. The empty name stands for all queues after the first 1,000.
+    pub merged: BTreeMap<Arc<str>, u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Replicator {
+    pub(crate) redundancy: OnceLock<Redundancy>,
+    /// Nodes that replicate queues; `None` without a cluster. Each new value begins new rounds.
+    pub(super) view: RwLock<Option<Arc<View>>>,
+    pub(super) is_on: AtomicBool,
+    /// True while older messages of any queue are being copied.
+    pub(super) is_behind: AtomicBool,
+    /// True if a member of the cluster is missing in the view.
+    pub(crate) lacks_nodes: AtomicBool,
+    /// Time until which the view can be trusted. After a pause of the process, another node may be the home.
+    pub(super) awake_until_ms: AtomicU64,
+    pub(super) work: Mutex<Work>,
+    pub(super) has_work: Notify,
+    pub(super) counters: Mutex<QueueCopies>,
+}
+
+/// Work for the task. Queues are given by their keys.
+#[derive(Debug, Default)]
+pub(super) struct Work {
+    pub(super) packets: Vec<Arrived>,
+    pub(super) changed: Vec<u64>,
+    /// Queue and former position of each message that is safe in another queue.
+    pub(super) moved: Vec<(u64, u64)>,
+    pub(super) has_new_view: bool,
+}
+
+impl Replicator {
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Acquire)
+    }
+
+    pub(super) fn add(&self, change: impl FnOnce(&mut Work)) {
+        change(&mut self.work.lock());
+        self.has_work.notify_one();
+    }
+
+    pub(crate) fn receive(&self, packet: Arrived) {
+        self.add(|work| work.packets.push(packet));
+    }
+
+    pub(crate) fn change_nodes(&self) {
+        self.add(|work| work.has_new_view = true);
+    }
+
+    /// Ends a moved message at all nodes, once its new queue has the copies.
+    pub(crate) fn end_moved(self: &Arc<Self>, (queue, position): (u64, u64), copied: Option<Arc<Confirmation>>) {
+        if self.is_on() {
+            let own = Arc::clone(self);
+            copied.unwrap_or_default().then(move |_| own.add(|work| work.moved.push((queue, position))));
+        }
+    }
+
+    pub(super) fn count_merged(&self, queue: &Arc<str>) {
+        let merged = &mut self.counters.lock().merged;
+        let name =
+            if merged.len() < NAMES_MAX || merged.contains_key(queue) { Arc::clone(queue) } else { Arc::default() };
+        *merged.entry(name).or_default() += 1;
+    }
+}

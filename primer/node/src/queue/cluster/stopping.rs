@@ -1,0 +1,108 @@
+//! A node that is about to stop or to leave: do other nodes have its queues?
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use primer_core::{commit::Refused, queue::Position};
+
+use super::{replicated::Replicated, replicator::QueueCopies};
+use crate::{cluster::Peer, node::Node, queue::shared_queue::QueueState};
+
+/// Pause between two checks during a hand-over.
+const PAUSE: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Returns the counters about copies of queues.
+    #[must_use]
+    pub fn queue_copies(&self) -> QueueCopies {
+        self.inner.replicator.counters.lock().clone()
+    }
+
+    /// Returns true if, at the last look, the local node and all reachable nodes had each other's older messages.
+    #[must_use]
+    pub fn are_queues_in_step(&self) -> bool {
+        !self.inner.replicator.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Asks the other nodes, and returns the queues with messages that no staying node has. At a draining node, also
+    /// returns the queues that the node has not handed over yet. Local queues are left out.
+    pub async fn queues_at_risk(&self) -> Vec<Arc<str>> {
+        let inner = &self.inner;
+        let is_draining =
+            self.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
+        inner.replicator.change_nodes();
+        let ask = |state: &mut QueueState| {
+            let Replicated { replica, view, .. } = state.replicated.as_deref()?;
+            let has_role =
+                [replica.summary().home, replica.summary().keeper].iter().any(|one| one.holder() == Some(view.own));
+            let last = replica.messages().next_back().map(|(position, _)| position);
+            Some((is_draining && has_role, last, state.await_summary(inner)?))
+        };
+        let all = inner.registry.all().into_iter().filter(|queue| queue.is_known());
+        let asked: Vec<_> = all
+            .filter_map(|queue| {
+                Some((
+                    queue.with(inner, |state, now_ms| {
+                        queue.replicate(inner, state, now_ms);
+                        ask(state)
+                    })?,
+                    queue,
+                ))
+            })
+            .collect();
+        let mut at_risk = Vec::new();
+        for ((is_needed, last, answered), queue) in asked {
+            let _the_replica_has_the_answers = answered.wait().await;
+            let is_safe =
+                queue.state.lock().replicated.as_mut().zip(last).is_none_or(|(one, last)| one.check_copies(last));
+            if is_needed || !is_safe {
+                at_risk.push(Arc::clone(&queue.name));
+            }
+        }
+        at_risk
+    }
+
+    /// Hands the queues to the other nodes, as long as there are any, and for `patience` at most.
+    pub(crate) async fn hand_over_queues(&self, patience: Duration) {
+        let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_ended()) else { return };
+        cluster.set_draining(true);
+        let stays = |peer: &Peer| peer.is_steady() && !peer.member.is_draining;
+        let handed_over = async {
+            while cluster.peers().iter().any(stays) && !self.queues_at_risk().await.is_empty() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        let _the_rest_is_taken_over_later = tokio::time::timeout(patience, handed_over).await;
+    }
+
+    /// Ends all waits for other nodes. A node that has left keeps only the messages that the cluster lacks.
+    pub(crate) fn end_replication(&self) {
+        let inner = &self.inner;
+        inner.replicator.is_on.store(false, Ordering::Release);
+        inner.replicator.lacks_nodes.store(false, Ordering::Relaxed);
+        for queue in inner.registry.all() {
+            queue.with(inner, |state, now_ms| {
+                let Some(replicated) = &mut state.replicated else { return };
+                replicated.replica.take_waiters().for_each(|(waiter, _)| waiter.confirm(Err(Refused::Stopping)));
+                if inner.is_stopping() {
+                    return;
+                }
+                let safe: Vec<_> =
+                    replicated.replica.messages().take_while(|(at, _)| *at < replicated.handed_over_below).collect();
+                state.end_replication(now_ms);
+                safe.into_iter().for_each(|(position, _)| drop(state.machine.remove_one(Position(position))));
+            });
+        }
+    }
+}
+
+impl Replicated {
+    /// Returns true if a node that stays has the messages up to a position.
+    fn check_copies(&mut self, position: u64) -> bool {
+        let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
+        self.handed_over_below = if is_safe { position + 1 } else { 0 };
+        is_safe
+    }
+}

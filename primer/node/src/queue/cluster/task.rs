@@ -1,0 +1,336 @@
+//! Task that exchanges the packets about queues, and keeps the time of the replicas.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::Waker,
+    time::Duration,
+};
+
+use primer_core::{
+    commit::Refused,
+    message::{Message, NEVER_MS, Parts},
+    queue::{Mode, Role},
+};
+use primer_mesh::{
+    limits::{PAGE_BYTES_MAX, TURN_MS},
+    queue::wire::{Message as _, Packet, Part},
+    replica::View,
+};
+
+use super::{
+    replicated::Replicated,
+    replicator::{REMOVED, Replicator, TOPIC, Work},
+};
+use crate::{
+    cluster::{Arrived, Cluster, CopySync, NodeId, Redundancy, Short},
+    drops::Reason,
+    inner::Inner,
+    limits::COPIES_DISK_PERCENT,
+    node::Node,
+    queue::shared_queue::{QueueKey, QueueState, SharedQueue},
+};
+
+/// Interval at which queues with unfinished work get a turn, in milliseconds.
+const TICK_MS: u64 = 50;
+/// Pause of the process after which other nodes may have taken over, in milliseconds.
+const ASLEEP_MS: u64 = 2_000;
+/// Time after such a pause in which the node connects again, and does not deal.
+const WAKING_MS: u64 = 1_000;
+/// Size of the unanswered packets for one node above which no messages are added: 4 MiB.
+const UNANSWERED_BYTES_MAX: usize = 4 << 20;
+/// Share of the disk limit below which a full node has room again, in percent.
+const ROOM_PERCENT: u64 = 50;
+/// Number of queues that get a turn before packets are read again.
+const SLICE: usize = 256;
+/// Pause between two warnings about one queue, in milliseconds.
+const WARN_PAUSE_MS: u64 = 600_000;
+
+impl Node {
+    /// Gives all queues replicas from now on.
+    pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
+        let _a_node_joins_once = self.inner.replicator.redundancy.set(redundancy);
+        Task::new(cluster).look(&self.inner, 0);
+        self.inner.replicator.is_on.store(true, Ordering::Release);
+    }
+
+    /// Starts the task, which ends with the cluster or with the last handle of the node.
+    pub(crate) fn run_replication(&self, cluster: &Cluster) {
+        tokio::spawn(Task::new(cluster).run(Arc::downgrade(&self.inner), Arc::clone(&self.inner.replicator)));
+    }
+}
+
+/// Packets for one node. No packet is dropped while the node is a member.
+#[derive(Debug, Default)]
+struct Outbox {
+    /// Encoded packets. Packets that are joined decode as one packet.
+    filling: Vec<u8>,
+    unsent: VecDeque<Message>,
+    unanswered_bytes: Arc<AtomicUsize>,
+}
+
+impl Outbox {
+    fn add(&mut self, packet: &Packet) {
+        let before = self.filling.len();
+        let _a_vector_grows = packet.encode(&mut self.filling);
+        self.unanswered_bytes.fetch_add(self.filling.len() - before, Ordering::Relaxed);
+        if self.filling.len() >= PAGE_BYTES_MAX {
+            self.seal();
+        }
+    }
+
+    fn seal(&mut self) {
+        let payload = &std::mem::take(&mut self.filling);
+        if !payload.is_empty() {
+            self.unsent.push_back(Message::new(&Parts {
+                topic: TOPIC,
+                properties: &[],
+                payload,
+                expires_at_ms: NEVER_MS,
+            }));
+        }
+    }
+
+    fn send(&mut self, cluster: &Cluster, to: NodeId) {
+        self.seal();
+        while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
+            let (all, bytes) =
+                (Arc::clone(&self.unanswered_bytes), self.unsent.pop_front().map_or(0, |one| one.payload().len()));
+            answer.then(move |_| {
+                all.fetch_sub(bytes, Ordering::Relaxed);
+            });
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Task {
+    cluster: Cluster,
+    outboxes: BTreeMap<NodeId, Outbox>,
+    /// Queues for the next turns.
+    due: VecDeque<u64>,
+    /// Queues for the next tick.
+    later: BTreeSet<u64>,
+    /// Queues whose older messages are being copied.
+    behind: BTreeSet<u64>,
+    /// Time of the last look at the nodes.
+    looked_ms: Option<u64>,
+    waking_until_ms: u64,
+    /// True if the store has to be durable before the next packet leaves.
+    must_sync: bool,
+}
+
+impl Task {
+    fn new(cluster: &Cluster) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            outboxes: BTreeMap::new(),
+            due: VecDeque::new(),
+            later: BTreeSet::new(),
+            behind: BTreeSet::new(),
+            looked_ms: None,
+            waking_until_ms: 0,
+            must_sync: false,
+        }
+    }
+
+    async fn run(mut self, node: Weak<Inner>, replicator: Arc<Replicator>) {
+        while let Some(node) = node.upgrade().map(|inner| Node { inner }) {
+            if self.cluster.has_ended() {
+                return node.end_replication();
+            }
+            self.turn(&node).await;
+            drop(node);
+            if self.due.is_empty() {
+                let pause = Duration::from_millis(if self.later.is_empty() { TURN_MS } else { TICK_MS });
+                let _time_for_a_tick = tokio::time::timeout(pause, replicator.has_work.notified()).await;
+            }
+            tokio::task::yield_now().await; // more work shares a packet
+        }
+    }
+
+    async fn turn(&mut self, node: &Node) {
+        let (inner, now_ms) = (&node.inner, node.inner.clock.now_ms());
+        let Work { packets, changed, moved, has_new_view } = std::mem::take(&mut *inner.replicator.work.lock());
+        self.due.extend(changed);
+        if has_new_view || self.looked_ms.is_none_or(|at_ms| now_ms >= at_ms + TICK_MS) {
+            self.look(inner, now_ms);
+            if self.due.len() < SLICE {
+                self.due.extend(std::mem::take(&mut self.later));
+            }
+        }
+        for (queue, position) in moved {
+            let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
+            queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
+        }
+        self.receive(node, &packets).await;
+        self.due.extend(std::mem::take(&mut inner.replicator.work.lock().changed));
+        for _ in 0..self.due.len().min(SLICE) {
+            let Some(key) = self.due.pop_front() else { break };
+            self.behind.remove(&key);
+            inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
+        }
+        inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
+        if std::mem::take(&mut self.must_sync) {
+            let _a_failed_disk_must_not_keep_the_token = node.sync().await;
+        }
+        self.cluster.answer(&packets.iter().filter_map(|one| Some((one.reply_to?, Ok(())))).collect::<Vec<_>>());
+        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to));
+    }
+
+    /// Updates the view, and the local node's part in the views of the others.
+    fn look(&mut self, inner: &Inner, now_ms: u64) {
+        let (replicator, peers) = (&inner.replicator, self.cluster.peers());
+        let was_full = peers.first().is_some_and(|own| own.member.is_full);
+        let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
+        let is_full = inner
+            .journal()
+            .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
+        if is_full != was_full {
+            self.cluster.change_member(|member| member.is_full = is_full);
+        }
+        self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
+        replicator.lacks_nodes.store(peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
+        let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || peer.is_steady() && peer.member.level >= 1);
+        let view = View { own: self.cluster.node(), nodes: nodes.map(Into::into).collect(), copies: 1 };
+        let last_ms = self.looked_ms.replace(now_ms);
+        let has_slept = last_ms.is_some_and(|at_ms| now_ms >= at_ms + ASLEEP_MS);
+        if has_slept {
+            self.waking_until_ms = now_ms + WAKING_MS;
+        }
+        if has_slept || last_ms.is_none() || replicator.view.read().as_deref() != Some(&view) {
+            *replicator.view.write() = Some(Arc::new(view));
+            self.due = inner.registry.all().iter().map(|queue| queue.key.0).collect();
+        }
+        if self.cluster.is_ready() && now_ms >= self.waking_until_ms {
+            replicator.awake_until_ms.store(now_ms + ASLEEP_MS, Ordering::Release);
+        }
+    }
+
+    async fn receive(&mut self, node: &Node, packets: &[Arrived]) {
+        let (inner, mut unsynced, mut wakers) = (&node.inner, Vec::new(), Vec::new());
+        let last_failed = || inner.journal().and_then(|journal| journal.store().last_failed());
+        let failed = last_failed();
+        for packet in packets {
+            let Ok(Packet { from, parts }) = Packet::decode(packet.forwarded.message.payload()) else {
+                tracing::warn!("Ignored a damaged packet about queues: run the same version of Primer on all nodes");
+                continue;
+            };
+            for part in parts {
+                let Ok(queue) = inner.registry.get_or_add(&part.queue) else { continue };
+                queue.with(inner, |state, now_ms| {
+                    queue.replicate(inner, state, now_ms);
+                    state.place(inner, now_ms);
+                    if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
+                        unsynced.push(Arc::clone(&queue));
+                    }
+                    queue.receive_copies(inner, state, now_ms, (NodeId(from), &part), &mut wakers);
+                    queue.receive_deals(inner, state, now_ms, (NodeId(from), part), &mut wakers);
+                });
+            }
+        }
+        wakers.into_iter().for_each(Waker::wake);
+        if !unsynced.is_empty() && (!node.sync().await || last_failed() != failed) {
+            for queue in unsynced {
+                queue.with(inner, |state, _| state.machine.end_void());
+            }
+        }
+    }
+
+    /// Lets one queue act, and adds its parts to the outboxes.
+    fn poll(&mut self, inner: &Arc<Inner>, queue: &Arc<SharedQueue>) {
+        let (mut state, now_ms, mut wakers) = (queue.state.lock(), inner.clock.now_ms(), Vec::new());
+        let is_awake = now_ms < inner.replicator.awake_until_ms.load(Ordering::Acquire);
+        state.replicated.iter_mut().for_each(|one| one.is_scheduled = true);
+        state.place(inner, now_ms);
+        let mut is_waiting = state.end_lost_consumers(now_ms) || !is_awake;
+        if is_awake {
+            is_waiting |= self.elect(inner, &queue.name, &mut state, now_ms);
+            state.answer_waiters(inner, now_ms);
+        }
+        queue.turn(inner, &mut state, now_ms, &mut wakers);
+        let known = state.replicated.as_ref().map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
+        let mut has_more = false;
+        for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
+            let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
+            let way = (to, outbox.unanswered_bytes.load(Ordering::Relaxed) < UNANSWERED_BYTES_MAX);
+            is_waiting |= queue.send_copies(inner, &mut state, now_ms, way, &mut part);
+            is_waiting |= state.send_deals(inner, now_ms, way, &mut part);
+            has_more |= !part.copies.is_empty() || !part.deals.is_empty();
+            if part != Part::default() {
+                let parts = vec![Part { queue: queue.name.to_string(), actor, exists: queue.is_known(), ..part }];
+                outbox.add(&Packet { from: self.cluster.node().0, parts });
+            }
+        }
+        if let Some(replicated) = &mut state.replicated {
+            replicated.is_scheduled = has_more;
+            if replicated.replica.is_behind() {
+                self.behind.insert(queue.key.0);
+                is_waiting = true;
+            }
+            if has_more {
+                self.due.push_back(queue.key.0);
+            } else if is_waiting || !replicated.replica.is_idle() {
+                self.later.insert(queue.key.0);
+            }
+        }
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Moves home and token. Returns true while groups wait for the token.
+    fn elect(&mut self, inner: &Inner, name: &str, state: &mut QueueState, now_ms: u64) -> bool {
+        let Some(Replicated { replica, view, last_home, warn_at_ms, .. }) = state.replicated.as_deref_mut() else {
+            return false;
+        };
+        let machine = &state.machine;
+        replica.elect(now_ms, view, name, machine.groups().any(|(group, ..)| machine.group_figures(group).leased > 0));
+        let home = replica.summary().home.holder();
+        if std::mem::replace(last_home, home).is_some_and(|last| last != view.own) && home == Some(view.own) {
+            inner.replicator.counters.lock().adopted += 1;
+        }
+        let has_moved =
+            replica.pass_token(now_ms, view, |node| inner.tables.value(REMOVED, &node.to_string()).is_some());
+        let is_blocked = replica.role(now_ms, view.own) == Role::Successor
+            && machine.groups().any(|(.., options)| options.mode == Mode::AtMostOnce);
+        if let Some(keeper) = replica
+            .summary()
+            .keeper
+            .holder()
+            .filter(|node| is_blocked && view.get(*node).is_none() && now_ms >= *warn_at_ms)
+        {
+            *warn_at_ms = now_ms + WARN_PAUSE_MS;
+            tracing::warn!(
+                "The at-most-once groups of the queue {name:?} wait for {}, which may still deliver their messages. If \
+                 that node is gone for good, run `primer cluster forget {keeper}`",
+                self.cluster.name_of(keeper)
+            );
+        }
+        self.must_sync |= has_moved;
+        state.keep_summary(now_ms, has_moved);
+        is_blocked
+    }
+}
+
+impl QueueState {
+    fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
+        let Redundancy { copies, short, .. } = self.redundancy(inner);
+        let Some(Replicated { replica, view, .. }) = self.replicated.as_deref_mut() else { return };
+        while let Some(((waiter, messages), is_short)) =
+            replica.take_settled(now_ms, view, copies, short == Short::Wait)
+        {
+            if is_short && short == Short::Reject {
+                inner.drops.add(Reason::TooFewCopies, messages);
+                waiter.confirm(Err(Refused::TooFewCopies));
+                continue;
+            }
+            if is_short {
+                inner.replicator.counters.lock().short += messages;
+            }
+            waiter.confirm(Ok(()));
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Whole nodes with real stores on simulated disks, while disks fail and processes die. Workers at all nodes pass the
+//! messages of one queue to another queue, or reject them. `PRIMER_SEED=N` chooses other faults; the order of the
+//! threads is not repeatable.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use primer::{Consumer, Definition, Message, Node};
+use tokio::{task::JoinSet, time::sleep};
+
+use crate::{
+    Listeners, join,
+    sim::{Error, Fault, Random, SimDisk, What, seed},
+    until,
+};
+
+const QUEUES: [&str; 3] = ["in", "out", "$dead/in"];
+
+type Texts = Arc<Mutex<BTreeSet<String>>>;
+
+struct Process {
+    node: Node,
+    disk: SimDisk,
+    _workers: JoinSet<()>,
+}
+
+async fn work(node: Node, mut worker: Consumer, mut random: Random) {
+    while let Some(job) = worker.next().await {
+        let mut step = node.transaction();
+        match random.below(8) {
+            0 => drop(job.reject("at random")),
+            1 => {
+                let _never_committed = step.push("out", "ghost");
+                sleep(Duration::from_millis(5)).await;
+            }
+            _ if step.push("out", job.text().unwrap()).is_ok() => {
+                step.ack(job);
+                let _the_job_comes_again = step.commit().await;
+            }
+            _ => sleep(Duration::from_millis(20)).await,
+        }
+    }
+}
+
+async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random: &mut Random) -> Process {
+    let definition = Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() };
+    let node = Node::builder().disk(Arc::new(disk.clone())).queue("in", definition).start().await.unwrap();
+    join(&node, listeners, id);
+    let ([first, rest @ ..], mut workers) =
+        (QUEUES.map(|name| node.queue(name).unwrap().consume(4).unwrap()), JoinSet::new());
+    workers.spawn(work(node.clone(), first, Random(random.next())));
+    for mut reader in rest {
+        let got = Arc::clone(got);
+        workers.spawn(async move {
+            while let Some(result) = reader.next().await {
+                got.lock().insert(result.text().unwrap().to_owned());
+                let _it_may_come_again = result.ack();
+            }
+        });
+    }
+    Process { node, disk, _workers: workers }
+}
+
+async fn run(seed: u64) -> usize {
+    let (listeners, got, mut random) = (Listeners::default(), Texts::default(), Random(seed));
+    let (mut all, mut acknowledged) = (Vec::new(), BTreeSet::new());
+    for id in 1..=2 + seed % 2 {
+        all.push(boot(&listeners, id, SimDisk::new(), &got, &mut random).await);
+    }
+    for step in 0..40 {
+        let at = random.below(all.len() as u64) as usize;
+        match random.below(10) {
+            0 => {
+                all[at].node.begin_stop();
+                let disk = SimDisk::of(all[at].disk.snapshot());
+                all[at].node.shutdown(Duration::ZERO).await;
+                sleep(Duration::from_millis([0, 1_000, 3_500][random.below(3) as usize])).await;
+                all[at] = boot(&listeners, at as u64 + 1, disk, &got, &mut random).await;
+            }
+            kind @ (1 | 2) => all[at].disk.set_fault(Some(Fault {
+                what: if kind == 1 { What::Write } else { What::Sync },
+                after: random.below(4),
+                times: 1,
+                error: Error::Eio,
+            })),
+            _ => {
+                // Each message is pushed in two steps, as by a publisher that repeats at another node.
+                let texts: Vec<String> = (step * 10..step * 10 + 20).map(|number| number.to_string()).collect();
+                let messages: Vec<Message> = texts.iter().map(|text| Message::new(&**text).id(&**text)).collect();
+                let receipts = all[at].node.queue("in").unwrap().push_all(&messages).await;
+                acknowledged
+                    .extend(texts.into_iter().zip(receipts).filter_map(|(text, receipt)| receipt.ok().map(|_| text)));
+                sleep(Duration::from_millis(random.below(100))).await;
+            }
+        }
+    }
+    let left = || all.iter().flat_map(|one| one.node.infos()).map(|info| info.messages).sum::<usize>();
+    while let before @ 1.. = left() {
+        until(&format!("seed {seed}: {before} messages are stuck"), || left() != before).await;
+    }
+    until(&format!("seed {seed}: a message is lost"), || acknowledged.is_subset(&got.lock())).await;
+    assert!(!got.lock().contains("ghost"), "seed {seed}");
+    for one in all {
+        one.node.shutdown(Duration::ZERO).await;
+    }
+    acknowledged.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_disks_and_dying_nodes_lose_nothing() {
+    let runs: JoinSet<usize> = (seed(0)..seed(0) + 12).map(run).collect();
+    let acknowledged: usize = runs.join_all().await.into_iter().sum();
+    println!("{acknowledged} messages acknowledged");
+    assert!(acknowledged > 500);
+}

@@ -1,0 +1,82 @@
+//! Programs that use a queue at another node than its home.
+
+use std::time::Duration;
+
+use primer::{Consumer, Definition, Delivery, KeyOf, Message, Queue};
+use tokio::time::timeout;
+
+use crate::{Listeners, PATIENCE, start, until};
+
+/// Returns one queue at its home, and at the other node.
+async fn pair(definition: Definition) -> [Queue; 2] {
+    let nodes = start(&Listeners::default(), 1..=2).await;
+    nodes[0].0.create_queue("jobs", definition).unwrap();
+    let is_in_step = |queue: Queue| queue.info().home.is_some() && queue.info().followers.len() == 1;
+    until("both nodes have the queue", || {
+        nodes.iter().all(|(node, _)| node.find_queue("jobs").is_some_and(is_in_step))
+    })
+    .await;
+    let mut queues = [0, 1].map(|at| nodes[at].0.queue("jobs").unwrap());
+    queues.sort_by_key(|queue| queue.info().home != queue.node().cluster().map(primer::cluster::Cluster::node));
+    queues
+}
+
+async fn next(consumer: &mut Consumer) -> Delivery {
+    timeout(PATIENCE, consumer.next()).await.unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn verdicts_reach_the_home_and_dead_letters_move_back() {
+    let [home, away] = pair(Definition::default()).await;
+    home.push("a").await.unwrap();
+    let mut worker = away.consume(1).unwrap();
+    next(&mut worker).await.release().unwrap();
+    next(&mut worker).await.nack(Duration::ZERO).unwrap();
+    drop(next(&mut worker).await);
+    let slow = next(&mut worker).await;
+    slow.extend(Duration::from_millis(1)).unwrap();
+    let last = away.group("default").unwrap().pull(1, PATIENCE).await.unwrap().remove(0);
+    assert_eq!(last.attempt(), 4);
+    last.reject("no paint").unwrap();
+    drop(slow);
+    let dead = away.node().dead_letters("jobs").unwrap();
+    until("the message has moved", || (away.info().messages, dead.info().messages) == (0, 1)).await;
+    assert_eq!(dead.move_to(None, 9).await.moved, 1);
+    assert_eq!(next(&mut worker).await.header("primer-reason"), Some("no paint"));
+    until("the letter is gone", || home.node().dead_letters("jobs").unwrap().info().messages == 0).await;
+}
+
+#[tokio::test]
+async fn a_key_has_one_message_in_flight_in_the_whole_cluster() {
+    let [home, away] = pair(Definition { by_key: true, key: KeyOf::Topic, ..Definition::default() }).await;
+    let mut far = away.consume(10).unwrap();
+    home.push_all(&["1".into(), "2".into()]).await;
+    let first = next(&mut far).await;
+    let mut near = home.consume(10).unwrap();
+    drop(far);
+    away.known_everywhere().unwrap().wait().await.unwrap();
+    assert!(near.try_next().is_none());
+    first.ack().unwrap();
+    assert_eq!(next(&mut near).await.text(), Some("2"));
+}
+
+#[tokio::test]
+async fn a_call_is_answered_from_another_node() {
+    let queues = pair(Definition::default()).await;
+    for at in 0..2 {
+        let answer = async { next(&mut queues[1 - at].consume(1).unwrap()).await.reply("pong").unwrap() };
+        let (answer, _) = tokio::join!(queues[at].call(Message::new("ping"), PATIENCE), answer);
+        assert_eq!(answer.unwrap().text(), Some("pong"));
+    }
+}
+
+#[tokio::test]
+async fn a_shutdown_hands_an_at_most_once_group_over() {
+    let [home, away] = pair(Definition { at_most_once: true, ..Definition::default() }).await;
+    let mut worker = away.consume(1).unwrap();
+    home.push("a").await.unwrap();
+    assert_eq!(next(&mut worker).await.text(), Some("a"));
+    home.node().shutdown(PATIENCE).await;
+    away.push("b").await.unwrap();
+    assert_eq!(next(&mut worker).await.text(), Some("b"));
+}

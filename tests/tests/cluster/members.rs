@@ -1,0 +1,68 @@
+//! Nodes that are removed, that come and go, or whose clocks are wrong.
+
+use primer_harness::{Launch, TIMEOUT, peers, port::free_port};
+
+use crate::fixture::{
+    Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
+    publish_numbers, status_of, worker,
+};
+
+#[test]
+fn a_removed_node_is_refused_and_says_how_to_come_back() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    eventually("the other node may be stopped", || {
+        primer(&cluster.nodes[0], &["cluster", "ready", "node1"]).status.success()
+    });
+    cluster.client(1, "").publish("$queue/jobs", "x", 1);
+    cluster.nodes[1].kill9();
+    assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready", "node1"]).status.code(), Some(1));
+    let id = json(&cluster.nodes[0], &["cluster", "forget", "node1"])["id"].as_str().expect("an identifier").to_owned();
+    cluster.nodes[0].restart();
+    cluster.nodes[1].begin_again();
+    assert_eq!(cluster.nodes[1].wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+    assert!(cluster.nodes[1].stderr().contains(&format!("`primer cluster forget --undo {id}`")));
+    assert!(status_of(&cluster.nodes[0], 1).is_null());
+    json(&cluster.nodes[0], &["cluster", "forget", "--undo", &id]);
+    cluster.nodes[1].start_again();
+    await_ready(&cluster.nodes[0]);
+}
+
+#[test]
+fn a_node_that_falls_silent_twice_is_unsteady_and_still_gets_everything() {
+    let mut cluster = Cluster::start(2);
+    let mut reader = worker(&cluster.nodes[1], "news");
+    for round in 0..3 {
+        cluster.nodes[1].pause();
+        publish_numbers(&cluster.nodes[0], "news", round..round + 1);
+        eventually("the node is silent", || status_of(&cluster.nodes[0], 1)["state"] != "connected");
+        cluster.nodes[1].resume();
+        eventually("the node is back", || status_of(&cluster.nodes[0], 1)["state"] == "connected");
+    }
+    assert_eq!(status_of(&cluster.nodes[0], 1)["is_unsteady"], true);
+    expect_numbers(&mut reader, 0..3);
+}
+
+#[test]
+fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
+    let Some(library) = peers::faketime() else { return };
+    let ports = [free_port(), free_port()];
+    let join = format!("{SECRET}@127.0.0.1:{}", ports[0]);
+    let nodes = [(0, "+0"), (1, "+365d")].map(|(at, offset)| {
+        let own = cluster_args(&format!("node{at}"), ports[at]);
+        let args: Vec<&str> = own.iter().map(String::as_str).chain(["--join", &join]).collect();
+        Launch::new()
+            .args(&args)
+            .env("LD_PRELOAD", &library.to_string_lossy())
+            .env("FAKETIME", offset)
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .start()
+    });
+    assert!(nodes[0].wait_for_line("The clock of node node1").contains("ahead"));
+    eventually("the status shows it", || status_of(&nodes[1], 0)["clock"] == "behind");
+    json(&nodes[1], &["queue", "create", "jobs", "--ttl", "10m"]);
+    publish_numbers(&nodes[0], "$delayed/300/$queue/jobs", 9..10);
+    publish_numbers(&nodes[0], "$queue/jobs", 0..1);
+    publish_numbers(&nodes[1], "$delayed/1/$queue/jobs", 1..2);
+    expect_numbers(&mut worker(&nodes[1], "$queue/jobs"), 0..2);
+    nodes.iter().for_each(|node| await_messages(node, "jobs", 1));
+}

@@ -1,0 +1,69 @@
+//! Publishes while too few nodes can take a copy.
+
+use primer_harness::{
+    SILENCE, ScratchDir,
+    wire::{self, Ack, Publish},
+};
+
+use crate::fixture::{
+    Cluster, DATA, await_messages, await_ready, eventually, json, resume, status_of, subscribe_and_leave, worker,
+};
+
+#[test]
+fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
+    let folder = ScratchDir::new("policies");
+    let config = folder.write("primer.toml", "[cluster]\ntopics_wait = ['t/wait']\ntopics_reject = ['t/reject']");
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--config", config.to_str().expect("a path")]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "t/+");
+    for short in ["accept", "wait", "reject"] {
+        json(&cluster.nodes[0], &["queue", "create", short, "--short", short]);
+    }
+    cluster.nodes[1].kill9();
+    let mut waiting = Vec::new();
+    // The first round meets a node that has just died, the second a node that is known to be gone.
+    for number in ["0", "1"] {
+        for topic in ["t/wait", "$queue/wait"] {
+            let mut client = cluster.client(0, "");
+            client.send(
+                &Publish { qos: 1, pid: Some(1), ..wire::publish(client.version(), topic, number.as_bytes()) }.build(),
+            );
+            waiting.push(client);
+        }
+        for (topic, code) in [("$queue/reject", 0x97), ("t/reject", 0x97), ("t/accept", 0), ("$queue/accept", 0)] {
+            assert_eq!(cluster.client(0, "").publish(topic, "x", 1), code, "{topic}");
+        }
+    }
+    waiting.iter_mut().for_each(|client| assert!(client.recv_other(SILENCE / 2).is_none()));
+    cluster.nodes[1].start_again();
+    waiting.iter_mut().for_each(|client| assert_eq!(client.await_ack(Ack::Puback, 1), 0));
+    cluster.nodes[0].kill9();
+    await_messages(&cluster.nodes[1], "wait", 2);
+    let mut van = resume(&cluster.nodes[1], "van");
+    assert!(
+        std::iter::repeat_with(|| van.recv())
+            .filter(|one| one.topic == "t/wait")
+            .take(2)
+            .map(|one| one.text())
+            .eq(["0", "1"])
+    );
+}
+
+#[test]
+fn a_node_with_room_takes_the_place_of_a_full_follower() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    cluster.nodes[1].add_args(&["--disk-limit", "40M", "--zone", "preferred"]);
+    cluster.nodes[1].restart();
+    eventually("the node is back", || status_of(&cluster.nodes[0], 1)["zone"] == "preferred");
+    subscribe_and_leave(&cluster.nodes[0], "van", "photos");
+    json(&cluster.nodes[0], &["queue", "create", "archive", "--bind", "photos"]);
+    let mut camera = cluster.client(0, "camera");
+    (0..200).for_each(|number| assert_eq!(camera.publish("photos", vec![number; 150_000], 1), 0));
+    eventually("the follower is full", || status_of(&cluster.nodes[0], 1)["is_full"] == true);
+    await_ready(&cluster.nodes[0]);
+    cluster.nodes[0].kill9();
+    for mut client in [worker(&cluster.nodes[2], "$queue/archive"), resume(&cluster.nodes[2], "van")] {
+        let mut got: Vec<u8> = (0..200).map(|_| client.recv().payload[0]).collect();
+        got.sort_unstable();
+        assert!(got.into_iter().eq(0..200));
+    }
+}

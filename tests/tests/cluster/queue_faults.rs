@@ -1,0 +1,157 @@
+//! Queues and delayed messages while nodes die, return, or are cut off.
+
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, wire::prop};
+
+use crate::fixture::{
+    Cluster, DATA, Sites, await_messages, await_ready, eventually, expect_numbers, home_of, json, publish_numbers,
+    queue_info, resume, subscribe_and_leave, worker,
+};
+
+#[test]
+fn a_queue_outlives_its_home_and_fills_an_empty_disk() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    worker(&cluster.nodes[0], "$share/late/$queue/jobs").disconnect();
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..20_000);
+    let home = home_of(&cluster.nodes[0], "jobs");
+    let mut client = worker(&cluster.nodes[1 - home], "$queue/jobs");
+    expect_numbers(&mut client, 0..20_000);
+    client.ping();
+    cluster.nodes[home].pause();
+    publish_numbers(&cluster.nodes[1 - home], "$queue/jobs", 20_000..20_010);
+    expect_numbers(&mut client, 20_000..20_010);
+    client.disconnect();
+
+    cluster.nodes[home].kill9();
+    std::fs::remove_dir_all(cluster.nodes[home].dir().join("data")).expect("a data directory");
+    publish_numbers(&cluster.nodes[1 - home], "$queue/jobs", 20_010..20_020);
+    cluster.nodes[1 - home].restart(); // the copies come from the disk
+    cluster.nodes[home].start_again();
+    await_ready(&cluster.nodes[1 - home]);
+    cluster.nodes[1 - home].kill9();
+    expect_numbers(&mut worker(&cluster.nodes[home], "$queue/jobs"), 20_010..20_020);
+    expect_numbers(&mut worker(&cluster.nodes[home], "$share/late/$queue/jobs"), 0..20_020);
+}
+
+#[test]
+fn a_node_that_was_off_brings_back_nothing_that_is_done_or_deleted() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    for topic in ["$queue/done", "$queue/deleted", "$queue/again"] {
+        publish_numbers(&cluster.nodes[1], topic, 0..10);
+    }
+    cluster.nodes[1].kill9();
+    let node = &mut cluster.nodes[0];
+    let mut client = worker(node, "$queue/done");
+    expect_numbers(&mut client, 0..10);
+    client.disconnect();
+    for command in [["queue", "rm", "deleted"], ["queue", "rm", "again"], ["queue", "create", "again"]] {
+        json(node, &command);
+    }
+    publish_numbers(node, "$queue/again", 10..12);
+    node.terminate();
+    assert!(node.wait(TIMEOUT).is_some());
+    cluster.nodes.iter_mut().for_each(Broker::start_again);
+    for node in &cluster.nodes {
+        await_messages(node, "done", 0);
+        await_messages(node, "again", 2);
+        eventually("the queue is gone", || queue_info(node, "deleted").is_null());
+    }
+}
+
+#[test]
+fn three_sides_go_on_and_merge() {
+    let sites = Sites::start(3);
+    subscribe_and_leave(&sites.nodes[0], "van", "orders");
+    json(&sites.nodes[0], &["queue", "create", "jobs", "--bind", "orders"]);
+    sites.split(&[0, 1, 2]);
+    for (at, node) in (0..).zip(&sites.nodes) {
+        publish_numbers(node, "orders", at * 100..at * 100 + 100);
+        Client::v5(node.addr(), "").publish_retained("mode", at.to_string(), 1);
+    }
+    sites.split(&[0, 0, 2]);
+    let mut client = worker(&sites.nodes[2], "$queue/jobs");
+    expect_numbers(&mut client, 200..300);
+    await_messages(&sites.nodes[1], "jobs", 200);
+    let heal = || json(&sites.nodes[0], &["cluster", "heals"])["heals"][0].clone();
+    eventually("a report", || !heal().is_null());
+    assert_eq!(heal()["merged_by_queue"]["jobs"], 100);
+    assert_eq!(
+        heal()["changed_on_both_sides"],
+        serde_json::json!([{"retained": "mode", "kept": "1", "replaced": "0"}])
+    );
+    sites.split(&[0, 1, 1]); // node 1 passes on the messages of node 0
+    let expect_all = |client: &mut Client, count: u16| {
+        let mut got: Vec<u16> =
+            client.recv_publishes(count.into()).iter().filter_map(|one| one.text().parse().ok()).collect();
+        got.sort_by_key(|number| number / 100);
+        assert_eq!(got, Vec::from_iter(0..count));
+    };
+    expect_all(&mut client, 200);
+    sites.heal();
+    expect_all(&mut resume(&sites.nodes[1], "van"), 300);
+    sites.nodes.iter().for_each(|node| await_messages(node, "jobs", 0));
+    client.expect_no_publish(SILENCE);
+}
+
+#[test]
+fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
+    let sites = Sites::start(2);
+    json(&sites.nodes[0], &["queue", "create", "jobs", "--dedupe-window", "10m"]);
+    let publish = |id: &str| {
+        for node in &sites.nodes {
+            assert_eq!(
+                Client::v5(node.addr(), "").publish_with("$queue/jobs", id, 1, &[prop::user_property("primer-id", id)]),
+                0
+            );
+        }
+    };
+    publish("0");
+    sites.split(&[0, 1]);
+    publish("1");
+    sites.heal();
+    let mut client = worker(&sites.nodes[0], "$queue/jobs");
+    expect_numbers(&mut client, 0..2);
+    sites.nodes.iter().for_each(|node| await_messages(node, "jobs", 0));
+    ["0", "1", "2"].into_iter().for_each(publish);
+    expect_numbers(&mut client, 2..3);
+    client.expect_no_publish(SILENCE);
+}
+
+#[test]
+fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
+    let mut sites = Sites::start(2);
+    json(&sites.nodes[0], &["queue", "create", "once", "--at-most-once"]);
+    publish_numbers(&sites.nodes[0], "$queue/once", 0..10);
+    let home = home_of(&sites.nodes[0], "once");
+    sites.split(&[0, 1]);
+    let mut far = worker(&sites.nodes[1 - home], "$queue/once");
+    let mut near = worker(&sites.nodes[home], "$queue/once");
+    expect_numbers(&mut near, 0..10);
+    near.disconnect();
+    let _line = sites.nodes[1 - home].wait_for_line("The at-most-once groups of the queue");
+    publish_numbers(&sites.nodes[1 - home], "$queue/once", 10..20);
+    sites.heal();
+    expect_numbers(&mut far, 10..20);
+
+    sites.nodes[1 - home].kill9();
+    publish_numbers(&sites.nodes[home], "$queue/once", 20..30);
+    let mut near = worker(&sites.nodes[home], "$queue/once");
+    let _line = sites.nodes[home].wait_for_line("primer cluster forget");
+    near.expect_no_publish(SILENCE);
+    json(&sites.nodes[home], &["cluster", "forget", &format!("node{}", 1 - home)]);
+    expect_numbers(&mut near, 20..30);
+}
+
+#[test]
+fn a_delayed_message_comes_once_although_its_node_dies() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[0], "$delayed/600/orders", 9..10);
+    let home = home_of(&cluster.nodes[0], "$delayed");
+    publish_numbers(&cluster.nodes[home], "$delayed/3/orders", 0..5);
+    cluster.nodes[home].kill9();
+    let mut van = resume(&cluster.nodes[(home + 1) % 3], "van");
+    expect_numbers(&mut van, 0..5);
+    cluster.nodes[home].start_again();
+    await_messages(&cluster.nodes[home], "$delayed", 1);
+    van.expect_no_publish(SILENCE);
+}
