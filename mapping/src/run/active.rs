@@ -119,7 +119,8 @@ impl Active {
             }
         };
         self.put(shared, ruleset);
-        if left_out.is_empty() {
+        // In a cluster, a queue may belong to a script that is about to arrive.
+        if left_out.is_empty() && shared.node.cluster().is_none() {
             let places: Vec<&RuleQueue> = self.runners.values().map(|runner| &runner.place).collect();
             rule_queue::tidy(&shared.node, &places);
         }

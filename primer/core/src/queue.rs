@@ -328,7 +328,7 @@ impl<T: Content> Queue<T> {
         id: Option<&[u8]>,
         item: T,
     ) -> Result<Pushed, Refused> {
-        if let Some(known) = id.and_then(|id| self.known(now_ms, id)) {
+        if let Some((known, _)) = id.and_then(|id| self.known(now_ms, id)) {
             if !self.is_void(known) {
                 self.counts.duplicates += 1;
                 return Ok(Pushed::Duplicate(known, Accepted::new()));
@@ -336,21 +336,25 @@ impl<T: Content> Queue<T> {
             self.end(known.0, Fate::Void);
         }
         let cost = item.cost();
-        if !self.has_room(cost) && !self.is_trimmed_elsewhere() && !self.make_room(now_ms, cost) {
+        if !self.has_room(cost) && !self.is_trimmed_elsewhere(cost) && !self.make_room(now_ms, cost) {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
-        Ok(Pushed::New(self.push_accepted(now_ms, priority, due_ms, id, item), Accepted::new()))
+        Ok(Pushed::New(
+            self.push_accepted(now_ms, priority, due_ms, id.map(|id| (id, self.terms.dedupe_window_ms)), item),
+            Accepted::new(),
+        ))
     }
 
     /// Appends a message regardless of watermarks and duplicates, because another node has accepted the message.
+    /// The identifier comes with the rest of the window, in milliseconds.
     #[inline]
     pub fn push_accepted(
         &mut self,
         now_ms: u64,
         priority: u8,
         due_ms: Option<u64>,
-        id: Option<&[u8]>,
+        id: Option<(&[u8], u64)>,
         item: T,
     ) -> Position {
         let position = self.next;
@@ -359,8 +363,8 @@ impl<T: Content> Queue<T> {
         if let Some(due_ms) = due_ms.filter(|due_ms| *due_ms > now_ms) {
             self.due.insert(position, due_ms);
         }
-        if let Some(id) = id {
-            self.remember(now_ms, id, position);
+        if let Some((id, window_ms)) = id {
+            self.remember(now_ms, id, window_ms, position);
         }
         self.insert(priority, Entry::hot(position, item));
         self.counts.pushed += 1;

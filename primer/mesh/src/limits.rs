@@ -116,3 +116,6 @@ pub const UNSTEADY_MS: u64 = 30_000;
 
 /// Time for which a publisher waits for an unsteady node, in milliseconds. The wait ends within twice that time.
 pub const UNSTEADY_PATIENCE_MS: u64 = 100;
+
+/// Number of waits for copies between two searches for publishers that have left.
+pub const PRUNE_INTERVAL: u64 = 4_096;

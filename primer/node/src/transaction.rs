@@ -8,7 +8,8 @@
 //! The parts of a transaction that concern queues in memory take effect at once.
 //!
 //! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
-//! acknowledged messages can be delivered again.
+//! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
+//! if a node dies meanwhile.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

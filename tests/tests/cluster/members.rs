@@ -1,6 +1,6 @@
 //! Nodes that are removed, that come and go, or whose clocks are wrong.
 
-use primer_harness::{Launch, TIMEOUT, peers, port::free_port};
+use primer_harness::{Launch, ScratchDir, TIMEOUT, peers, port::free_port};
 
 use crate::fixture::{
     Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
@@ -47,22 +47,29 @@ fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
     let Some(library) = peers::faketime() else { return };
     let ports = [free_port(), free_port()];
     let join = format!("{SECRET}@127.0.0.1:{}", ports[0]);
-    let nodes = [(0, "+0"), (1, "+365d")].map(|(at, offset)| {
+    let folder = ScratchDir::new("clocks");
+    let mut nodes = [(0, "+0"), (1, "+365d")].map(|(at, offset)| {
         let own = cluster_args(&format!("node{at}"), ports[at]);
         let args: Vec<&str> = own.iter().map(String::as_str).chain(["--join", &join]).collect();
         Launch::new()
             .args(&args)
             .env("LD_PRELOAD", &library.to_string_lossy())
-            .env("FAKETIME", offset)
+            .args(DATA)
+            .env("FAKETIME_TIMESTAMP_FILE", &folder.write(&at.to_string(), offset).to_string_lossy())
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .start()
     });
     assert!(nodes[0].wait_for_line("The clock of node node1").contains("ahead"));
     eventually("the status shows it", || status_of(&nodes[1], 0)["clock"] == "behind");
     json(&nodes[1], &["queue", "create", "jobs", "--ttl", "10m"]);
-    publish_numbers(&nodes[0], "$delayed/300/$queue/jobs", 9..10);
+    publish_numbers(&nodes[0], "$delayed/200000/$queue/jobs", 9..10);
     publish_numbers(&nodes[0], "$queue/jobs", 0..1);
     publish_numbers(&nodes[1], "$delayed/1/$queue/jobs", 1..2);
-    expect_numbers(&mut worker(&nodes[1], "$queue/jobs"), 0..2);
+    // Regression: after a jump of its clock, a starting node let the messages expire at all nodes.
+    nodes[1].kill9();
+    folder.write("1", "+366d");
+    nodes[1].start_again();
+    let mut client = worker(&nodes[1], "$queue/jobs");
+    expect_numbers(&mut client, 0..2);
     nodes.iter().for_each(|node| await_messages(node, "jobs", 1));
 }

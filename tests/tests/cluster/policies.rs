@@ -67,3 +67,19 @@ fn a_node_with_room_takes_the_place_of_a_full_follower() {
         assert!(got.into_iter().eq(0..200));
     }
 }
+
+/// Regression: the message was acknowledged with its copies, and was rejected when it became due.
+#[test]
+fn a_due_message_is_not_rejected_for_missing_copies() {
+    let mut cluster = Cluster::start_with(2, &["--short", "reject"]);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    for short in ["wait", "reject"] {
+        json(&cluster.nodes[0], &["queue", "create", short, "--short", short, "--bind", "orders"]);
+    }
+    assert_eq!(cluster.client(0, "").publish("$delayed/2/orders", "x", 1), 0);
+    cluster.nodes[1].kill9();
+    assert_eq!(resume(&cluster.nodes[0], "van").recv().text(), "x");
+    for (queue, count) in [("wait", 1), ("reject", 1), ("$delayed", 0)] {
+        await_messages(&cluster.nodes[0], queue, count);
+    }
+}

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, task::Waker};
 
 use primer::{
     cluster::{
-        Confirmation, NodeId, Receivers,
+        Confirmation, NodeId, Receivers, Short,
         replica::{Dot, wire::Addressee},
     },
     face::{Along, SubscriberKey},
@@ -308,6 +308,16 @@ impl<'b> Batch<'b> {
             is_foreign: false,
             dot: None,
         }
+    }
+
+    /// Returns the treatment of a message for a session with too few copies.
+    pub(crate) fn short(&self, hub: &Hub, topic: &str) -> Short {
+        if self.has_publisher() { hub.options.cluster.short(topic) } else { Short::Accept }
+    }
+
+    /// Returns false for wills, delayed messages and outputs of rules. No client would repeat such a message.
+    pub(crate) const fn has_publisher(&self) -> bool {
+        self.by.is_some() || self.is_foreign
     }
 
     /// Begins a new burst, which reuses nothing of the last one.

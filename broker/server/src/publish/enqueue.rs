@@ -92,7 +92,9 @@ pub(crate) fn enqueue(
 
 /// Returns the answer that makes an acknowledgement wait until the last messages of a queue have their copies.
 fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> Delivered {
-    let copied = (qos != QoS::AtMostOnce && messages > 0).then(|| queue.await_copies(messages)).flatten();
+    let copied = (qos != QoS::AtMostOnce && messages > 0)
+        .then(|| if batch.has_publisher() { queue.await_copies(messages) } else { queue.known_everywhere() })
+        .flatten();
     batch.elsewhere(copied.map_or(Receivers::None, Receivers::Awaited))
 }
 
@@ -261,7 +263,7 @@ fn give(
     let sent = Sent { qos: qos as u8, retain, hops: 0 };
     let message = batch.own_message(burst, index);
     let ticket = hub.plane.journal().map(|_| batch.ticket(index));
-    let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), ..how };
+    let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), accepts_short: !batch.has_publisher(), ..how };
     let offered = queue.offer(&message, how)?;
     Ok(take(batch, index, offered))
 }

@@ -25,21 +25,21 @@ struct Known {
 }
 
 impl<T: Content> Queue<T> {
-    /// Returns the position of the message with an identifier, within the window.
+    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
     #[must_use]
-    pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<Position> {
+    pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
         let dedupe = self.dedupe.as_ref().filter(|_| self.terms.dedupe_window_ms > 0)?;
         // An expired identifier may still be in the map until the next cleanup.
         let known = dedupe.known.get(id).filter(|known| known.until_ms > now_ms)?;
-        Some(Position(known.position))
+        Some((Position(known.position), known.until_ms - now_ms))
     }
 
-    pub(super) fn remember(&mut self, now_ms: u64, id: &[u8], position: u64) {
-        if self.terms.dedupe_window_ms == 0 {
+    pub(super) fn remember(&mut self, now_ms: u64, id: &[u8], window_ms: u64, position: u64) {
+        if window_ms == 0 {
             return;
         }
         self.forget_ids(now_ms);
-        self.restore_id(now_ms.saturating_add(self.terms.dedupe_window_ms), id, Position(position));
+        self.restore_id(now_ms.saturating_add(window_ms), id, Position(position));
     }
 
     /// Remembers an identifier until `until_ms`, for example one of a previous run. Identifiers that are restored out

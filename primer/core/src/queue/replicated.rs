@@ -23,8 +23,8 @@ impl<T: Content> Queue<T> {
         self.role
     }
 
-    pub(super) fn is_trimmed_elsewhere(&self) -> bool {
-        self.role == Role::Follower && self.terms.overflow != Overflow::Reject
+    pub(super) fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
+        self.role == Role::Follower && self.terms.overflow != Overflow::Reject && cost <= self.terms.bytes_max
     }
 
     /// Ends a message that was handled at another node: for one group, or for all groups. Leases stay until their end.
@@ -72,6 +72,29 @@ impl<T: Content> Queue<T> {
     #[must_use]
     pub fn is_pending(&self, group: GroupId, position: Position) -> bool {
         self.wants(usize::from(group.0), position.0)
+    }
+
+    /// Returns the time for which the identifier of a message stays known, in milliseconds.
+    #[must_use]
+    pub fn window_left_ms(&self, now_ms: u64, id: Option<&[u8]>, position: Position) -> u64 {
+        id.and_then(|id| self.known(now_ms, id))
+            .filter(|(known, _)| *known == position)
+            .map_or(0, |(_, left_ms)| left_ms)
+    }
+
+    /// Returns the position of a message with the same identifier as a copy, if both were clearly published within one
+    /// window. `left_ms` is the rest of the copy's window; `doubt_ms` is the longest time on the way.
+    #[must_use]
+    pub fn original(&self, now_ms: u64, id: &[u8], left_ms: u64, doubt_ms: u64) -> Option<Position> {
+        let ((position, own_ms), window_ms) = (self.known(now_ms, id)?, self.terms.dedupe_window_ms);
+        (left_ms > 0 && own_ms.abs_diff(left_ms) < window_ms - doubt_ms.min(window_ms / 2)).then_some(position)
+    }
+
+    /// Changes the delivery guarantee of a group, after two nodes have created the group at once.
+    pub fn set_mode(&mut self, group: GroupId, mode: Mode) {
+        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
+            group.options.mode = mode;
+        }
     }
 
     /// Returns the name of a group.

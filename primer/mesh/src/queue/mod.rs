@@ -144,9 +144,14 @@ impl<W> QueueReplica<W> {
 
     /// Records that the local node alone has lost a message. Other nodes send the message again.
     pub fn lose(&mut self, now_ms: u64, dot: Dot) {
+        self.unsee(dot);
+        self.refuse(now_ms);
+    }
+
+    /// Lets other nodes send a removed message again, in the next round.
+    pub fn unsee(&mut self, dot: Dot) {
         if !self.summary.done.contains(dot) {
             self.seen.remove(dot);
-            self.refuse(now_ms);
         }
     }
 

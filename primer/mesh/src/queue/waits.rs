@@ -3,6 +3,7 @@
 use super::{QueueReplica, round::Mark};
 use crate::{
     id::NodeId,
+    limits::PRUNE_INTERVAL,
     replica::{Candidate, View},
 };
 
@@ -39,6 +40,13 @@ impl<W> QueueReplica<W> {
             holders.filter(|one| !one.is_draining).count() >= copies && home.is_none_or(|home| !awaits(home, mark));
         let is_over = is_enough || !(is_awaited(mark) || is_short && is_patient);
         self.publishers.pop_front_if(|_| is_over).map(|(_, waiter)| (waiter, is_short))
+    }
+
+    /// Now and then, removes the publishers for which `is_there` returns false. Patient waits can last for days.
+    pub fn prune_waiters(&mut self, is_there: impl Fn(&W) -> bool) {
+        if self.last_wait.is_multiple_of(PRUNE_INTERVAL) {
+            self.publishers.retain(|(_, waiter)| is_there(waiter));
+        }
     }
 
     /// Returns all waiters, because the replica ends.

@@ -35,8 +35,8 @@ pub struct Part {
     #[prost(message, repeated, tag = "5")]
     pub copies: Vec<QueueMessage>,
     /// Identifiers of acknowledged messages, whose copies may never have been sent.
-    #[prost(bytes = "vec", repeated, tag = "6")]
-    pub finished_ids: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "6")]
+    pub finished_ids: Vec<FinishedId>,
     /// All consumers at the sender, after a change.
     #[prost(message, optional, tag = "7")]
     pub consumers: Option<Consumers>,
@@ -95,6 +95,20 @@ pub struct QueueMessage {
     /// Time until the message is due.
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,
+    /// Time for which the identifier stays known.
+    #[prost(uint64, tag = "4")]
+    pub window_ms: u64,
+}
+
+/// Identifier of an acknowledged message.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FinishedId {
+    /// The identifier.
+    #[prost(bytes = "vec", tag = "1")]
+    pub id: Vec<u8>,
+    /// Rest of the window.
+    #[prost(uint64, tag = "2")]
+    pub window_ms: u64,
 }
 
 /// Consumers of a queue at one node.
@@ -163,13 +177,30 @@ pub struct Verdict {
     /// Position at the home.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// 0 release, 1 acknowledge, 2 retry, 3 reject, 4 extend the lease, 5 taken without a lease.
-    #[prost(uint32, tag = "5")]
-    pub kind: u32,
+    /// Kind of the answer.
+    #[prost(enumeration = "VerdictKind", tag = "5")]
+    pub kind: i32,
     /// Delay of a retry, or new duration of the lease.
     #[prost(uint64, optional, tag = "6")]
     pub time_ms: Option<u64>,
     /// Reason of a rejection.
     #[prost(string, optional, tag = "7")]
     pub reason: Option<String>,
+}
+
+/// Kind of a [`Verdict`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum VerdictKind {
+    /// The message returns, and the delivery does not count.
+    Release = 0,
+    /// The message is handled.
+    Ack = 1,
+    /// The message returns after a delay.
+    Nack = 2,
+    /// The message becomes a dead letter.
+    Reject = 3,
+    /// The lease gets a new duration.
+    Extend = 4,
+    /// The consumer has taken a message without a lease.
+    Taken = 5,
 }

@@ -152,8 +152,10 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         Some(Target::Seed(seed)) => Some(seed),
         _ => None,
     };
-    if shared.host.departure(peer.node) == Some(Departure::Removed) {
-        return turn_away(shared, peer);
+    match shared.host.departure(peer.node) {
+        Some(Departure::Removed) => return turn_away(shared, peer),
+        Some(Departure::Replaced) => shared.host.set_departure(peer.node, None),
+        None => {}
     }
     let id = shared.act_now(|state, now_ms| {
         if shared.has_ended.load(Ordering::Acquire) {

@@ -282,7 +282,7 @@ impl Drop for Consumer {
 }
 
 /// Error of a delivery whose lease is over. The time was up, and another consumer may have received the message. The
-/// failed call had no effect on the message.
+/// failed call had no effect on the message. In a cluster, only a consumer at the home of the queue gets the error.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -511,10 +511,11 @@ impl Delivery {
 
     /// Returns where the store records that the group has handled the message.
     pub(crate) fn in_store(&self) -> Option<(QueueId, Position)> {
-        self.lease.filter(|_| self.dealer.is_none())?;
+        self.lease?;
         let state = self.place.shared_queue.state.lock();
         let queue = *state.kept.as_ref()?.groups.get(&self.place.group)?;
-        Some((queue, self.envelope.position()))
+        let Some(dealer) = &self.dealer else { return Some((queue, self.envelope.position())) };
+        Some((queue, Position(state.replicated.as_ref()?.replica.position_of(dealer.dot?)?)))
     }
 
     fn answer(&self, lease: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {

@@ -330,6 +330,7 @@ impl SharedQueue {
             ticket: ticket_of_it,
             is_own,
             copy_of: None,
+            accepts_short: is_own,
         };
         let mut wakers = Vec::new();
         let mut state = self.state.lock();

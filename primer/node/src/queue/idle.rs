@@ -1,6 +1,8 @@
 //! Removal of groups without consumers. Otherwise a group that was used once would keep all messages forever, and
 //! enough such groups would block new ones.
 
+use std::sync::atomic::Ordering;
+
 use primer_core::queue::Idle;
 
 use super::{record, shared_queue::QueueState};
@@ -34,6 +36,10 @@ impl QueueState {
         let now_ms = inner.clock.stamp().steady_ms; // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
         let idle: Vec<Idle> = self.machine.idle_groups(now_ms).collect();
+        if self.replicated.is_some() && inner.replicator.lacks_nodes.load(Ordering::Relaxed) {
+            // An absent node may have consumers.
+            return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since_ms: now_ms, ..one }));
+        }
         for one in &idle {
             let idle_ms = now_ms.saturating_sub(one.since_ms);
             if idle_ms >= expiry_ms {

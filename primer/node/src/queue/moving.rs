@@ -4,10 +4,13 @@
 //! are written together. If the other queue refuses the message, it returns to the end of this queue. If the disk
 //! fails, the next start finds the message in its old place.
 
+use std::sync::Arc;
+
 use primer_core::queue::{Left, Position, name};
 
 use super::{Browse, BrowseFrom, Queue, Seen, effects::PushInDraft, item::Wishes};
 use crate::{
+    cluster::Confirmation,
     drops::reason_of,
     journal::{Draft, Move, Whereabouts},
 };
@@ -100,13 +103,27 @@ impl Queue {
                 return Some(false);
             }
         }
-        if let Some(journal) = inner.journal() {
-            let group = journal.store().submit(draft);
-            inner.dead_letters.moved(group, &self.shared_queue, seen.envelope.position());
-        }
         let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(inner, 1);
-        inner.replicator.end_moved((self.shared_queue.key.0, seen.envelope.position().0), copied);
+        self.commit_move(seen.envelope.position(), draft, copied);
         Some(is_taken.is_ok())
+    }
+
+    /// Submits a move. Other nodes keep the message in the old queue until the move is durable and copied.
+    fn commit_move(&self, position: Position, draft: Draft, copied: Option<Arc<Confirmation>>) {
+        let (inner, place) = (Arc::clone(&self.node.inner), (self.shared_queue.key.0, position.0));
+        let Some(commit) = inner.journal().map(|journal| journal.store().submit(draft)) else {
+            return inner.replicator.end_moved(place, copied);
+        };
+        inner.dead_letters.moved(commit, &self.shared_queue, position);
+        if inner.replicator.is_on() {
+            tokio::spawn(async move {
+                if let Some(journal) = inner.journal()
+                    && journal.store().ended(commit).await
+                {
+                    inner.replicator.end_moved(place, copied);
+                }
+            });
+        }
     }
 
     /// Removes a message from the machine. The store learns of the removal from the draft.

@@ -107,6 +107,8 @@ pub struct Offering<'a> {
     /// Data of the face, which replaces the message's key, identifier and priority.
     /// For [`Node::delayed_queue`](crate::Node::delayed_queue).
     pub note: Option<Vec<u8>>,
+    /// True for a message without a waiting publisher, such as a will. Missing copies then cause no refusal.
+    pub accepts_short: bool,
 }
 
 /// Result of offering a message to a queue.
@@ -222,6 +224,7 @@ impl Queue {
             time_unix_ms: None,
             ticket: ticket.as_ref(),
             is_own: false,
+            accepts_short: false,
             copy_of: None,
         };
         let mut taken = self.shared_queue.accept(inner, state, now_ms, offer).map_err(|why| self.refused(why))?;
@@ -334,8 +337,8 @@ impl Queue {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
-        let Offering { publisher, user, sent, ticket, delay_ms, letter, note } = how;
-        self.offer_as(message, ticket, |definition| {
+        let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_short } = how;
+        self.offer_as(message, ticket, accepts_short, |definition| {
             let mut wishes = Wishes::of(message, publisher, definition);
             wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
             (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
@@ -361,13 +364,14 @@ impl Queue {
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
     ) -> Result<Offered, Refused> {
-        self.offer_as(built, ticket, |definition| message.wishes(built, definition))
+        self.offer_as(built, ticket, false, |definition| message.wishes(built, definition))
     }
 
     fn offer_as(
         &self,
         message: &Stored,
         ticket: Option<&Arc<Ticket>>,
+        accepts_short: bool,
         wishes: impl FnOnce(&Definition) -> Wishes,
     ) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
@@ -376,7 +380,16 @@ impl Queue {
             let ticket = ticket.filter(|_| state.may_keep(inner));
             let message = message.compact();
             let unix_ms = inner.clock.unix_ms();
-            let offer = Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false, copy_of: None };
+            let offer = Offer {
+                message,
+                wishes,
+                unix_ms,
+                time_unix_ms: None,
+                ticket,
+                is_own: false,
+                accepts_short,
+                copy_of: None,
+            };
             let Taken { position, accepted, note, is_at_once, is_duplicate } =
                 self.shared_queue.accept(inner, state, now_ms, offer)?;
             Ok(match note {

@@ -180,7 +180,7 @@ fn restore_one(
             state.machine.pause();
         }
         state.kept = Some(Box::new(kept));
-        state.found_replica = found_replica(known, &messages);
+        state.found_replica = found_replica(known, &messages, |position| state.machine.get(position).is_none());
         shared_queue.make_known(inner, state);
     });
 }
@@ -191,10 +191,16 @@ fn put_in_order(messages: &mut Vec<Found>) {
     messages.dedup_by_key(|found| found.stub.position);
 }
 
-fn found_replica(known: &QueueState, messages: &[Found]) -> Option<Box<FoundReplica>> {
+fn found_replica(
+    known: &QueueState,
+    messages: &[Found],
+    is_gone: impl Fn(Position) -> bool,
+) -> Option<Box<FoundReplica>> {
     let dots: BTreeMap<_, _> = messages.iter().filter_map(|found| Some((found.stub.position.0, found.dot?))).collect();
+    let finished = dots.iter().filter(|(at, _)| is_gone(Position(**at))).map(|(_, dot)| *dot).collect();
     let entry = known.entries.get(record::REPLICA).cloned();
-    (entry.is_some() || !dots.is_empty()).then(|| Box::new(FoundReplica { dots, entry: entry.unwrap_or_default() }))
+    (entry.is_some() || !dots.is_empty())
+        .then(|| Box::new(FoundReplica { dots, finished, entry: entry.unwrap_or_default() }))
 }
 
 #[cfg(test)]

@@ -139,8 +139,10 @@ pub(crate) struct Offer<'a> {
     /// True if the message moves within the node. Such a message is accepted regardless of memory, and also while the
     /// node stops.
     pub(crate) is_own: bool,
-    /// Dot of a message that another node has accepted. The watermarks do not apply.
-    pub(crate) copy_of: Option<Dot>,
+    /// Dot of a message that another node has accepted, and the rest of the identifier's window. The watermarks do not apply.
+    pub(crate) copy_of: Option<(Dot, u64)>,
+    /// True if no publisher can be told that copies are missing.
+    pub(crate) accepts_short: bool,
 }
 
 impl std::fmt::Debug for SharedQueue {
@@ -220,7 +222,10 @@ impl SharedQueue {
         state.check_room(inner, offer.is_own)?;
         self.make_known(inner, state);
         self.replicate(inner, state, now_ms);
-        let dot = if offer.copy_of.is_some() { offer.copy_of } else { state.next_dot(inner, now_ms, !offer.is_own)? };
+        let dot = match offer.copy_of {
+            Some((dot, _)) => Some(dot),
+            None => state.next_dot(inner, now_ms, !offer.accepts_short)?,
+        };
         let Wishes { priority, delay_ms, mut extra } = offer.wishes;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
         extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
@@ -247,9 +252,10 @@ impl SharedQueue {
         }
         let (machine, item) = (&mut state.machine, Shared(Arc::new(item)));
         let pushed = match offer.copy_of {
-            Some(_) => {
-                Pushed::New(machine.push_accepted(now_ms, priority, due_ms, id.as_deref(), item), machine.confirm())
-            }
+            Some((_, window_ms)) => Pushed::New(
+                machine.push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
+                machine.confirm(),
+            ),
             None => machine.push(now_ms, priority, due_ms, id.as_deref(), item)?,
         };
         let (position, accepted, is_duplicate) = match pushed {
@@ -261,15 +267,7 @@ impl SharedQueue {
         }
         let is_at_once = state.definition.sync != Keeping::Group;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
-        if let (Some((queue, _)), Some(id)) = (&note, &id) {
-            // Written for a duplicate as well, because the duplicate must not be acknowledged before its original is
-            // durable.
-            let until_ms = now_ms.saturating_add(millis(state.definition.dedupe_window));
-            let value = record::id_value(inner.clock.to_steady_ms(until_ms).unwrap_or(u64::MAX), position.0);
-            if !state.definition.dedupe_window.is_zero() {
-                state.draft.change(Change::Put { queue: *queue, key: record::id_key(id), value });
-            }
-        }
+        id.into_iter().for_each(|id| state.keep_id(inner, now_ms, &id, position));
         if !is_duplicate && let Some(ticket) = offer.ticket.filter(|_| note.is_some()) {
             ticket.add();
         }
@@ -439,6 +437,18 @@ impl QueueState {
     /// definition changes to memory only.
     pub(crate) fn may_keep(&self, inner: &Inner) -> bool {
         inner.journal().is_some() && (self.kept.is_some() || self.definition.sync != Keeping::Memory)
+    }
+
+    /// Records an identifier in the store. Also for a duplicate, which must not be acknowledged before the original is
+    /// durable.
+    fn keep_id(&mut self, inner: &Inner, now_ms: u64, id: &[u8], position: Position) {
+        if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
+            let value = record::id_value(
+                inner.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX),
+                position.0,
+            );
+            self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
+        }
     }
 
     /// Limits the message's time to live to that of the queue.

@@ -113,3 +113,21 @@ async fn failing_disks_and_dying_nodes_lose_nothing() {
     println!("{acknowledged} messages acknowledged");
     assert!(acknowledged > 500);
 }
+
+/// Regression: the refused message was done in the new queue, and the moved message in the old queue, at all nodes.
+#[tokio::test]
+async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
+    let (listeners, disk) = (Listeners::default(), SimDisk::new());
+    let (node, (other, _)) = (
+        Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap(),
+        crate::start(&listeners, 2..=2).await.remove(0),
+    );
+    join(&node, &listeners, 1);
+    let [from, to] = ["from", "to"].map(|name| node.queue(name).unwrap());
+    from.push("a").await.unwrap();
+    disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio }));
+    from.move_to(Some(&to), 1).await;
+    until("the refused message is gone", || to.info().messages == 0).await;
+    from.known_everywhere().unwrap().wait().await.unwrap();
+    assert_eq!(other.queue("from").unwrap().info().messages, 1);
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer::{Consumer, Definition, Delivery, KeyOf, Message, Queue};
+use primer::{Consumer, Definition, Delivery, Full, KeyOf, Message, Queue};
 use tokio::time::timeout;
 
 use crate::{Listeners, PATIENCE, start, until};
@@ -79,4 +79,37 @@ async fn a_shutdown_hands_an_at_most_once_group_over() {
     home.node().shutdown(PATIENCE).await;
     away.push("b").await.unwrap();
     assert_eq!(next(&mut worker).await.text(), Some("b"));
+}
+
+/// Regression: the follower accepted the message, and the home trimmed the whole queue to make room.
+#[tokio::test]
+async fn a_message_larger_than_its_queue_is_refused_at_every_node() {
+    for queue in pair(Definition { bytes_max: 1_000, overflow: Full::DropOldest, ..Definition::default() }).await {
+        assert!(queue.push("x".repeat(2_000)).await.is_err());
+    }
+}
+
+/// Regression: the acknowledgement began a new window at the follower, which then ended the next message everywhere.
+#[tokio::test]
+async fn an_identifier_is_free_again_after_its_window() {
+    let dedupe_window = Duration::from_millis(500);
+    let [home, _away] = pair(Definition { dedupe_window, ..Definition::default() }).await;
+    for text in ["first", "second"] {
+        home.push(Message::new(text).id("x")).await.unwrap();
+        tokio::time::sleep(dedupe_window).await;
+        let job = next(&mut home.consume(1).unwrap()).await;
+        assert_eq!(job.text(), Some(text));
+        job.ack().unwrap();
+    }
+}
+
+/// Regression: a node that did not see the consumers of an absent node removed their group for all.
+#[tokio::test]
+async fn a_group_does_not_expire_while_a_node_is_missing() {
+    let [home, away] = pair(Definition { group_expiry: Some(Duration::from_millis(1)), ..Definition::default() }).await;
+    let _worker = away.consume(1).unwrap();
+    away.known_everywhere().unwrap().wait().await.unwrap();
+    away.node().begin_stop();
+    tokio::time::sleep(Duration::from_secs(11)).await; // two sweeps
+    assert_eq!(home.info().groups.len(), 1);
 }

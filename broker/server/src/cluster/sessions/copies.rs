@@ -64,6 +64,7 @@ impl Holding {
 pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
     let addressed = batch.take_addressed();
     let (Some(cluster), Some(hub)) = (hub.plane.node.cluster(), hub.me()) else { return };
+    let short = batch.short(&hub, burst.first().topic);
     for ((index, node), all) in addressed {
         let (message, addressees) = (batch.own_message(burst, index), Addressees { all, is_repair: false });
         let forwarded = Forwarded { message: message.clone(), qos: 1, retain: false };
@@ -76,7 +77,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
                 withdraw(&hub, node, &addressees);
                 settled.confirm(Err(why));
             }
-            _ => stand_in(&hub, &message, addressees, settled),
+            _ => stand_in(&hub, &message, addressees, short, settled),
         });
     }
 }
@@ -95,9 +96,15 @@ fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
 }
 
 /// Holds a message in place of a holder, and answers the publisher once the message is stored.
-fn stand_in(hub: &Arc<Hub>, message: &Message, mut addressees: Addressees, mut settled: Arc<Confirmation>) {
+fn stand_in(
+    hub: &Arc<Hub>,
+    message: &Message,
+    mut addressees: Addressees,
+    short: Short,
+    mut settled: Arc<Confirmation>,
+) {
     hub.plane.drops.add(Reason::NodeBehind, addressees.all.extract_if(.., |one| one.number == 0).count() as u64);
-    let short = hub.options.cluster.short(message.topic());
+
     if short == Short::Reject && !addressees.all.is_empty() {
         hub.plane.drops.add(Reason::TooFewCopies, 1);
         return settled.confirm(Err(Refused::TooFewCopies));

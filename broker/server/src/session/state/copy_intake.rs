@@ -81,7 +81,7 @@ impl SessionState {
                 if is_short
                     && !matches!(delivered, Delivered::Queued(Err(_)))
                     && first.qos != QoS::AtMostOnce
-                    && hub.options.cluster.short(first.topic) == Short::Wait
+                    && batch.short(hub, first.topic) == Short::Wait
                 {
                     answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
                 }
@@ -110,9 +110,9 @@ impl SessionState {
             return Delivered::Gone;
         };
         let (own, holders) = (cluster.node(), replica.messages.holders().to_vec());
-        let short = || hub.options.cluster.short(burst.first().topic);
+        let short = batch.short(hub, burst.first().topic);
         let mut is_short = holders.len() < hub.options.cluster.node.redundancy.copies;
-        if is_short && short() == Short::Reject {
+        if is_short && short == Short::Reject {
             self.count_drops(hub, Reason::TooFewCopies, 1);
             return Delivered::Queued(Err(Refused::TooFewCopies));
         }
@@ -122,13 +122,13 @@ impl SessionState {
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
-            if is_first || short() != Short::Accept {
+            if is_first || short != Short::Accept {
                 replica.messages.revoke_dot();
                 return delivered;
             }
             (delivered, is_short) = (Delivered::Live, true);
         }
-        hub.counters.short.add(u64::from(is_short && short() == Short::Accept));
+        hub.counters.short.add(u64::from(is_short && short == Short::Accept));
         for (rank, node) in holders.into_iter().enumerate().filter(|(_, node)| *node != own) {
             let Dot { actor, number } = dot;
             batch.address(index, node, Addressee { actor, number, is_first: rank == 0, ..addressee.clone() });

@@ -11,7 +11,10 @@ use primer_core::{
     queue::{Event, Fate, GroupId, Left, Position, Role},
 };
 use primer_mesh::{
-    queue::{Changes, Summary, wire::Message},
+    queue::{
+        Changes, Summary,
+        wire::{FinishedId, Message},
+    },
     replica::Dot,
 };
 
@@ -127,6 +130,7 @@ impl QueueState {
         let (replicated, copied) =
             (self.replicated.as_mut().filter(|_| inner.replicator.is_on())?, Confirmation::of(1));
         replicated.replica.await_copies((Arc::clone(&copied), messages));
+        replicated.replica.prune_waiters(|(waiter, _)| Arc::strong_count(waiter) > 1);
         Some(copied)
     }
 
@@ -183,9 +187,19 @@ impl QueueState {
                         Fate::Evicted if replicated.replica.summary().home.holder() != Some(replicated.view.own) => {
                             replicated.lose(now_ms, position.0);
                         }
+                        // The local clock may have jumped while the node was off.
+                        Fate::Expired if self.machine.role() == Role::Follower => {
+                            replicated.duplicates.remove(&position.0);
+                            replicated
+                                .replica
+                                .remove(position.0)
+                                .into_iter()
+                                .for_each(|dot| replicated.replica.unsee(dot));
+                        }
                         _ => replicated.finish(
                             position.0,
-                            id.filter(|_| *fate == Fate::Acked && !self.definition.dedupe_window.is_zero()),
+                            id.filter(|_| *fate == Fate::Acked),
+                            self.machine.window_left_ms(now_ms, id, *position),
                         ),
                     }
                 }
@@ -278,7 +292,9 @@ impl QueueState {
         let mut has_added = false;
         for (name, known) in summary.present() {
             let (options, _) = record::read_options(&known.options).unwrap_or_default();
-            if let Some((group, true)) = self.machine.add_group(name, options, false) {
+            let Some((group, is_new)) = self.machine.add_group(name, options, false) else { continue };
+            self.machine.set_mode(group, options.mode);
+            if is_new {
                 self.keep_group(inner, group, name, options, 0);
                 has_added = true;
             }
@@ -299,7 +315,7 @@ impl QueueState {
                 false => replicated.replica.insert(position, dot),
             }
         }
-        for dot in found.dots.values() {
+        for dot in &found.finished {
             if !replicated.replica.has_seen(*dot) {
                 replicated.replica.finish(*dot, None);
             }
@@ -308,12 +324,16 @@ impl QueueState {
 }
 
 impl Replicated {
-    fn finish(&mut self, position: u64, id: Option<&[u8]>) {
+    fn finish(&mut self, position: u64, id: Option<&[u8]>, window_ms: u64) {
         self.end_duplicates(position);
         let Some(dot) = self.replica.remove(position) else { return };
         self.replica.finish(dot, None);
-        for node in self.view.others().filter(|_| id.is_some()) {
-            self.peers.entry(node).or_default().finished_ids.extend(id.map(Vec::from));
+        for node in self.view.others().filter(|_| window_ms > 0) {
+            self.peers
+                .entry(node)
+                .or_default()
+                .finished_ids
+                .extend(id.map(|id| FinishedId { id: id.into(), window_ms }));
         }
     }
 

@@ -8,18 +8,18 @@ use primer_core::{
 };
 use primer_mesh::{
     id::NodeId,
-    limits::{LOST_MS, REFUSAL_MS, WINDOW_BYTES_MAX},
+    limits::{LOST_MS, PAGE_BYTES_MAX, REFUSAL_MS},
     queue::{
         Lookup,
-        wire::{Part, QueueMessage},
+        wire::{FinishedId, Part, QueueMessage},
     },
     replica::Dot,
     wire::Content as _,
 };
+use tokio::sync::Semaphore;
 
 use super::replicated::{Peer, Replicated};
 use crate::{
-    clock::millis,
     cluster::Forwarded,
     inner::Inner,
     journal::{Want, Whereabouts, content},
@@ -41,6 +41,7 @@ pub(super) fn encode(inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) 
     let mut message = QueueMessage {
         delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms),
         note: Vec::with_capacity(64),
+        window_ms: 0,
         content: Vec::with_capacity(item.message.len() + 16),
     };
     record::note(&mut message.note, item, dot);
@@ -71,22 +72,27 @@ impl Peer {
 
 impl SharedQueue {
     /// Adds the next update for a node to `part`, with messages if `has_room`. Returns true if a message had to wait.
+    /// A page from the store takes a permit of `reads` until the page is sent.
     pub(super) fn send_copies(
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         state: &mut QueueState,
         now_ms: u64,
-        (to, has_room): (NodeId, bool),
+        (to, has_room, reads): (NodeId, bool, &Arc<Semaphore>),
         part: &mut Part,
     ) -> bool {
         let Some(Replicated { replica, peers, withheld, .. }) = state.replicated.as_deref_mut() else { return false };
         let (peer, mut waiting) = (peers.entry(to).or_default(), None);
         part.finished_ids = std::mem::take(&mut peer.finished_ids);
         part.update = replica.poll(now_ms, to, |position, dot| {
+            let copy = |item: &Item| QueueMessage {
+                window_ms: state.machine.window_left_ms(now_ms, item.id(), Position(position)),
+                ..encode(inner, now_ms, item, Some(dot))
+            };
             let copy = match (state.machine.get(Position(position)), peer.loaded.get(&position)) {
                 _ if withheld.contains(&position) => return Lookup::Withheld,
-                (Some(Left::Item(item)), _) if has_room => encode(inner, now_ms, &item.0, Some(dot)),
-                (_, Some(item)) if has_room => encode(inner, now_ms, item, Some(dot)),
+                (Some(Left::Item(item)), _) if has_room => copy(&item.0),
+                (_, Some(item)) if has_room => copy(item),
                 _ => {
                     waiting = Some(position);
                     return Lookup::Later;
@@ -96,11 +102,13 @@ impl SharedQueue {
             part.copies.push(copy);
             Lookup::Sent(bytes)
         });
-        if has_room && part.copies.is_empty() && replica.is_idle() {
-            peer.loaded.clear();
+        if has_room && peer.load_at_ms != u64::MAX {
+            (peer.loaded, peer.permit) = Default::default();
         }
-        if let Some(position) = waiting.filter(|_| has_room && now_ms >= peer.load_at_ms) {
-            peer.load_at_ms = u64::MAX;
+        if let Some(position) = waiting.filter(|_| has_room && now_ms >= peer.load_at_ms)
+            && let Ok(permit) = Arc::clone(reads).try_acquire_owned()
+        {
+            (peer.load_at_ms, peer.permit) = (u64::MAX, Some(permit));
             self.load_for(inner, state, to, Position(position));
         }
         waiting.is_some()
@@ -117,7 +125,7 @@ impl SharedQueue {
             .filter_map(|one| if let Left::Stub(stub) = one.left { Some(stub) } else { None });
         let stubs: Vec<Stub> = stubs
             .take_while(|stub| {
-                let fits = bytes < WINDOW_BYTES_MAX;
+                let fits = bytes < PAGE_BYTES_MAX;
                 bytes += stub.cost as usize;
                 fits
             })
@@ -129,7 +137,7 @@ impl SharedQueue {
             me.with(&inner, |state, now_ms| {
                 let Some(peer) = state.replicated.as_mut().and_then(|one| one.peers.get_mut(&to)) else { return };
                 peer.load_at_ms = 0;
-                peer.loaded.clear();
+
                 for (stub, one) in stubs.iter().zip(&loaded) {
                     match reading::read(one, stub) {
                         Some(item) => drop(peer.loaded.insert(stub.position.0, item)),
@@ -150,15 +158,6 @@ impl SharedQueue {
         (from, part): (NodeId, &Part),
         wakers: &mut Vec<Waker>,
     ) {
-        for id in part.finished_ids.iter().filter(|_| !state.definition.dedupe_window.is_zero()) {
-            if state.machine.known(now_ms, id).is_none() {
-                state.machine.restore_id(
-                    now_ms.saturating_add(millis(state.definition.dedupe_window)),
-                    id,
-                    Position(u64::MAX),
-                );
-            }
-        }
         let (Some(replicated), Some(update)) = (&mut state.replicated, &part.update) else { return };
         let changes = replicated.replica.handle(now_ms, (from, part.actor), update);
         // A queue that the sender is about to delete must not come back.
@@ -166,6 +165,11 @@ impl SharedQueue {
         state.apply(inner, &changes, wakers);
         if part.exists && is_current && state.machine.groups().next().is_some() {
             self.make_known(inner, state);
+        }
+        for FinishedId { id, window_ms } in part.finished_ids.iter().filter(|_| changes.takes_copies) {
+            if state.machine.known(now_ms, id).is_none() {
+                state.machine.restore_id(now_ms.saturating_add(*window_ms), id, Position(u64::MAX));
+            }
         }
         for copy in part.copies.iter().filter(|_| changes.takes_copies) {
             match self.hold(inner, state, now_ms, (from, copy)) {
@@ -194,7 +198,11 @@ impl SharedQueue {
         if replicated.replica.has_seen(dot) || replicated.replica.position_of(dot).is_some() {
             return Ok(false);
         }
-        match item.id().and_then(|id| state.machine.known(now_ms, id)).map(|first| (first, state.machine.get(first))) {
+        match item
+            .id()
+            .and_then(|id| state.machine.original(now_ms, id, copy.window_ms, LOST_MS))
+            .map(|first| (first, state.machine.get(first)))
+        {
             Some((_, Some(Left::Item(first)))) if first.is_void() => {}
             Some((first, Some(_))) => {
                 replicated.duplicates.entry(first.0).or_default().insert(dot);
@@ -226,7 +234,8 @@ impl SharedQueue {
             time_unix_ms: None,
             ticket: ticket.as_ref(),
             is_own: false,
-            copy_of: Some(dot),
+            copy_of: Some((dot, copy.window_ms)),
+            accepts_short: true,
         };
         let taken = self.accept(inner, state, now_ms, offer)?;
         if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {

@@ -11,7 +11,7 @@ use primer_core::queue::{ConsumerId, Credit, GroupId, LeaseId, Position, Queue, 
 use primer_mesh::{
     id::NodeId,
     limits::{LOST_MS, PAGE_BYTES_MAX, QUIET_MS},
-    queue::wire::{self, Part},
+    queue::wire::{self, Part, VerdictKind},
 };
 
 use super::{
@@ -170,12 +170,12 @@ impl QueueState {
             return;
         };
         let (kind, time_ms) = match answer {
-            Answer::End(Verdict::Release) => (0, None),
-            Answer::End(Verdict::Ack) => (1, None),
-            Answer::End(Verdict::Nack { delay_ms }) => (2, delay_ms),
-            Answer::End(Verdict::Reject) => (3, None),
-            Answer::Extend(lease_ms) => (4, Some(lease_ms)),
-            Answer::Taken => (5, None),
+            Answer::End(Verdict::Release) => (VerdictKind::Release, None),
+            Answer::End(Verdict::Ack) => (VerdictKind::Ack, None),
+            Answer::End(Verdict::Nack { delay_ms }) => (VerdictKind::Nack, delay_ms),
+            Answer::End(Verdict::Reject) => (VerdictKind::Reject, None),
+            Answer::Extend(lease_ms) => (VerdictKind::Extend, Some(lease_ms)),
+            Answer::Taken => (VerdictKind::Taken, None),
         };
         if !matches!(answer, Answer::Extend(_)) {
             inbox.dealt_elsewhere.fetch_sub(1, Ordering::Relaxed);
@@ -186,7 +186,7 @@ impl QueueState {
             consumer: consumer.0,
             lease,
             position,
-            kind,
+            kind: kind.into(),
             time_ms,
             reason: reason.map(String::from),
         };
@@ -233,16 +233,16 @@ impl QueueState {
     fn receive_verdict(&mut self, now_ms: u64, from: NodeId, one: &wire::Verdict) -> Option<()> {
         let Proxy { group, consumer, .. } = *self.replicated.as_ref()?.peers.get(&from)?.proxies.get(&one.consumer)?;
         let (position, lease) = (Position(one.position), LeaseId(one.lease));
-        let verdict = match one.kind {
-            1 => Verdict::Ack,
-            2 => Verdict::Nack { delay_ms: one.time_ms },
-            3 => Verdict::Reject,
-            4 => return self.machine.extend(now_ms, group, position, lease, one.time_ms?).ok(),
-            5 => {
+        let verdict = match one.kind() {
+            VerdictKind::Ack => Verdict::Ack,
+            VerdictKind::Nack => Verdict::Nack { delay_ms: one.time_ms },
+            VerdictKind::Reject => Verdict::Reject,
+            VerdictKind::Extend => return self.machine.extend(now_ms, group, position, lease, one.time_ms?).ok(),
+            VerdictKind::Taken => {
                 self.machine.taken(group, consumer, 1);
                 return Some(());
             }
-            _ => Verdict::Release,
+            VerdictKind::Release => Verdict::Release,
         };
         self.machine.end_lease(now_ms, group, position, lease, verdict).ok()
     }

@@ -11,6 +11,8 @@ use primer_mesh::{
     queue::{QueueReplica, Tenure, wire},
     replica::{Dot, View},
 };
+use primer_storage::CommitId;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     cluster::Confirmation,
@@ -30,6 +32,8 @@ pub(super) type Waiter = (Arc<Confirmation>, u64);
 #[derive(Debug, Default)]
 pub(crate) struct FoundReplica {
     pub(crate) dots: BTreeMap<u64, Dot>,
+    /// Messages finished by all groups just before the end of the last process.
+    pub(crate) finished: Vec<Dot>,
     /// Value of the entry [`REPLICA`](crate::queue::record::REPLICA).
     pub(crate) entry: Box<[u8]>,
 }
@@ -59,6 +63,8 @@ pub(crate) struct Replicated {
     pub(super) store_at_ms: u64,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
     pub(super) has_lost: bool,
+    /// First and last commit to be durable before the next part leaves.
+    pub(super) unsynced: Option<(CommitId, CommitId)>,
     /// True while the task has the queue on its list.
     pub(super) is_scheduled: bool,
 }
@@ -70,7 +76,7 @@ pub(super) struct Peer {
     pub(super) consumers: Vec<wire::Consumer>,
     pub(super) proxies: BTreeMap<u32, Proxy>,
     pub(super) verdicts: Vec<wire::Verdict>,
-    pub(super) finished_ids: Vec<Vec<u8>>,
+    pub(super) finished_ids: Vec<wire::FinishedId>,
     /// True if the peer has the present list of the local consumers.
     pub(super) knows_consumers: bool,
     pub(super) absent_since_ms: Option<u64>,
@@ -78,6 +84,7 @@ pub(super) struct Peer {
     pub(super) loaded: BTreeMap<u64, Item>,
     /// Earliest time of the next read; `u64::MAX` during a read.
     pub(super) load_at_ms: u64,
+    pub(super) permit: Option<OwnedSemaphorePermit>,
     /// Local due time minus that at the peer, and the publishing time, of the last delayed message from the peer.
     pub(super) offset_ms: Option<(i128, u64)>,
 }
@@ -107,6 +114,7 @@ impl Replicated {
             handed_over_below: 0,
             store_at_ms: 0,
             has_lost: false,
+            unsynced: None,
             is_scheduled: false,
         }
     }

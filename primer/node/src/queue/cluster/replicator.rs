@@ -42,7 +42,7 @@ pub(crate) struct Replicator {
     pub(super) is_on: AtomicBool,
     /// True while older messages of any queue are being copied.
     pub(super) is_behind: AtomicBool,
-    /// True if a member of the cluster is missing in the view.
+    /// True if a member of the cluster is missing in the view, or may be: a lone node has not heard of any.
     pub(crate) lacks_nodes: AtomicBool,
     /// Time until which the view can be trusted. After a pause of the process, another node may be the home.
     pub(super) awake_until_ms: AtomicU64,

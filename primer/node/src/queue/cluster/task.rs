@@ -20,6 +20,7 @@ use primer_mesh::{
     queue::wire::{Message as _, Packet, Part},
     replica::View,
 };
+use tokio::sync::Semaphore;
 
 use super::{
     replicated::Replicated,
@@ -42,6 +43,8 @@ const ASLEEP_MS: u64 = 2_000;
 const WAKING_MS: u64 = 1_000;
 /// Size of the unanswered packets for one node above which no messages are added: 4 MiB.
 const UNANSWERED_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of pages from the store in memory, for each node.
+const READS_MAX: usize = 64;
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
 /// Number of queues that get a turn before packets are read again.
@@ -64,12 +67,24 @@ impl Node {
 }
 
 /// Packets for one node. No packet is dropped while the node is a member.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Outbox {
+    reads: Arc<Semaphore>,
     /// Encoded packets. Packets that are joined decode as one packet.
     filling: Vec<u8>,
     unsent: VecDeque<Message>,
     unanswered_bytes: Arc<AtomicUsize>,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            filling: Vec::new(),
+            unsent: VecDeque::new(),
+            unanswered_bytes: Arc::default(),
+        }
+    }
 }
 
 impl Outbox {
@@ -119,8 +134,6 @@ struct Task {
     /// Time of the last look at the nodes.
     looked_ms: Option<u64>,
     waking_until_ms: u64,
-    /// True if the store has to be durable before the next packet leaves.
-    must_sync: bool,
 }
 
 impl Task {
@@ -133,7 +146,6 @@ impl Task {
             behind: BTreeSet::new(),
             looked_ms: None,
             waking_until_ms: 0,
-            must_sync: false,
         }
     }
 
@@ -142,7 +154,7 @@ impl Task {
             if self.cluster.has_ended() {
                 return node.end_replication();
             }
-            self.turn(&node).await;
+            self.turn(&node.inner);
             drop(node);
             if self.due.is_empty() {
                 let pause = Duration::from_millis(if self.later.is_empty() { TURN_MS } else { TICK_MS });
@@ -152,8 +164,8 @@ impl Task {
         }
     }
 
-    async fn turn(&mut self, node: &Node) {
-        let (inner, now_ms) = (&node.inner, node.inner.clock.now_ms());
+    fn turn(&mut self, inner: &Arc<Inner>) {
+        let now_ms = inner.clock.now_ms();
         let Work { packets, changed, moved, has_new_view } = std::mem::take(&mut *inner.replicator.work.lock());
         self.due.extend(changed);
         if has_new_view || self.looked_ms.is_none_or(|at_ms| now_ms >= at_ms + TICK_MS) {
@@ -166,7 +178,7 @@ impl Task {
             let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
             queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
         }
-        self.receive(node, &packets).await;
+        Self::receive(inner, &packets);
         self.due.extend(std::mem::take(&mut inner.replicator.work.lock().changed));
         for _ in 0..self.due.len().min(SLICE) {
             let Some(key) = self.due.pop_front() else { break };
@@ -174,9 +186,6 @@ impl Task {
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
         }
         inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
-        if std::mem::take(&mut self.must_sync) {
-            let _a_failed_disk_must_not_keep_the_token = node.sync().await;
-        }
         self.cluster.answer(&packets.iter().filter_map(|one| Some((one.reply_to?, Ok(())))).collect::<Vec<_>>());
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to));
     }
@@ -193,7 +202,7 @@ impl Task {
             self.cluster.change_member(|member| member.is_full = is_full);
         }
         self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
-        replicator.lacks_nodes.store(peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
+        replicator.lacks_nodes.store(peers.len() < 2 || peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
         let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || peer.is_steady() && peer.member.level >= 1);
         let view = View { own: self.cluster.node(), nodes: nodes.map(Into::into).collect(), copies: 1 };
         let last_ms = self.looked_ms.replace(now_ms);
@@ -210,10 +219,8 @@ impl Task {
         }
     }
 
-    async fn receive(&mut self, node: &Node, packets: &[Arrived]) {
-        let (inner, mut unsynced, mut wakers) = (&node.inner, Vec::new(), Vec::new());
-        let last_failed = || inner.journal().and_then(|journal| journal.store().last_failed());
-        let failed = last_failed();
+    fn receive(inner: &Arc<Inner>, packets: &[Arrived]) {
+        let mut wakers = Vec::new();
         for packet in packets {
             let Ok(Packet { from, parts }) = Packet::decode(packet.forwarded.message.payload()) else {
                 tracing::warn!("Ignored a damaged packet about queues: run the same version of Primer on all nodes");
@@ -224,20 +231,15 @@ impl Task {
                 queue.with(inner, |state, now_ms| {
                     queue.replicate(inner, state, now_ms);
                     state.place(inner, now_ms);
-                    if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
-                        unsynced.push(Arc::clone(&queue));
-                    }
                     queue.receive_copies(inner, state, now_ms, (NodeId(from), &part), &mut wakers);
+                    if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
+                        state.sync_first(inner, queue.key);
+                    }
                     queue.receive_deals(inner, state, now_ms, (NodeId(from), part), &mut wakers);
                 });
             }
         }
         wakers.into_iter().for_each(Waker::wake);
-        if !unsynced.is_empty() && (!node.sync().await || last_failed() != failed) {
-            for queue in unsynced {
-                queue.with(inner, |state, _| state.machine.end_void());
-            }
-        }
     }
 
     /// Lets one queue act, and adds its parts to the outboxes.
@@ -248,17 +250,22 @@ impl Task {
         state.place(inner, now_ms);
         let mut is_waiting = state.end_lost_consumers(now_ms) || !is_awake;
         if is_awake {
-            is_waiting |= self.elect(inner, &queue.name, &mut state, now_ms);
+            is_waiting |= self.elect(inner, queue, &mut state, now_ms);
             state.answer_waiters(inner, now_ms);
         }
+        let is_synced = state.is_synced(inner);
         queue.turn(inner, &mut state, now_ms, &mut wakers);
-        let known = state.replicated.as_ref().map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
+        let known = state
+            .replicated
+            .as_ref()
+            .filter(|_| is_synced)
+            .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
         let mut has_more = false;
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
             let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
-            let way = (to, outbox.unanswered_bytes.load(Ordering::Relaxed) < UNANSWERED_BYTES_MAX);
-            is_waiting |= queue.send_copies(inner, &mut state, now_ms, way, &mut part);
-            is_waiting |= state.send_deals(inner, now_ms, way, &mut part);
+            let has_room = outbox.unanswered_bytes.load(Ordering::Relaxed) < UNANSWERED_BYTES_MAX;
+            is_waiting |= queue.send_copies(inner, &mut state, now_ms, (to, has_room, &outbox.reads), &mut part);
+            is_waiting |= state.send_deals(inner, now_ms, (to, has_room), &mut part);
             has_more |= !part.copies.is_empty() || !part.deals.is_empty();
             if part != Part::default() {
                 let parts = vec![Part { queue: queue.name.to_string(), actor, exists: queue.is_known(), ..part }];
@@ -282,7 +289,8 @@ impl Task {
     }
 
     /// Moves home and token. Returns true while groups wait for the token.
-    fn elect(&mut self, inner: &Inner, name: &str, state: &mut QueueState, now_ms: u64) -> bool {
+    fn elect(&self, inner: &Arc<Inner>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
+        let name = &*queue.name;
         let Some(Replicated { replica, view, last_home, warn_at_ms, .. }) = state.replicated.as_deref_mut() else {
             return false;
         };
@@ -309,13 +317,38 @@ impl Task {
                 self.cluster.name_of(keeper)
             );
         }
-        self.must_sync |= has_moved;
-        state.keep_summary(now_ms, has_moved);
+        if has_moved {
+            state.keep_summary(now_ms, true);
+            state.sync_first(inner, queue.key);
+        }
         is_blocked
     }
 }
 
 impl QueueState {
+    /// Holds the next parts back until the changes so far are durable.
+    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey) {
+        let (Some(commit), Some(replicated)) = (self.submit(inner), &mut self.replicated) else { return };
+        replicated.unsynced.get_or_insert((commit, commit)).1 = commit;
+        let inner = Arc::clone(inner);
+        tokio::spawn(async move {
+            if let Some(journal) = inner.journal() {
+                journal.store().ended(commit).await;
+            }
+            inner.replicator.add(|work| work.changed.push(key.0));
+        });
+    }
+
+    /// Returns false while parts are held back. Removes copies refused by the disk.
+    fn is_synced(&mut self, inner: &Inner) -> bool {
+        let (Some(replicated), Some(journal)) = (&mut self.replicated, inner.journal()) else { return true };
+        let ended = replicated.unsynced.take_if(|(_, last)| journal.store().outcome(*last).is_some());
+        if ended.is_some_and(|(first, _)| journal.store().last_failed() >= Some(first)) {
+            self.machine.end_void();
+        }
+        replicated.unsynced.is_none()
+    }
+
     fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
         let Redundancy { copies, short, .. } = self.redundancy(inner);
         let Some(Replicated { replica, view, .. }) = self.replicated.as_deref_mut() else { return };
