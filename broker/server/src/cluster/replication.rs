@@ -242,7 +242,12 @@ impl Replication {
 
     /// Returns true shortly after the start or the return of a node, while offers of other nodes are on their way.
     pub(crate) fn is_merging(&self, now_ms: u64) -> bool {
-        self.is_healing(now_ms) || now_ms < self.times.lock().awake_since_ms + LOST_MS
+        self.is_healing(now_ms) || self.is_starting(now_ms)
+    }
+
+    /// Returns true shortly after the start, or after a pause of the process.
+    pub(super) fn is_starting(&self, now_ms: u64) -> bool {
+        now_ms < self.times.lock().awake_since_ms + LOST_MS
     }
 
     /// After a pause of the process, waits until the other nodes have had the time to say what they have taken over.
