@@ -12,4 +12,5 @@ pub mod mesh;
 pub mod queue;
 pub mod replica;
 pub mod routes;
+pub mod window;
 pub mod wire;

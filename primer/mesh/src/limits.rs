@@ -23,7 +23,7 @@ pub const ROUTES_MAX: usize = 10_000;
 /// fill the memory of the others.
 pub const OUTGOING_BYTES_MAX: usize = 16 << 20;
 
-/// Number of bytes within one interval of heartbeats that shows that a connection works in both directions: 4 KiB.
+/// Number of bytes between two heartbeats that shows that a connection works in both directions: 4 KiB.
 /// Heartbeats alone are shorter.
 pub const BUSY_BYTES_MIN: usize = 4 << 10;
 
@@ -119,3 +119,18 @@ pub const UNSTEADY_PATIENCE_MS: u64 = 100;
 
 /// Number of waits for copies between two searches for publishers that have left.
 pub const PRUNE_INTERVAL: u64 = 4_096;
+
+/// Smallest and largest congestion window, in bytes: 2 KiB, or 130 ms at 128 kbit/s, and 4 MiB.
+pub const CONGESTION_BYTES: std::ops::Range<usize> = 2 << 10..4 << 20;
+
+/// Additional delay of an answer above which a congestion window shrinks, in milliseconds. Far below [`SILENT_MS`].
+pub const CONGESTION_DELAY_MS: u64 = 80;
+
+/// Time without traffic after which a congestion window starts small again, in milliseconds (RFC 5681, 4.1).
+pub const CONGESTION_IDLE_MS: u64 = 900;
+
+/// Replaces [`SILENT_MS`] for a congested link, in milliseconds. A new connection would begin large messages again.
+pub const CONGESTED_SILENT_MS: u64 = 2_000;
+
+/// Longest pause after repeated refusals, in milliseconds. A node may be without room for days.
+pub const REFUSAL_MS_MAX: u64 = 32_000;

@@ -3,7 +3,8 @@
 use primer_harness::{Client, SILENCE};
 
 use crate::fixture::{
-    Cluster, DATA, await_messages, eventually, expect_numbers, json, publish_numbers, queue_info, worker,
+    Cluster, DATA, await_messages, eventually, expect_numbers, home_of, json, pair, primer, publish_numbers,
+    queue_info, worker,
 };
 
 #[test]
@@ -69,4 +70,73 @@ fn clients_cannot_reach_the_delayed_messages_of_others() {
     assert!(client.publish("$queue/$delayed", "forged", 1) >= 0x80);
     await_messages(&cluster.nodes[1], "$delayed", 1);
     assert_eq!(queue_info(&cluster.nodes[0], "$delayed")["consumers"], 2, "the two brokers");
+}
+
+/// Regression: `rm` reported 0 messages, and deleted those of all other nodes.
+#[test]
+fn a_local_queue_stays_while_another_node_has_messages() {
+    let cluster = Cluster::start(2);
+    let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
+    json(other, &["queue", "create", "video", "--local"]);
+    publish_numbers(other, "$queue/video", 0..5);
+    await_messages(one, "video", 0);
+    json(one, &["queue", "rm", "video"]);
+    let _line = other.wait_for_line("has messages here, and stays");
+    eventually("the queue is back", || primer(one, &["queue", "info", "video"]).status.success());
+    expect_numbers(&mut worker(other, "$queue/video"), 0..5);
+}
+
+/// Regression: each copy became a message of its own.
+#[test]
+fn a_queue_with_messages_does_not_become_local() {
+    let cluster = Cluster::start(2);
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..1);
+    let refused = primer(&cluster.nodes[0], &["queue", "update", "jobs", "--local"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("empty the queue first"));
+}
+
+/// Regression: the broker took a second window of messages for the client, and dropped them when the client left.
+#[test]
+fn getting_from_an_at_most_once_queue_takes_no_further_messages() {
+    let cluster = Cluster::start(2);
+    json(&cluster.nodes[0], &["queue", "create", "jobs", "--at-most-once"]);
+    publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..99);
+    for (node, first, count) in [(0, "0", "1"), (1, "1", "1"), (0, "2", "30"), (1, "32", "30"), (0, "62", "1")] {
+        assert_eq!(json(&cluster.nodes[node], &["queue", "get", "jobs", "-n", count, "-w", "20"])[0]["text"], first);
+    }
+}
+
+/// Regression: the node kept the messages from its last moments in the cluster, and dealt them too.
+#[test]
+fn a_node_that_leaves_under_load_repeats_no_at_most_once_message() {
+    let cluster = Cluster::start(2);
+    let [leaver, other] = [&cluster.nodes[0], &cluster.nodes[1]];
+    json(other, &["queue", "create", "jobs", "--at-most-once"]);
+    let mut publisher = cluster.client(1, "publisher");
+    publisher.publish("$queue/jobs", "x", 1);
+    std::thread::scope(|scope| {
+        let leaving = scope.spawn(|| json(leaver, &["cluster", "leave"]));
+        for _ in (0..50_000).take_while(|_| !leaving.is_finished()) {
+            publisher.publish("$queue/jobs", "x", 1);
+        }
+    });
+    await_messages(leaver, "jobs", 0);
+}
+
+/// Regression: answers waited behind a megabyte of copies, so that a second node began to deal.
+#[test]
+fn a_burst_passes_a_slow_link_once() {
+    let pair = pair(&[]);
+    publish_numbers(&pair.nodes[0], "$queue/jobs", 0..1);
+    let home = home_of(&pair.nodes[0], "jobs");
+    let mut consumer = worker(&pair.nodes[home], "$queue/jobs");
+    expect_numbers(&mut consumer, 0..1);
+    pair.relays.iter().for_each(|relay| relay.slow_down(50));
+    let mut publisher = Client::v5(pair.nodes[1 - home].addr(), "publisher");
+    for number in 0..250 {
+        publisher.publish("$queue/jobs", vec![number; 1_000], 0);
+    }
+    (0..250).for_each(|number| assert_eq!(consumer.recv().payload[0], number));
+    consumer.expect_no_publish(SILENCE);
+    assert_eq!(home_of(&pair.nodes[1 - home], "jobs"), home);
 }

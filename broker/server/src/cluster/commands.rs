@@ -95,7 +95,7 @@ async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, String> {
             return Err("no other node can take the sessions: `primer cluster status` shows the nodes".to_owned());
         }
         "drain" if !leaving::drain(hub, DRAIN_PATIENCE).await => {
-            return Err("the other nodes do not have all messages of this node yet: run the command again".to_owned());
+            return Err(leaving::NOT_DRAINED.to_owned());
         }
         _ => {}
     }

@@ -32,6 +32,9 @@ use rustls::{
     version::TLS13,
 };
 
+/// Maximum size of a TLS record, in bytes. Only whole records are signs of life; 4 KiB take 0.25 s at 128 kbit/s.
+const RECORD_BYTES_MAX: usize = 4 << 10;
+
 /// Length of a proof in bytes.
 pub(super) const PROOF_BYTES: usize = 32;
 
@@ -130,17 +133,18 @@ impl NodeKey {
         let node = node_of(&public);
         let certified = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], private));
         let any = Arc::new(AnyKey(provider.signature_verification_algorithms));
-        let client = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::clone(&provider))
+        let mut client = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .ok()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::<AnyKey>::clone(&any))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&certified))));
-        let server = ServerConfig::builder_with_provider(provider)
+        let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .ok()?
             .with_client_cert_verifier(any)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified)));
+        (client.max_fragment_size, server.max_fragment_size) = (Some(RECORD_BYTES_MAX), Some(RECORD_BYTES_MAX));
         Some(Self { node, client: Arc::new(client), server: Arc::new(server) })
     }
 }

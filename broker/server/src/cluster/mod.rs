@@ -156,7 +156,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
 /// Leaves the cluster for good.
 async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
     if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
-        return Err("the other nodes do not have all messages of this node yet: run the command again".to_owned());
+        return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
     let _the_messages_of_these_stay_here = hub.plane.node.queues_at_risk().await;
     cluster.leave().await;

@@ -6,7 +6,7 @@ use crate::{
     forwards::{Arrival, Forward},
     frame::Frame,
     id::{NodeId, Origin},
-    limits::BUSY_BYTES_MIN,
+    limits::{BUSY_BYTES_MIN, LOST_MS},
     mesh::peer::Life,
 };
 
@@ -31,7 +31,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.hear(now_ms);
             peer.life.recent_bytes += bytes;
             if peer.life.recent_bytes >= BUSY_BYTES_MIN {
-                peer.answered_ms = now_ms;
+                (peer.answered_ms, peer.life.busy_until_ms) = (now_ms, now_ms + LOST_MS);
             }
         }
     }
@@ -102,6 +102,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         peer.life.has = known;
         let needs_it = is_new_term || peer.needs(now_ms, path);
+        peer.life.is_congested |= needs_it && peer.sending.is_some() && now_ms < peer.life.busy_until_ms;
         peer.hear(now_ms);
         peer.answered_ms = now_ms;
         if !is_answer {
@@ -169,7 +170,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         match frame {
             Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
             Frame::Beat { heard, misses } => {
-                peer.life.misses = misses.into_iter().collect();
+                (peer.life.misses, peer.life.recent_bytes) = (misses.into_iter().collect(), 0);
                 if heard != peer.life.heard_there {
                     (peer.life.heard_there, peer.answered_ms) = (heard, now_ms);
                 }

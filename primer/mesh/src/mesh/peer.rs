@@ -6,7 +6,7 @@ use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
     id::NodeId,
-    limits::{LOST_MS, QUIET_MS, SILENT_MS},
+    limits::{CONGESTED_SILENT_MS, LOST_MS, QUIET_MS, SILENT_MS},
 };
 
 /// Identifier of a connection, chosen by the driver.
@@ -84,11 +84,15 @@ pub(super) struct Life {
     pub(super) heard: u64,
     /// The same number at the peer, when it last said so.
     pub(super) heard_there: u64,
-    /// Bytes from the peer since the last heartbeat of this node.
+    /// Bytes from the peer since its last heartbeat.
     pub(super) recent_bytes: usize,
     /// Time at which the peer has last fallen silent.
     pub(super) quiet_ms: Option<u64>,
     pub(super) is_unsteady: bool,
+    /// End of the time in which the link counts as busy with messages.
+    pub(super) busy_until_ms: u64,
+    /// True if a silent connection was replaced, and the link has been busy ever since.
+    pub(super) is_congested: bool,
 }
 
 /// State of a node that has left the cluster. If the node returns, neither end confuses old messages with new ones.
@@ -128,7 +132,7 @@ impl<C: Clone> Peer<C> {
     }
 
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
-        self.silence_ms(now_ms) > SILENT_MS
+        self.silence_ms(now_ms) > if self.life.is_congested { CONGESTED_SILENT_MS } else { SILENT_MS }
     }
 
     /// Returns true if the direct connection works.

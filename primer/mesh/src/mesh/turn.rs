@@ -5,7 +5,7 @@ use crate::{
     feed::{Batch, RowValue},
     frame::Frame,
     id::{NodeId, Origin},
-    limits::{EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TURN_MS, UNSTEADY_MS},
+    limits::{BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TURN_MS, UNSTEADY_MS},
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -23,7 +23,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let Some(peer) = self.peers.get_mut(&node) else {
                 continue;
             };
-            peer.life.recent_bytes = 0;
+            if peer.outgoing.bytes() >= BUSY_BYTES_MIN {
+                peer.life.busy_until_ms = now_ms + LOST_MS;
+            }
+            peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
             let (heard, misses) = (peer.life.heard, misses.clone());
             self.send(node, Frame::Beat { heard, misses });
             self.dial_if_silent(now_ms, node);

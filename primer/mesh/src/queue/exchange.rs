@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{PAGE_BYTES_MAX, REFUSAL_MS},
+    limits::{PAGE_BYTES_MAX, REFUSAL_MS, REFUSAL_MS_MAX},
     replica::{Dot, DotSet},
 };
 
@@ -26,20 +26,33 @@ pub enum Lookup {
 impl<W> QueueReplica<W> {
     /// Handles an update of the replica `actor` at another node.
     pub fn handle(&mut self, now_ms: u64, (from, actor): (NodeId, u64), update: &Update) -> Changes {
+        // Messages of a former round still count. On a slow link, a large message can take longer than any round lasts.
+        let follows = self.unbroken.remove(&from) == Some((actor, update.round, update.number.wrapping_sub(1)));
+        let Some(takes_copies) = self.continue_round(now_ms, (from, actor), update).or(follows.then_some(true)) else {
+            return Changes::default();
+        };
+        if takes_copies {
+            self.unbroken.insert(from, (actor, update.round, update.number));
+        }
+        Changes { takes_copies, ..self.merge(&update.summary) }
+    }
+
+    /// Returns whether the round takes the messages of an update; `None` for an update outside of the round.
+    fn continue_round(&mut self, now_ms: u64, (from, actor): (NodeId, u64), update: &Update) -> Option<bool> {
         self.last_round = self.last_round.max(update.round);
-        let Some(round) = self.rounds.get_mut(&from) else { return Changes::default() };
+        let round = self.rounds.get_mut(&from)?;
         let is_for_us = update.receiver == 0 || update.receiver == self.last.actor;
         if update.round > round.id && update.number == 1 {
             *round = Round::begin(now_ms, update.round, actor);
         }
         if update.round < round.id && actor == round.actor {
-            return Changes::default(); // the first update of the present round has the same news
+            return None; // the first update of the present round has the same news
         }
         let is_next = (update.round, update.number) == (round.id, round.received + 1);
         if !is_for_us || !is_next || round.actor != 0 && round.actor != actor {
             self.last_round = self.last_round.saturating_add(1);
             *round = Round::begin(now_ms, self.last_round, actor);
-            return Changes::default();
+            return None;
         }
         round.receive(now_ms, update);
         if update.number == 1 {
@@ -48,14 +61,21 @@ impl<W> QueueReplica<W> {
                 round.cursor.position = self.end;
             }
         }
-        let takes_copies = round.refuses_until_ms.is_none();
-        Changes { takes_copies, ..self.merge(&update.summary) }
+        Some(round.refuses_until_ms.is_none())
     }
 
     /// Records that the local node has no room. Other nodes stop sending, and try again after a pause.
+    /// The pause doubles until a message leaves the queue, or the view changes.
     pub fn refuse(&mut self, now_ms: u64) {
+        self.unbroken.clear();
+        let begin = |pause_ms| (pause_ms, now_ms + pause_ms);
+        let (_, end_ms) = *self.refusal_ms.insert(match self.refusal_ms {
+            Some(running @ (_, end_ms)) if now_ms < end_ms => running,
+            Some((pause_ms, _)) => begin(REFUSAL_MS_MAX.min(2 * pause_ms)),
+            None => begin(REFUSAL_MS),
+        });
         for round in self.rounds.values_mut().filter(|round| round.refuses_until_ms.is_none()) {
-            (round.refuses_until_ms, round.owes_answer) = (Some(now_ms + REFUSAL_MS), true);
+            (round.refuses_until_ms, round.owes_answer) = (Some(end_ms), true);
         }
     }
 

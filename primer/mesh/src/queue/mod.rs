@@ -14,14 +14,15 @@ pub mod wire;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::round::{Mark, Round};
+use crate::{
+    id::NodeId,
+    limits::{FORMER_MAX, REFUSAL_MS},
+    replica::{Dot, DotSet, View},
+};
+
 pub use self::{
     exchange::Lookup,
     summary::{GroupState, Summary, Tenure},
-};
-use crate::{
-    id::NodeId,
-    limits::FORMER_MAX,
-    replica::{Dot, DotSet, View},
 };
 
 /// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
@@ -53,6 +54,10 @@ pub struct QueueReplica<W> {
     seen: DotSet,
     /// Rounds with the nodes of the view.
     rounds: BTreeMap<NodeId, Round>,
+    /// Actor, round and number of each node's last update, if no message of the round is missing here.
+    unbroken: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// Length and end of the pause after the last refusal; `None` if messages have left since.
+    refusal_ms: Option<(u64, u64)>,
     /// Highest known round.
     last_round: u64,
     /// Home outside of the view, with the beginning of the absence.
@@ -77,6 +82,8 @@ impl<W> QueueReplica<W> {
             end: 0,
             seen: DotSet::default(),
             rounds: BTreeMap::new(),
+            unbroken: BTreeMap::new(),
+            refusal_ms: None,
             last_round: 0,
             absent: None,
             resigned_ms: None,
@@ -90,6 +97,7 @@ impl<W> QueueReplica<W> {
     /// Begins a new round with each node. The host calls the function whenever the view changes.
     pub fn place(&mut self, now_ms: u64, view: &View) {
         self.last_round = self.last_round.saturating_add(1);
+        self.refusal_ms = None;
         let actor = |node| self.rounds.get(&node).map_or(0, |round| round.actor);
         self.rounds = view.others().map(|node| (node, Round::begin(now_ms, self.last_round, actor(node)))).collect();
     }
@@ -120,6 +128,10 @@ impl<W> QueueReplica<W> {
     pub fn remove(&mut self, position: u64) -> Option<Dot> {
         let dot = self.dots.remove(&position)?;
         self.positions.remove(&dot);
+        if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
+            let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
+            ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
+        }
         Some(dot)
     }
 

@@ -69,17 +69,6 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns a message with a lease, or frees the credit of a message without a lease.
-    fn let_go(&self, locked: (&mut QueueState, u64), parcel: &Parcel) {
-        let answer = parcel.lease.map_or(Answer::Taken, |_| Answer::End(Verdict::Release));
-        let _it_may_be_over = self.answer(
-            locked,
-            (parcel.position, parcel.lease.unwrap_or(LeaseId(0)), parcel.dealer.as_deref()),
-            answer,
-            None,
-        );
-    }
-
     /// Returns unread messages to the queue without counting the delivery. At-most-once messages cannot return: they
     /// are lost and counted.
     fn send_back(&self, parcels: impl Iterator<Item = Parcel>) {
@@ -90,11 +79,9 @@ impl Membership {
         let gone = unseen.iter().filter(|parcel| parcel.lease.is_none()).count();
         self.node.inner.drops.add(Reason::Abandoned, gone as u64);
         self.shared_queue.with(&self.node.inner, |state, now_ms| {
-            unseen
-                .iter()
-                .rev()
-                .filter(|parcel| parcel.lease.is_some())
-                .for_each(|parcel| self.let_go((state, now_ms), parcel));
+            for lease in unseen.iter().rev().filter_map(|one| Some((one.position, one.lease?, one.dealer.as_deref()))) {
+                let _it_may_be_over = self.answer((state, now_ms), lease, Answer::End(Verdict::Release), None);
+            }
         });
     }
 
@@ -211,7 +198,6 @@ impl Consumer {
     pub fn try_next(&mut self) -> Option<Delivery> {
         if self.taken.is_empty() {
             self.taken = self.place.inbox.take();
-            self.free_credit();
         }
         let parcel = self.taken.pop_front()?;
         Some(self.deliver(parcel))
@@ -223,7 +209,7 @@ impl Consumer {
             match self.place.inbox.poll_take(cx, &mut self.taken) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(false) => return Poll::Ready(None),
-                Poll::Ready(true) => self.free_credit(),
+                Poll::Ready(true) => {}
             }
         }
         let parcel = self.taken.pop_front();
@@ -252,16 +238,6 @@ impl Consumer {
 
     fn deliver(&self, parcel: Parcel) -> Delivery {
         Delivery::new(&self.place, parcel)
-    }
-
-    /// Frees the credit of messages without a lease, which are settled as soon as they leave the inbox.
-    fn free_credit(&self) {
-        let (place, mut once) = (&self.place, self.taken.iter().filter(|parcel| parcel.lease.is_none()).peekable());
-        if once.peek().is_some() {
-            place
-                .shared_queue
-                .with(&place.node.inner, |state, now_ms| once.for_each(|parcel| place.let_go((state, now_ms), parcel)));
-        }
     }
 }
 
@@ -331,6 +307,9 @@ pub struct Delivery {
     lease: Option<LeaseId>,
     attempt: u32,
     dealer: Option<Box<Dealer>>,
+    /// True in an at-most-once group. The message keeps its credit until it is dropped, so that `prefetch` bounds a
+    /// loss.
+    is_at_most_once: bool,
 }
 
 /// Receipt for a settled message. The result holds in this process at once; [`durable`](Self::durable) waits for the
@@ -369,7 +348,7 @@ impl Delivery {
     fn new(place: &Arc<Membership>, parcel: Parcel) -> Self {
         let Parcel { lease, position, attempt, item, dealer } = parcel;
         let envelope = Envelope::new(item.0, position);
-        Self { place: Arc::clone(place), envelope, lease, attempt, dealer }
+        Self { place: Arc::clone(place), envelope, lease, attempt, dealer, is_at_most_once: lease.is_none() }
     }
 
     /// Acknowledges the message: the group has handled it.
@@ -553,6 +532,8 @@ impl Drop for Delivery {
         if let Some(lease) = self.lease.take() {
             let verdict = Verdict::Nack { delay_ms: None };
             let _it_may_be_over = self.answer(lease, Answer::End(verdict), None);
+        } else if self.is_at_most_once {
+            let _there_is_no_lease = self.answer(LeaseId(0), Answer::Taken, None);
         }
     }
 }

@@ -30,7 +30,7 @@ use primer_core::{
 
 use crate::{
     cluster::{Confirmation, NodeId},
-    definition::Definition,
+    definition::{Definition, DefinitionError},
     node::Node,
 };
 
@@ -155,8 +155,23 @@ impl Queue {
     /// Replaces the settings of the queue. Messages, groups and consumers stay as they are.
     ///
     /// # Errors
-    /// Fails if the definition is invalid or the queue was deleted.
+    /// Fails if the definition is invalid, the queue was deleted, or a replicated queue with messages would become
+    /// local.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
+        let has_copies = self
+            .shared_queue
+            .state
+            .lock()
+            .replicated
+            .as_ref()
+            .is_some_and(|one| one.replica.messages().next().is_some());
+        if definition.local && has_copies {
+            let why = DefinitionError {
+                field: "local",
+                why: "each node would deliver its copies: empty the queue first".to_owned(),
+            };
+            return Err(QueueError::Definition { name: self.name().to_owned(), why });
+        }
         self.node.inner.registry.redefine(&self.node.inner, &self.shared_queue, definition)?;
         self.share_definition();
         Ok(())

@@ -139,7 +139,8 @@ pub(crate) struct Offer<'a> {
     /// True if the message moves within the node. Such a message is accepted regardless of memory, and also while the
     /// node stops.
     pub(crate) is_own: bool,
-    /// Dot of a message that another node has accepted, and the rest of the identifier's window. The watermarks do not apply.
+    /// Dot of a message that another node has accepted, and the rest of the identifier's window. The watermarks do not
+    /// apply.
     pub(crate) copy_of: Option<(Dot, u64)>,
     /// True if no publisher can be told that copies are missing.
     pub(crate) accepts_short: bool,

@@ -61,12 +61,21 @@ impl Node {
             queue.replicate(inner, state, now_ms);
             queue.merge_tombstone(inner, state, wakers);
             queue.turn(inner, state, now_ms, wakers);
-            state.definition.local || state.machine.is_empty() && state.machine.groups().next().is_none()
+            state.machine.is_empty() && (state.definition.local || state.machine.groups().next().is_none())
         });
         match (removed, inner.registry.get(name)) {
             (Ok(Some(_)), _) => {
                 tracing::info!("Deleted the queue {name:?}, as at another node");
                 self.renew_replica(name);
+            }
+            (Ok(None), Some(queue)) if queue.state.lock().definition.local => {
+                tracing::warn!(
+                    "The local queue {name:?} has messages here, and stays: purge it at each node before `rm`"
+                );
+                let queue = Queue::new(self.clone(), queue);
+                if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+                    runtime.spawn(async move { queue.share_definition() }); // the caller has locked the common values
+                }
             }
             (Ok(None), Some(queue)) => drop(inner.registry.redefine(inner, &queue, self.defined_as(name))),
             _ => {}

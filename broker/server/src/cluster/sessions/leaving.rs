@@ -9,6 +9,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::rows::Rows;
 use crate::{hub::Hub, limits::REPLICA_TURN, session::end};
 
+/// Error of a drain that has run out of time.
+pub(crate) const NOT_DRAINED: &str = "the other nodes do not have all messages of this node yet, and it \
+    goes on draining: look for full or old nodes in `primer cluster status`, then run the command again, or \
+    `primer cluster resume`";
+
 /// Returns true if another node answers and is not draining.
 pub(crate) fn has_successor(hub: &Hub) -> bool {
     let view = hub.replication.view();
@@ -64,7 +69,7 @@ pub(crate) const OBJECTIONS: [&str; 4] = [
     "all other nodes are lost or draining",
     "messages of sessions are still being copied, or a node has no room for them",
     "cluster.copies is 1: run `primer cluster drain` first",
-    "messages of queues are still being copied, or no node has room for them",
+    "messages of queues are still being copied, or the other nodes are full, or of feature level 0",
 ];
 
 /// Returns the first of the [`OBJECTIONS`] against a stop of the local node.

@@ -71,14 +71,14 @@ impl Peer {
 }
 
 impl SharedQueue {
-    /// Adds the next update for a node to `part`, with messages if `has_room`. Returns true if a message had to wait.
+    /// Adds the next update for a node to `part`, with about `room` bytes. Returns true if a message had to wait.
     /// A page from the store takes a permit of `reads` until the page is sent.
     pub(super) fn send_copies(
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         state: &mut QueueState,
         now_ms: u64,
-        (to, has_room, reads): (NodeId, bool, &Arc<Semaphore>),
+        (to, mut room, reads): (NodeId, usize, &Arc<Semaphore>),
         part: &mut Part,
     ) -> bool {
         let Some(Replicated { replica, peers, withheld, .. }) = state.replicated.as_deref_mut() else { return false };
@@ -91,8 +91,8 @@ impl SharedQueue {
             };
             let copy = match (state.machine.get(Position(position)), peer.loaded.get(&position)) {
                 _ if withheld.contains(&position) => return Lookup::Withheld,
-                (Some(Left::Item(item)), _) if has_room => copy(&item.0),
-                (_, Some(item)) if has_room => copy(item),
+                (Some(Left::Item(item)), _) if room > 0 => copy(&item.0),
+                (_, Some(item)) if room > 0 => copy(item),
                 _ => {
                     waiting = Some(position);
                     return Lookup::Later;
@@ -100,12 +100,13 @@ impl SharedQueue {
             };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
+            room = room.saturating_sub(bytes);
             Lookup::Sent(bytes)
         });
-        if has_room && peer.load_at_ms != u64::MAX {
+        if waiting.is_none_or(|position| !peer.loaded.contains_key(&position)) && peer.load_at_ms != u64::MAX {
             (peer.loaded, peer.permit) = Default::default();
         }
-        if let Some(position) = waiting.filter(|_| has_room && now_ms >= peer.load_at_ms)
+        if let Some(position) = waiting.filter(|_| room > 0 && now_ms >= peer.load_at_ms)
             && let Ok(permit) = Arc::clone(reads).try_acquire_owned()
         {
             (peer.load_at_ms, peer.permit) = (u64::MAX, Some(permit));

@@ -5,6 +5,7 @@
 
 mod changes;
 mod copies;
+mod outbox;
 mod proxies;
 pub(crate) mod replicated;
 pub(crate) mod replicator;

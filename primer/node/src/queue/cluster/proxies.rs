@@ -109,13 +109,13 @@ impl QueueState {
         is_waiting
     }
 
-    /// Adds consumers and verdicts for a node to `part`, and deliveries if `has_room`. Returns true if more are
+    /// Adds consumers and verdicts for a node to `part`, and about `room` bytes of deliveries. Returns true if more are
     /// waiting.
     pub(super) fn send_deals(
         &mut self,
         inner: &Inner,
         now_ms: u64,
-        (to, has_room): (NodeId, bool),
+        (to, room): (NodeId, usize),
         part: &mut Part,
     ) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
@@ -136,11 +136,11 @@ impl QueueState {
             });
             part.consumers = Some(wire::Consumers { all: all.collect() });
         }
-        let mut bytes: usize = part.copies.iter().map(|copy| copy.content.len()).sum();
+        let mut bytes = 0;
         for (id, proxy) in &mut peer.proxies {
             proxy.unsent.append(&mut proxy.inbox.take());
             while let Some(Parcel { lease, position, attempt, item, .. }) =
-                proxy.unsent.pop_front_if(|_| has_room && bytes < 2 * PAGE_BYTES_MAX)
+                proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX))
             {
                 let message = copies::encode(inner, now_ms, &item.0, replicated.replica.dot_at(position.0));
                 bytes += message.content.len();

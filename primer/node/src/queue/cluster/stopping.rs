@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use primer_core::{commit::Refused, queue::Position};
+use primer_core::{
+    commit::Refused,
+    queue::{Mode, Position},
+};
 
 use super::{replicated::Replicated, replicator::QueueCopies};
 use crate::{cluster::Peer, node::Node, queue::shared_queue::QueueState};
@@ -91,7 +94,15 @@ impl Node {
                 }
                 let safe: Vec<_> =
                     replicated.replica.messages().take_while(|(at, _)| *at < replicated.handed_over_below).collect();
+                let forfeited = replicated.forfeited();
                 state.end_replication(now_ms);
+                if state.definition.at_most_once && state.machine.groups().next().is_none() {
+                    forfeited.iter().for_each(|position| state.machine.settle(None, *position));
+                }
+                let groups = state.machine.groups().filter(|(.., options)| options.mode == Mode::AtMostOnce);
+                for group in groups.map(|(group, ..)| group).collect::<Vec<_>>() {
+                    forfeited.iter().for_each(|position| state.machine.settle(Some(group), *position));
+                }
                 safe.into_iter().for_each(|(position, _)| drop(state.machine.remove_one(Position(position))));
             });
         }
@@ -99,6 +110,16 @@ impl Node {
 }
 
 impl Replicated {
+    /// Returns the messages that another node may deal to at-most-once groups.
+    fn forfeited(&self) -> Vec<Position> {
+        if self.replica.summary().keeper.holder().is_none_or(|keeper| keeper == self.view.own) {
+            return Vec::new();
+        }
+        let own = self.replica.next_dot().actor;
+        let shared = self.replica.messages().filter(|(at, dot)| *at < self.shared_below || dot.actor != own);
+        shared.map(|(at, _)| Position(at)).collect()
+    }
+
     /// Returns true if a node that stays has the messages up to a position.
     fn check_copies(&mut self, position: u64) -> bool {
         let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));

@@ -2,29 +2,25 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Weak, atomic::Ordering},
     task::Waker,
     time::Duration,
 };
 
 use primer_core::{
     commit::Refused,
-    message::{Message, NEVER_MS, Parts},
     queue::{Mode, Role},
 };
 use primer_mesh::{
-    limits::{PAGE_BYTES_MAX, TURN_MS},
+    limits::TURN_MS,
     queue::wire::{Message as _, Packet, Part},
     replica::View,
 };
-use tokio::sync::Semaphore;
 
 use super::{
+    outbox::Outbox,
     replicated::Replicated,
-    replicator::{REMOVED, Replicator, TOPIC, Work},
+    replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
     cluster::{Arrived, Cluster, CopySync, NodeId, Redundancy, Short},
@@ -41,10 +37,6 @@ const TICK_MS: u64 = 50;
 const ASLEEP_MS: u64 = 2_000;
 /// Time after such a pause in which the node connects again, and does not deal.
 const WAKING_MS: u64 = 1_000;
-/// Size of the unanswered packets for one node above which no messages are added: 4 MiB.
-const UNANSWERED_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of pages from the store in memory, for each node.
-const READS_MAX: usize = 64;
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
 /// Number of queues that get a turn before packets are read again.
@@ -63,61 +55,6 @@ impl Node {
     /// Starts the task, which ends with the cluster or with the last handle of the node.
     pub(crate) fn run_replication(&self, cluster: &Cluster) {
         tokio::spawn(Task::new(cluster).run(Arc::downgrade(&self.inner), Arc::clone(&self.inner.replicator)));
-    }
-}
-
-/// Packets for one node. No packet is dropped while the node is a member.
-#[derive(Debug)]
-struct Outbox {
-    reads: Arc<Semaphore>,
-    /// Encoded packets. Packets that are joined decode as one packet.
-    filling: Vec<u8>,
-    unsent: VecDeque<Message>,
-    unanswered_bytes: Arc<AtomicUsize>,
-}
-
-impl Default for Outbox {
-    fn default() -> Self {
-        Self {
-            reads: Arc::new(Semaphore::new(READS_MAX)),
-            filling: Vec::new(),
-            unsent: VecDeque::new(),
-            unanswered_bytes: Arc::default(),
-        }
-    }
-}
-
-impl Outbox {
-    fn add(&mut self, packet: &Packet) {
-        let before = self.filling.len();
-        let _a_vector_grows = packet.encode(&mut self.filling);
-        self.unanswered_bytes.fetch_add(self.filling.len() - before, Ordering::Relaxed);
-        if self.filling.len() >= PAGE_BYTES_MAX {
-            self.seal();
-        }
-    }
-
-    fn seal(&mut self) {
-        let payload = &std::mem::take(&mut self.filling);
-        if !payload.is_empty() {
-            self.unsent.push_back(Message::new(&Parts {
-                topic: TOPIC,
-                properties: &[],
-                payload,
-                expires_at_ms: NEVER_MS,
-            }));
-        }
-    }
-
-    fn send(&mut self, cluster: &Cluster, to: NodeId) {
-        self.seal();
-        while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
-            let (all, bytes) =
-                (Arc::clone(&self.unanswered_bytes), self.unsent.pop_front().map_or(0, |one| one.payload().len()));
-            answer.then(move |_| {
-                all.fetch_sub(bytes, Ordering::Relaxed);
-            });
-        }
     }
 }
 
@@ -179,6 +116,10 @@ impl Task {
             queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
         }
         Self::receive(inner, &packets);
+        for _ in 0..SLICE {
+            let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
+            inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
+        }
         self.due.extend(std::mem::take(&mut inner.replicator.work.lock().changed));
         for _ in 0..self.due.len().min(SLICE) {
             let Some(key) = self.due.pop_front() else { break };
@@ -187,7 +128,7 @@ impl Task {
         }
         inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
         self.cluster.answer(&packets.iter().filter_map(|one| Some((one.reply_to?, Ok(())))).collect::<Vec<_>>());
-        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to));
+        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send((&self.cluster, *to), &inner.replicator, now_ms));
     }
 
     /// Updates the view, and the local node's part in the views of the others.
@@ -212,6 +153,7 @@ impl Task {
         }
         if has_slept || last_ms.is_none() || replicator.view.read().as_deref() != Some(&view) {
             *replicator.view.write() = Some(Arc::new(view));
+            self.outboxes.values().for_each(Outbox::restart);
             self.due = inner.registry.all().iter().map(|queue| queue.key.0).collect();
         }
         if self.cluster.is_ready() && now_ms >= self.waking_until_ms {
@@ -260,20 +202,27 @@ impl Task {
             .as_ref()
             .filter(|_| is_synced)
             .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
-        let mut has_more = false;
+        let (mut has_more, end) = (false, state.machine.next_position().0);
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
             let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
-            let has_room = outbox.unanswered_bytes.load(Ordering::Relaxed) < UNANSWERED_BYTES_MAX;
-            is_waiting |= queue.send_copies(inner, &mut state, now_ms, (to, has_room, &outbox.reads), &mut part);
-            is_waiting |= state.send_deals(inner, now_ms, (to, has_room), &mut part);
+            let room = outbox.room(now_ms);
+            let has_copies = queue.send_copies(inner, &mut state, now_ms, (to, room, &outbox.reads), &mut part);
+            let has_rest = state.send_deals(inner, now_ms, (to, room), &mut part) || has_copies;
+            if has_rest && room == 0 {
+                outbox.line_up(queue.key.0);
+            }
+            is_waiting |= has_rest;
             has_more |= !part.copies.is_empty() || !part.deals.is_empty();
             if part != Part::default() {
                 let parts = vec![Part { queue: queue.name.to_string(), actor, exists: queue.is_known(), ..part }];
-                outbox.add(&Packet { from: self.cluster.node().0, parts });
+                outbox.add(now_ms, &Packet { from: self.cluster.node().0, parts });
             }
         }
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = has_more;
+            if replicated.view.nodes.len() > 1 {
+                replicated.shared_below = end;
+            }
             if replicated.replica.is_behind() {
                 self.behind.insert(queue.key.0);
                 is_waiting = true;

@@ -1,0 +1,87 @@
+//! Congestion window for bulk traffic to one node, controlled by delay as in LEDBAT (RFC 6817).
+//!
+//! TCP alone fills the buffers of a slow link. Heartbeats then come late, and each new connection repeats all
+//! unanswered bytes.
+
+use crate::limits::{CONGESTION_BYTES, CONGESTION_DELAY_MS, CONGESTION_IDLE_MS};
+
+/// Bytes on their way to a node, and their limit.
+#[derive(Debug, Default)]
+pub struct CongestionWindow {
+    /// Size above the minimum, in bytes.
+    growth: usize,
+    unanswered: usize,
+    /// Shortest round trip since the last restart.
+    base_ms: Option<u64>,
+    answered_ms: u64,
+    /// Last time at which half of the window was in use.
+    used_ms: Option<u64>,
+}
+
+impl CongestionWindow {
+    /// Returns the number of bytes that may be added. The last message may exceed the number.
+    pub fn room(&mut self, now_ms: u64) -> usize {
+        if self.unanswered == 0 && now_ms >= self.answered_ms + CONGESTION_IDLE_MS {
+            self.restart();
+        }
+        self.size().saturating_sub(self.unanswered)
+    }
+
+    /// Forgets the speed of the link.
+    pub const fn restart(&mut self) {
+        (self.growth, self.base_ms) = (0, None);
+    }
+
+    /// Records bytes that leave.
+    pub const fn add(&mut self, now_ms: u64, bytes: usize) {
+        self.unanswered += bytes;
+        if self.unanswered >= self.size() / 2 {
+            self.used_ms = Some(now_ms);
+        }
+    }
+
+    /// Records the answer to bytes that have left at `sent_ms`.
+    pub fn answer(&mut self, now_ms: u64, sent_ms: u64, bytes: usize) {
+        let trip_ms = now_ms.saturating_sub(sent_ms);
+        let base_ms = *self.base_ms.insert(self.base_ms.map_or(trip_ms, |base_ms| base_ms.min(trip_ms)));
+        (self.unanswered, self.answered_ms) = (self.unanswered.saturating_sub(bytes), now_ms);
+        if trip_ms > base_ms + CONGESTION_DELAY_MS {
+            self.growth = self.growth.saturating_sub(bytes / 2);
+        } else if self.used_ms >= Some(sent_ms) {
+            self.growth = (self.growth + bytes.min(self.size())).min(CONGESTION_BYTES.end - CONGESTION_BYTES.start);
+        }
+    }
+
+    const fn size(&self) -> usize {
+        CONGESTION_BYTES.start + self.growth
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    /// Regression: a fixed window of 1 MiB held heartbeats back for so long that a queue never crossed a slow link.
+    #[test]
+    fn a_link_is_used_well_and_heartbeats_wait_briefly() {
+        for (packet_ms, trip_ms) in [(60, 1), (8, 1), (8, 100), (1, 200)] {
+            let (mut window, mut flying, mut free_ms, mut arrived) =
+                (CongestionWindow::default(), VecDeque::new(), 0, 0);
+            for now_ms in 0..60_000 {
+                while let Some((sent_ms, _)) = flying.pop_front_if(|(_, at_ms)| *at_ms <= now_ms) {
+                    window.answer(now_ms, sent_ms, 1_000);
+                    arrived += 1;
+                }
+                while window.room(now_ms) > 0 {
+                    window.add(now_ms, 1_000);
+                    free_ms = now_ms.max(free_ms) + packet_ms;
+                    flying.push_back((now_ms, free_ms + trip_ms));
+                }
+                assert!(free_ms < now_ms + crate::limits::SILENT_MS, "{packet_ms}, {trip_ms}");
+            }
+            assert!(arrived * packet_ms > 45_000, "{packet_ms}, {trip_ms}: {arrived}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Packets about queues for one node. Queues take turns when the link is full.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_mesh::{
+    id::NodeId,
+    limits::PAGE_BYTES_MAX,
+    queue::wire::{Message as _, Packet},
+    window::CongestionWindow,
+};
+use tokio::{sync::Semaphore, time::Instant};
+
+use super::replicator::{Replicator, TOPIC};
+use crate::cluster::Cluster;
+
+/// Maximum number of pages from the store in memory, for each node.
+const READS_MAX: usize = 64;
+
+/// Packets for one node. No packet is dropped while the node is a member.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    pub(super) reads: Arc<Semaphore>,
+    /// Encoded packets. Packets that are joined decode as one packet.
+    filling: Vec<u8>,
+    unsent: VecDeque<Message>,
+    window: Arc<Mutex<CongestionWindow>>,
+    /// Keys of the queues waiting for room.
+    line: BTreeSet<u64>,
+    /// Key of the last queue taken from the line.
+    served: u64,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            filling: Vec::new(),
+            unsent: VecDeque::new(),
+            window: Arc::default(),
+            line: BTreeSet::new(),
+            served: 0,
+        }
+    }
+}
+
+impl Outbox {
+    pub(super) fn room(&self, now_ms: u64) -> usize {
+        self.window.lock().room(now_ms)
+    }
+
+    pub(super) fn restart(&self) {
+        self.window.lock().restart();
+    }
+
+    pub(super) fn line_up(&mut self, queue: u64) {
+        self.line.insert(queue);
+    }
+
+    /// Returns the next waiting queue, if there is room.
+    pub(super) fn next_in_line(&mut self, now_ms: u64) -> Option<u64> {
+        self.served = *self.line.range(self.served + 1..).chain(&self.line).next().filter(|_| self.room(now_ms) > 0)?;
+        self.line.take(&self.served)
+    }
+
+    pub(super) fn add(&mut self, now_ms: u64, packet: &Packet) {
+        let before = self.filling.len();
+        let _a_vector_grows = packet.encode(&mut self.filling);
+        self.window.lock().add(now_ms, self.filling.len() - before);
+        if self.filling.len() >= PAGE_BYTES_MAX {
+            self.seal();
+        }
+    }
+
+    pub(super) fn send(&mut self, (cluster, to): (&Cluster, NodeId), replicator: &Arc<Replicator>, now_ms: u64) {
+        self.seal();
+        while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
+            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.payload().len());
+            let (window, replicator, sent) = (Arc::clone(&self.window), Arc::clone(replicator), Instant::now());
+            answer.then(move |_| {
+                let mut window = window.lock();
+                if window.room(now_ms) == 0 {
+                    replicator.has_work.notify_one();
+                }
+                window.answer(now_ms + sent.elapsed().as_millis() as u64, now_ms, bytes);
+            });
+        }
+    }
+
+    fn seal(&mut self) {
+        let payload = &std::mem::take(&mut self.filling);
+        if !payload.is_empty() {
+            self.unsent.push_back(Message::new(&Parts {
+                topic: TOPIC,
+                properties: &[],
+                payload,
+                expires_at_ms: NEVER_MS,
+            }));
+        }
+    }
+}
