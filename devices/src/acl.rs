@@ -241,6 +241,15 @@ pub struct Acl {
     everybody: Rules,
     patterns: Vec<Pattern>,
     rules: usize,
+    denying: Vec<DenyingLine>,
+}
+
+/// Line with `deny`, for explanations.
+#[derive(Debug, Clone)]
+struct DenyingLine {
+    number: usize,
+    text: Box<str>,
+    user: Option<Box<str>>,
 }
 
 impl Acl {
@@ -266,6 +275,11 @@ impl Acl {
                 continue;
             }
             acl.read_line(text, &mut user).map_err(|why| wrong(text, why))?;
+            if let ("topic" | "pattern", rest) = cut(text)
+                && matches!(rule(rest), Ok((Access::Deny, _)))
+            {
+                acl.denying.push(DenyingLine { number: index + 1, text: text.into(), user: user.map(Box::from) });
+            }
         }
         Ok(acl)
     }
@@ -332,6 +346,18 @@ impl Acl {
     #[must_use]
     pub fn may_write(&self, client: Client<'_>, topic: &str) -> bool {
         self.may(client, Right::Write, topic)
+    }
+
+    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter.
+    #[must_use]
+    pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(usize, &str)> {
+        let denies = |line: &&DenyingLine| match (cut(&line.text).0, rule(cut(&line.text).1)) {
+            ("pattern", Ok((access, text))) => {
+                Pattern { access, text: text.into() }.deny(client).is_some_and(|it| filter::covers(&it, topic))
+            }
+            (_, rule) => line.user.as_deref() == client.username && rule.is_ok_and(|(_, it)| filter::covers(it, topic)),
+        };
+        self.denying.iter().find(denies).map(|line| (line.number, &*line.text))
     }
 
     /// Returns the number of rules.

@@ -11,6 +11,7 @@ mod data;
 mod dump;
 mod files_of_config;
 mod import;
+mod inspect;
 mod machine;
 mod passwd;
 mod probe;
@@ -59,6 +60,12 @@ enum Command {
     /// Check, inspect or compact a data directory. The broker must be stopped.
     #[command(subcommand)]
     Store(store::Store),
+    /// Show the clients, flows, queues and alarms of a running broker.
+    Top(Box<inspect::top::Top>),
+    /// Explain why a client does not get a message. Exits with 0 if the message would arrive.
+    Why(Box<inspect::why::Why>),
+    /// Print the packets from and to one client.
+    Trace(Box<inspect::trace::Trace>),
     /// Manage the queues of a running broker, and put or get messages.
     #[command(subcommand)]
     Queue(Box<queue::Queue>),
@@ -96,6 +103,9 @@ fn main() -> ExitCode {
         Command::Dump(arguments) => dump::dump(arguments),
         Command::Restore(arguments) => dump::restore(arguments),
         Command::Store(what) => store::run(what),
+        Command::Top(arguments) => control::unless_unread(inspect::top::run(&arguments)),
+        Command::Why(arguments) => control::unless_unread(inspect::why::run(&arguments)),
+        Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
         Command::Queue(what) => queue::run(*what),
         Command::Cluster(what) => cluster::run(*what),
         Command::Rules(what) => rules::run(*what),

@@ -81,7 +81,7 @@ fn chars(text: &str) -> usize {
     text.chars().count()
 }
 
-fn cut(text: &str, width: usize) -> String {
+pub(crate) fn cut(text: &str, width: usize) -> String {
     if chars(text) <= width {
         return text.to_owned();
     }

@@ -37,6 +37,7 @@ use crate::{
     },
     housekeeper,
     hub::{Hub, alarm},
+    inspect::commands::BrokerCommands,
     options::{Bind, DataOptions, Options},
     publish::{
         batch::{Batch, Publication, qos_of},
@@ -169,6 +170,7 @@ impl Broker {
         hub.plane.node.run()?;
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
+        hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub)));
         cluster::start(&hub);
         hub.plane.node.run_cluster();
         prepare(&hub.plane.node);

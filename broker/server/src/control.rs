@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use crate::{
     access::Identity,
     hub::Hub,
+    inspect::{incidents::Event, model::Kind},
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publish::batch::Publication,
     session::{SharedSession, direct::Direct},
@@ -65,15 +66,28 @@ pub(crate) fn take_in(
         return Ok(());
     };
     tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
-    let body = publication.payload.to_vec();
+    let (body, identity) = (publication.payload.to_vec(), identity.clone());
     tokio::spawn(async move {
         let answers = face::execute(&*commands, &body, CONTROL_RESPONSE_BYTES_MAX).await;
+        answers.iter().for_each(|answer| note_change(&hub, &identity, answer));
         if answering.direct.has_room().await {
             answering.send(&answers);
         }
         drop(permit);
     });
     Ok(())
+}
+
+/// Beginnings of the commands that change nothing.
+const READING: [&str; 9] = ["get", "list", "stat", "browse", "history", "trace", "heals", "ready", "why"];
+
+/// Records a successful change as an incident.
+fn note_change(hub: &Hub, identity: &Identity, answer: &Value) {
+    let Some(command) = answer["command"].as_str().filter(|_| answer.get("error").is_none()) else { return };
+    if !READING.iter().any(|word| command.starts_with(word)) {
+        let detail = format!("{command} {}", answer["data"]["name"].as_str().unwrap_or_default());
+        hub.note(&Event::of(Kind::Change, identity, command, &detail.trim_end()));
+    }
 }
 
 /// Destination of the answer.

@@ -69,6 +69,7 @@ async fn run(hub: Arc<Hub>) {
             batch.finish(&hub);
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
+            hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;
             dropped.tell(&hub, now);
             events::tell_repeats(&hub, batch.now_ms);
@@ -183,6 +184,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         let mut state = session.lock();
         state.machine.give_back();
         state.queue.give_back();
+        state.mark_age(now_ms);
         // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges
         // late would keep that memory.
         state.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));

@@ -27,6 +27,10 @@ use tokio::sync::{Notify, Semaphore};
 use crate::{
     access::{self, Authenticator, Decider, Identity},
     cluster::{replication::Replication, retained_notes::RetainedNotes},
+    inspect::{
+        incidents::{Event, Incidents},
+        watch::Watch,
+    },
     limits::CONTROL_TASKS_MAX,
     options::Options,
     publish::uncommitted::Uncommitted,
@@ -105,6 +109,8 @@ pub(crate) struct Hub {
     /// Secret for the salts of unknown users.
     pub(crate) secret: [u8; 32],
     pub(crate) denials: Denials,
+    pub(crate) incidents: Incidents,
+    pub(crate) watch: Watch,
     /// Connections by client identifier, for the log.
     pub(crate) arrivals: Repeats,
     /// Connections that were denied, by address, for the log.
@@ -149,6 +155,8 @@ impl Hub {
             hasher: foldhash::quality::RandomState::default(),
             secret,
             denials: Denials::default(),
+            incidents: Incidents::default(),
+            watch: Watch::default(),
             arrivals: Repeats::default(),
             turned_away: Repeats::default(),
             control_tasks: Arc::new(Semaphore::new(CONTROL_TASKS_MAX)),
@@ -176,6 +184,14 @@ impl Hub {
             Some(cluster) => Cow::Owned(cluster.name().replace(['/', '+', '#'], "_")),
             None => Cow::Borrowed(&self.options.node_name),
         }
+    }
+
+    /// Records an incident.
+    #[cold]
+    pub(crate) fn note(&self, event: &Event<'_>) {
+        let now_ms = self.plane.clock.now_ms();
+        self.incidents.note(now_ms, || self.plane.clock.unix_ms(), event);
+        self.watch.tell_event(now_ms, event);
     }
 
     /// Returns the result of opening the store.

@@ -12,6 +12,7 @@
 //! - `publish`: the path of a publish to its destinations, and of the acknowledgement back;
 //! - `control`: commands over MQTT;
 //! - `cluster`: connections to other nodes, and their messages;
+//! - `inspect`: overview, incidents, traces, and the way of a message to a client;
 //! - `sys`: counters, events and the `$SYS` tree.
 //!
 //! The `hub` holds the shared state. `docs/ARCHITECTURE.md` follows one publish.
@@ -27,6 +28,7 @@ mod front;
 mod heavy;
 mod housekeeper;
 mod hub;
+pub mod inspect;
 mod limits;
 pub mod options;
 mod publish;

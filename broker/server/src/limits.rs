@@ -252,3 +252,27 @@ pub(crate) const SCATTERED_RUNS_MIN: usize = 1_024;
 
 /// Maximum number of conflicts that the report of a partition names.
 pub(crate) const CONFLICTS_MAX: usize = 100;
+
+/// Maximum length of a name, a topic or a payload in incidents, samples and traces, in bytes.
+pub(crate) const SHOWN_BYTES_MAX: usize = 200;
+
+/// Number of remembered incidents of each kind, and of new incidents of a kind within a second.
+pub(crate) const INCIDENTS_MAX: usize = 1_024;
+
+/// Time for which sampling and traces go on after the last request, in milliseconds.
+pub(crate) const WATCH_LEASE_MS: u64 = 10_000;
+
+/// Number of samples a second. Below that rate every message is a sample.
+pub(crate) const SAMPLES_A_SECOND: u64 = 200;
+
+/// Time for which samples count, in milliseconds.
+pub(crate) const SAMPLE_WINDOW_MS: u64 = 5_000;
+
+/// Maximum number of traces at a time.
+pub(crate) const TRACES_MAX: usize = 16;
+
+/// Maximum number of lines of a trace, within a second and between two requests.
+pub(crate) const TRACE_LINES_MAX: usize = 1_000;
+
+/// Maximum number of filters or subscribers read under a lock for an operator.
+pub(crate) const LOOKS_MAX: usize = 1_000;

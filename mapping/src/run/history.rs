@@ -54,6 +54,10 @@ impl History {
         }
     }
 
+    pub(crate) fn last_of(&self, topic: &str) -> Option<Msg> {
+        self.messages.iter().rfind(|message| *message.content().topic == *topic).cloned()
+    }
+
     /// Returns the last messages, at most `messages_max`, oldest first.
     pub(crate) fn last(&self, messages_max: usize) -> Vec<Msg> {
         let skipped = self.messages.len().saturating_sub(messages_max);

@@ -18,6 +18,7 @@ use crate::{
     message::Msg,
     options::OnError,
     output::{Output, Verdict},
+    rule::How,
     ruleset::Ruleset,
     state::{RuleState, StateChange},
 };
@@ -77,6 +78,18 @@ impl Ingress for Gate {
         self.guards.is_any.load(Ordering::Acquire) && self.guards.current.read().ruleset.guards(topic)
     }
 
+    fn rules(&self, topic: &str) -> Vec<String> {
+        self.members(topic).iter().map(|member| member.id.to_string()).collect()
+    }
+
+    fn dry_run(&self, topic: &str) -> Vec<(bool, String)> {
+        let sentence = |member: &Arc<Member>| {
+            let ((passes, what), rule) = (self.try_last(member, topic), member.rule());
+            (passes, format!("the rule {} ({}, line {}) {what}", member.id, rule.file(), rule.line()))
+        };
+        self.members(topic).iter().map(sentence).collect()
+    }
+
     fn admit(&self, arriving: &Arriving<'_>) -> Admission {
         let guards = Arc::clone(&self.guards.current.read());
         let indexes = guards.ruleset.ingress_indexes(arriving.topic);
@@ -129,6 +142,37 @@ impl Ingress for Gate {
 }
 
 impl Gate {
+    fn members(&self, topic: &str) -> Vec<Arc<Member>> {
+        let guards = self.guards.current.read();
+        guards
+            .ruleset
+            .ingress_indexes(topic)
+            .into_iter()
+            .filter_map(|index| guards.members.get(index).cloned())
+            .collect()
+    }
+
+    fn try_last(&self, member: &Member, topic: &str) -> (bool, String) {
+        let (rule, now_ms) = (member.rule(), self.clock.now_ms());
+        let survives_failure = !matches!(rule.options().on_error, OnError::Refuse | OnError::Drop);
+        if member.breaker.is_on(now_ms) {
+            return (survives_failure, "rests, because it keeps running into its limits".to_owned());
+        }
+        let Some(message) = member.history.lock().last_of(topic) else {
+            return (true, "has seen no such message lately".to_owned());
+        };
+        let how = How { now_unix_ms: self.clock.unix_ms(), running_ms: member.running_ms(now_ms), is_traced: false };
+        let mut state = member.state.lock().clone();
+        let called = rule.call(&message, &mut state, how);
+        match (called.result, &*called.message.content().topic) {
+            (Err(failure), _) => (survives_failure, format!("fails on the last such message: {failure}")),
+            (Ok(Verdict::Ok), same) if same == topic => (true, "would pass the last such message".to_owned()),
+            (Ok(Verdict::Ok), other) => (false, format!("would rename the last such message to {other}")),
+            (Ok(Verdict::Refuse(_, why)), _) => (false, format!("would refuse the last such message: {why}")),
+            (Ok(_), _) => (false, "would drop the last such message".to_owned()),
+        }
+    }
+
     fn step(&self, member: &Arc<Member>, passing: &mut Passing) -> Step {
         let rule = member.rule();
         let stats = &member.stats;

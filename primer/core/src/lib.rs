@@ -17,6 +17,7 @@ pub mod message_bytes;
 pub mod pending;
 pub mod properties;
 pub mod queue;
+pub mod readable;
 pub mod retained_topics;
 pub mod text;
 pub mod topic;

@@ -17,6 +17,14 @@ macro_rules! reasons {
             /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
+            /// Returns the reason in words.
+            #[must_use]
+            pub const fn text(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $text,)*
+                }
+            }
+
             /// Returns the name in metrics and `$SYS` topics.
             #[must_use]
             pub const fn name(self) -> &'static str {

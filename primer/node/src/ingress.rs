@@ -94,4 +94,15 @@ pub trait Ingress: Send + Sync + std::fmt::Debug {
 
     /// Decides on a publish.
     fn admit(&self, arriving: &Arriving<'_>) -> Admission;
+
+    /// Returns the names of the rules for a topic, for people.
+    fn rules(&self, _topic: &str) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Tries each rule with its last message of a topic, without any effect. Returns a sentence for each rule, with
+    /// true if the message goes on under the same topic.
+    fn dry_run(&self, _topic: &str) -> Vec<(bool, String)> {
+        Vec::new()
+    }
 }

@@ -62,6 +62,15 @@ pub fn run(arguments: &[&str], input: &[u8]) -> Ran {
 }
 
 impl Ran {
+    /// Checks the exit code, and that standard output has all words.
+    #[track_caller]
+    pub fn printed(&self, code: i32, words: &[&str]) {
+        assert!(
+            self.code == Some(code) && words.iter().all(|word| self.stdout.contains(word)),
+            "no {words:?}: {self:?}"
+        );
+    }
+
     /// Returns the standard output of a successful run.
     ///
     /// # Panics

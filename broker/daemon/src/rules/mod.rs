@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Control channel for commands on rules.
-const CONTROL: Channel = Channel { name: "rules", about: "rules" };
+pub(crate) const CONTROL: Channel = Channel { name: "rules", about: "rules" };
 
 /// Commands of `primer rules`.
 #[derive(Debug, Subcommand)]

@@ -20,7 +20,7 @@ use primer_core::address::rule_topic;
 use primer_devices::{Acl, AclError, Client, PasswordFileError, Passwords, Reading, Scratch, limits::FILE_BYTES_MAX};
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
-use super::{Attempt, Authenticator, Decider, Identity, Open, Standing, is_its, is_sys};
+use super::{Action, Attempt, Authenticator, Decider, Identity, Open, Standing, is_its, is_sys};
 
 /// Options of a [`Guard`].
 #[derive(Debug, Clone, Default)]
@@ -260,6 +260,25 @@ impl Authenticator for Guard {
 }
 
 impl Decider for Guard {
+    fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
+        let present = self.now();
+        let file = present.acl.as_ref().zip(present.options.acl_file.as_deref());
+        let Some((acl, path)) = file.filter(|_| action == Action::Read || !is_sys(topic)) else {
+            return Open.explain(identity, topic, action);
+        };
+        let who = identity
+            .proven()
+            .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
+        match acl.denying_line(client(identity), rule_topic(topic)) {
+            Some((line, text)) => format!("{}, line {line}: {text}", path.display()),
+            None => format!(
+                "no line of {} lets {who} {} it",
+                path.display(),
+                if action == Action::Read { "read" } else { "write" }
+            ),
+        }
+    }
+
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
         let ask = |acl: &Acl| !is_sys(topic) && acl.may_write(client(identity), rule_topic(topic));
         self.by_acl(identity, ask).unwrap_or_else(|| Open.may_publish(identity, topic, qos, retain))

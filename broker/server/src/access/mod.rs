@@ -118,6 +118,15 @@ pub trait Authenticator: Send + Sync + 'static {
     fn offers_scram(&self) -> bool;
 }
 
+/// Use of a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Subscribing or receiving.
+    Read,
+    /// Publishing.
+    Write,
+}
+
 /// Decides which topics clients may use.
 pub trait Decider: Send + Sync + 'static {
     /// Returns true if `identity` may publish to `topic`.
@@ -132,6 +141,11 @@ pub trait Decider: Send + Sync + 'static {
 
     /// Returns true if `identity` may receive messages that are published to `topic`.
     fn may_read(&self, identity: &Identity, topic: &str) -> bool;
+
+    /// Returns the rule behind a denial, for an operator. `topic` can be a filter. May take some milliseconds.
+    fn explain(&self, _identity: &Identity, _topic: &str, _action: Action) -> String {
+        "the program's own rules deny it".to_owned()
+    }
 
     /// Returns false if every client may read every topic. The broker then skips all checks for reading.
     fn restricts_reading(&self) -> bool {
@@ -216,6 +230,15 @@ impl Authenticator for Users {
 pub struct Open;
 
 impl Decider for Open {
+    fn explain(&self, _: &Identity, topic: &str, _: Action) -> String {
+        if is_sys(topic) {
+            "only the broker publishes to $SYS"
+        } else {
+            "only programs on this machine may give commands"
+        }
+        .to_owned()
+    }
+
     fn may_publish(&self, identity: &Identity, topic: &str, _: QoS, _: bool) -> bool {
         if Address::of(topic) == Address::Control {
             return identity.is_local;

@@ -89,6 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.gate = Confirmation::all(self.gate.take().into_iter().chain(state.take_gate(&self.hub)));
             std::mem::take(&mut state.outbox)
         };
+        self.trace(&last);
         self.has_let_go = true;
         end::let_go(&self.hub, &self.session, ending.farewell, ending.session_expiry_s, || {
             events::disconnected(&self.hub, &self.identity, &ending);

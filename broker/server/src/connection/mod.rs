@@ -251,7 +251,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             taken += 1;
             std::mem::swap(&mut state.outbox, &mut self.writing);
             state.unwritten = self.writing.len();
+            state.traffic.bytes += self.writing.len() as u64;
             self.gate = state.take_gate(&self.hub);
+            drop(state);
+            self.trace(&self.writing);
+        }
+    }
+
+    /// Adds packets for the client to its traces.
+    #[inline]
+    fn trace(&self, bytes: &[u8]) {
+        if self.hub.watch.is_tracing() {
+            let rules = Rules { role: Role::Client, max_packet_size: u32::MAX, ..self.rules };
+            self.hub.watch.trace(self.hub.plane.clock.now_ms(), &self.identity.client_id, bytes, &rules);
         }
     }
 

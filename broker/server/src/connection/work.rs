@@ -87,6 +87,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let result = loop {
             let mut steps = recycle(STEPS.take());
             let parsed = self.parse(bytes.get(used..).unwrap_or_default(), &mut steps, &mut tally, batch.now_ms);
+            if hub.watch.is_on() {
+                let read = (bytes.get(used..used + parsed.used).unwrap_or_default(), &self.rules);
+                hub.watch.read(batch.now_ms, &self.identity.client_id, read, &steps);
+            }
             used += parsed.used;
             let mut result = self.carry_out(&mut batch, &steps);
             STEPS.set(recycle(steps));
@@ -121,7 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
-        let mut got_credit = false;
+        let (mut got_credit, publishes) = (false, tally.publishes);
         while steps.len() < BATCH_PACKETS_MAX {
             let rest = bytes.get(parsed.used..).unwrap_or_default();
             let (packet, len) = match codec::decode(rest, &self.rules) {
@@ -176,6 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.session.note_room(state);
         }
         state.account_aliases(&self.hub);
+        state.traffic.add_read(parsed.used, tally.publishes - publishes);
         if state.never_reads(&self.hub) && parsed.violation.is_none() {
             self.hub.counters.slow_closed.add(1);
             let detail = "the client causes answers and does not read them";

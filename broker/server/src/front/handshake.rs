@@ -27,6 +27,10 @@ use crate::{
         transport,
     },
     hub::Hub,
+    inspect::{
+        incidents::{CONNECT_REFUSED, Event},
+        model::Kind,
+    },
     limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
     session::{
         SharedSession,
@@ -101,7 +105,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
         match admitted {
             Ok(admitted) => standing = admitted,
             Err(reason) => {
-                return refuse(hub, stream, &request.terms, reason, "check the user name and the password").await;
+                return refuse(hub, stream, (&request, origin), reason, "check the user name and the password").await;
             }
         }
     } else {
@@ -113,14 +117,14 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             }
             Err(Refusal::Refused(reason, why)) => {
                 end_turn(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
-                return refuse(hub, stream, &request.terms, reason, why).await;
+                return refuse(hub, stream, (&request, origin), reason, why).await;
             }
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
     }
     let identity = match judge(hub, &mut request, origin, standing) {
         Ok(identity) => Arc::new(identity),
-        Err((reason, why)) => return refuse(hub, stream, &request.terms, reason, why).await,
+        Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
     };
     let opened = open(&front.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
     if let Ok(session) = &opened
@@ -131,7 +135,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
 
     match opened {
         Ok(session) => Ok(Admitted { session, identity, terms: request.terms, rest: buffer }),
-        Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request.terms, reason, why).await,
+        Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, (&request, origin), reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
             say_last(stream, &farewell).await?;
             Err(Refusal::Overtaken)
@@ -202,10 +206,17 @@ async fn open(
 async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(
     hub: &Hub,
     stream: &mut S,
-    terms: &Terms,
+    (request, origin): (&Request, &Origin),
     reason: ReasonCode,
     why: &'static str,
 ) -> Result<Admitted, Refusal> {
+    let terms = &request.terms;
+    hub.note(&Event::of(
+        Kind::Refusal,
+        &identity(request, origin, Standing::Claimed),
+        CONNECT_REFUSED,
+        &format!("{reason}: {why}"),
+    ));
     hub.counters.refused_connects.add(1);
     let mut bytes = Vec::new();
     let why = if terms.problem_information { why } else { "" };
@@ -299,6 +310,16 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         }
     };
     let refused = |reason, why| {
+        let detail = &format!("{reason}: {why}");
+        hub.note(&Event {
+            kind: Kind::Refusal,
+            client: connect.client_id,
+            identity: None,
+            topic: "",
+            reason: CONNECT_REFUSED,
+            detail,
+            count: 1,
+        });
         let mut bytes = Vec::new();
         let told = connect.properties.request_problem_information().unwrap_or(true);
         let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);

@@ -13,6 +13,7 @@ use primer_core::{address::Target, commit::Refused};
 
 use crate::{
     hub::Hub,
+    inspect::{incidents::Event, model::Kind},
     publish::{
         ack_collector::AckCollector,
         batch::{Batch, Publication, of_program},
@@ -51,7 +52,14 @@ pub(crate) fn commit(
                     refuse(hub, collector, Refused::QueueFull); // no destination has a message yet
                 } else {
                     if message.is_none() {
-                        hub.plane.drops.add(Reason::DroppedByRule, 1);
+                        let reason = Reason::DroppedByRule;
+                        hub.plane.drops.add(reason, 1);
+                        if let Some(by) = &batch.by {
+                            hub.note(&Event {
+                                topic: one.topic,
+                                ..Event::of(Kind::Drop, by, reason.name(), &reason.text())
+                            });
+                        }
                         collector.count(0, Delivered::Live); // the rule has handled the message
                     }
                     let goes_on = message.map(|message| (Product { queue: None, message }, delay));

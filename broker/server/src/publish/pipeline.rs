@@ -24,6 +24,7 @@ use crate::{
     access::{self, Identity},
     control,
     hub::{Hub, Later},
+    inspect::{incidents::Event, model::Kind},
     publish::{
         ack_collector::{AckCollector, Acks},
         batch::{Batch, Burst, Publication, expires_at_ms},
@@ -94,6 +95,7 @@ pub(crate) fn publish(
                 tell_denied(hub, batch.now_ms, identity, burst.first(), &"it may not write there");
             }
             if why == Refused::NotAuthorized && hub.drops_denied(burst.first().topic) && !is_v5(session) {
+                note_refusal(hub, identity, burst, why, burst.len());
                 return collector.close(hub, batch, burst); // the message is dropped
             }
             (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
@@ -130,11 +132,20 @@ pub(crate) fn publish(
             pass_on(hub, batch, &without_delay(&publications), &mut collector, Some(delay));
         }
     }
-    let why = collector.why.filter(|why| *why != Refused::NotAuthorized); // a denial is logged already
     collector.close(hub, batch, burst);
-    if let Some(why) = why.filter(|_| !is_v5(session)) {
-        tell_denied(hub, batch.now_ms, identity, burst.first(), &why); // before 5.0, the client gets no reason
+    if let Some(why) = collector.why {
+        note_refusal(hub, identity, burst, why, collector.refused);
+        // Before 5.0, the client gets no reason. A denial is logged already.
+        if why != Refused::NotAuthorized && !is_v5(session) {
+            tell_denied(hub, batch.now_ms, identity, burst.first(), &why);
+        }
     }
+}
+
+#[cold]
+fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
+    let (topic, count) = (burst.first().topic, count.clamp(1, burst.len()) as u64);
+    hub.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
 }
 
 /// Logs a refused publish in mosquitto's format, for tools that search for it.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::inspect::model::cut;
+
 /// Set of filters as the client wrote them, including share prefixes.
 #[derive(Debug, Default)]
 pub(crate) enum Filters {
@@ -63,6 +65,16 @@ impl Filters {
             Self::One(_) => 1,
             Self::Many(filters) => filters.len(),
         }
+    }
+
+    /// Returns the first filters, cut for people.
+    pub(crate) fn first(&self, count: usize) -> Vec<String> {
+        let mut first = Vec::new();
+        self.any(|filter| {
+            first.push(cut(filter).to_owned());
+            first.len() == count
+        });
+        first
     }
 
     /// Returns all filters.

@@ -50,6 +50,7 @@ use tokio::sync::Notify;
 use crate::{
     access::Identity,
     hub::Hub,
+    inspect::traffic::{Ages, Traffic},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     publish::batch::{Batch, Burst},
     schema::{self, Share},
@@ -152,6 +153,9 @@ pub(crate) struct SessionState {
     pub(crate) silence_ms_max: u32,
     charge: Charge,
     pub(crate) membership: Membership,
+    pub(crate) traffic: Traffic,
+    /// Age of the queue; `None` if the last sweep has found no message.
+    ages: Option<Box<Ages>>,
 }
 
 /// Entry of a subscription in the routing table.
@@ -214,6 +218,8 @@ impl SharedSession {
             silence_ms_max: 0,
             charge: Charge::default(),
             membership: Membership::default(),
+            traffic: Traffic::default(),
+            ages: None,
         };
         Self {
             key,
@@ -335,6 +341,20 @@ impl SessionState {
             self.account(hub);
             wakers.push(waker);
         }
+    }
+
+    /// Records the time for [`oldest_ms`](Self::oldest_ms).
+    pub(crate) fn mark_age(&mut self, now_ms: u64) {
+        if self.queue.is_empty() {
+            self.ages = None;
+        } else {
+            self.ages.get_or_insert_default().mark(now_ms, self.queue.floor().0, self.queue.next_position().0);
+        }
+    }
+
+    /// Returns a lower bound for the age of the oldest message, in milliseconds.
+    pub(crate) fn oldest_ms(&self, now_ms: u64) -> Option<u64> {
+        self.ages.as_ref()?.age_ms(now_ms, self.queue.floor().0)
     }
 
     /// Wakes the connection immediately.

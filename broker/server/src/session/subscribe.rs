@@ -14,6 +14,10 @@ use crate::{
     access::{Identity, Reading},
     cluster::sessions::rows::Rows,
     hub::Hub,
+    inspect::{
+        incidents::{Event, MAY_NOT_SUBSCRIBE},
+        model::Kind,
+    },
     limits::{FILTERS_PER_LOCK_MAX, LEVEL_BYTES, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX},
     schema::{self, Share},
     session::{
@@ -230,6 +234,10 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
             let (client, filter) = (identity.client_id.escape_debug(), whole.escape_debug());
             let now_ms = hub.plane.clock.now_ms();
             hub.denials.tell(now_ms, format_args!("SUBSCRIBE from {client} ('{filter}'): it may read nothing of it"));
+            hub.note(&Event {
+                topic: whole,
+                ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
+            });
             Some(hub.denial())
         }
         _ => None,

@@ -8,6 +8,10 @@ use serde_json::json;
 use crate::{
     access::Identity,
     hub::Hub,
+    inspect::{
+        incidents::{Event, TAKEN_OVER},
+        model::{Kind, cut},
+    },
     publish::{batch::Batch, pipeline},
     session::ending::{Ending, Farewell},
 };
@@ -15,6 +19,14 @@ use crate::{
 /// Reports that a client has its session.
 pub(crate) fn connected(hub: &Hub, identity: &Identity, terms: &Terms) {
     let Identity { client_id, username, peer, .. } = identity;
+    hub.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
+        let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
+        let (level, user) = (version.level(), cut(username.as_deref().unwrap_or_default()));
+        format!(
+            "from CONNECT {peer}, protocol {level}, user {user:?}, clean start {clean_start}, keep alive \
+             {keep_alive_s} s, session expiry {session_expiry_s} s"
+        )
+    });
     if hub.arrivals.count(&**client_id) {
         tracing::info!(
             "New client connected from {peer} as {} (p{}, c{}, k{}{}).",
@@ -48,10 +60,11 @@ pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
     let reason = match &ending.tell {
         None if ending.farewell == Farewell::Clean => "normal",
         None => "tcp_closed",
-        Some((ReasonCode::SESSION_TAKEN_OVER, _)) => "takenover",
+        Some((ReasonCode::SESSION_TAKEN_OVER, _)) => TAKEN_OVER,
         Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",
         Some((reason, _)) => reason.name(),
     };
+    hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
     let event = json!({
         "clientid": &**client_id,
         "username": username.as_deref(),

@@ -92,7 +92,7 @@ fn figures_of(hub: &Hub, refusal: Refused) -> String {
     }
 }
 
-fn daily_budget(hub: &Hub) -> u64 {
+pub(crate) fn daily_budget(hub: &Hub) -> u64 {
     hub.options.data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 

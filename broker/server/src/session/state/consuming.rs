@@ -54,6 +54,10 @@ pub(crate) struct Consuming {
 }
 
 impl Consuming {
+    pub(crate) fn filters(&self) -> impl Iterator<Item = Box<str>> {
+        self.subscriptions.iter().map(|one| one.whole.clone())
+    }
+
     /// Returns the QoS and the identifier of a subscription.
     pub(crate) fn get(&self, whole: &str) -> Option<(QoS, Option<u32>)> {
         self.subscriptions.iter().find(|known| *known.whole == *whole).map(|known| (known.qos, known.id))

@@ -38,10 +38,11 @@ impl SessionState {
         if self.connected.is_none() {
             // Figures and events of the broker itself do not count as lost messages.
             if !burst.first().topic.starts_with("$SYS/") {
-                self.count_drops(hub, Reason::Offline, which.len() as u64);
+                self.note_drops(hub, Reason::Offline, which.len() as u64, burst.first().topic);
             }
             return;
         }
+        self.traffic.sent = self.traffic.sent.wrapping_add(which.len() as u32);
         let all = which.len() == burst.len();
         if all && batch.is_shared && wish.ids.is_empty() && wish.retain == burst.first().shared_retain {
             let frame_bytes_max = batch.frames.frame_bytes_max(burst);
@@ -67,11 +68,11 @@ impl SessionState {
 
     fn send_one_now(&mut self, hub: &Hub, batch: &mut Batch<'_>, wish: &Wish<'_>, publication: &Publication<'_>) {
         if self.backlog() > PUMP_BYTES_MAX && self.has_no_memory(hub) {
-            self.count_drops(hub, Reason::MemoryFull, 1);
+            self.drop_unsent(hub, Reason::MemoryFull, publication);
             return;
         }
         if self.backlog() > hub.options.outbox_bytes_max {
-            self.count_drops(hub, Reason::SlowConsumer, 1);
+            self.drop_unsent(hub, Reason::SlowConsumer, publication);
             if hub.options.disconnect_slow_consumers && self.close.is_none() {
                 self.close = Some(ReasonCode::QUOTA_EXCEEDED);
                 hub.counters.slow_closed.add(1);
@@ -80,9 +81,15 @@ impl SessionState {
         }
         match self.machine.send_at_most_once(&publication.as_delivery(QoS::AtMostOnce, wish), &mut self.outbox) {
             Sent::Written => batch.count_sent(1, publication.payload.len()),
-            Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
-            Sent::Offline => self.count_drops(hub, Reason::Offline, 1),
+            Sent::TooLarge => self.drop_unsent(hub, Reason::TooLarge, publication),
+            Sent::Offline => self.drop_unsent(hub, Reason::Offline, publication),
         }
+    }
+
+    #[cold]
+    fn drop_unsent(&mut self, hub: &Hub, reason: Reason, publication: &Publication<'_>) {
+        self.traffic.sent = self.traffic.sent.wrapping_sub(1);
+        self.note_drops(hub, reason, 1, publication.topic);
     }
 
     /// Queues QoS 1 and 2 messages, and sends them immediately as far as the client's window allows.

@@ -15,6 +15,7 @@ use primer_mqtt::{
 use super::{SessionState, rights};
 use crate::{
     hub::Hub,
+    inspect::{incidents::Event, model::Kind},
     limits::PUMP_BYTES_MAX,
     session::{
         delivery::Queued,
@@ -48,6 +49,7 @@ impl SessionState {
         self.send_again(hub, now_ms, &mut tally);
         self.send_ready(hub, now_ms, &mut tally);
         hub.counters.publishes_sent.add(tally.messages);
+        self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages as u32);
         hub.counters.publish_bytes_sent.add(tally.bytes);
         self.count_dropped(hub);
     }
@@ -209,9 +211,26 @@ impl SessionState {
     /// Counts messages that this session has lost, for the node and for the session.
     pub(crate) fn count_drops(&self, hub: &Hub, reason: Reason, messages: u64) {
         if messages > 0 {
-            hub.plane.drops.add(reason, messages);
-            hub.session_drops.add(&self.client_id, reason, messages);
+            self.note_drops(hub, reason, messages, "");
         }
+    }
+
+    /// Does the same for at least one message. `topic` is empty if unknown.
+    #[cold]
+    pub(super) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
+        hub.plane.drops.add(reason, count);
+        hub.session_drops.add(&self.client_id, reason, count);
+        self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
+        let identity = self.connected.as_deref();
+        hub.note(&Event {
+            kind: Kind::Drop,
+            client: &self.client_id,
+            identity,
+            topic,
+            reason: reason.name(),
+            detail: &reason.text(),
+            count,
+        });
     }
 
     pub(crate) fn count_dropped(&mut self, hub: &Hub) {

@@ -1,0 +1,153 @@
+//! Pages of `primer top`, as text.
+
+use clap::ValueEnum;
+use primer_broker::inspect::model::{Finding, Flow, Overview};
+use serde_json::Value;
+
+use crate::{
+    table::{
+        Align::{Left, Right},
+        Table, plain,
+    },
+    units::{bytes, count, span},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Page {
+    Clients,
+    Flows,
+    Queues,
+    Rules,
+    Store,
+}
+
+impl Page {
+    /// Returns the page, beginning with a header. `stats` are the figures of the rules.
+    pub(super) fn text(self, all: &Overview, stats: &Value) -> String {
+        match self {
+            Self::Clients => clients(all),
+            Self::Flows => flows(all.flows.iter()),
+            Self::Queues => queues(all),
+            Self::Rules => rules(stats),
+            Self::Store => store(all),
+        }
+    }
+}
+
+pub(super) fn summary(all: &Overview) -> String {
+    let [connected, away, waiting, dropped] = [all.connected, all.away, all.waiting, all.dropped].map(count);
+    format!(
+        "{}, up {}, {connected} connected, {away} away\nin {}/s, out {}/s, {waiting} waiting, {dropped} dropped\n",
+        plain(&all.node),
+        span(all.uptime_ms),
+        rate(all.in_rate),
+        rate(all.out_rate)
+    )
+}
+
+pub(super) fn alarm(alarm: &Finding) -> String {
+    let arrow = if alarm.advice.is_empty() { "" } else { " -> " };
+    plain(&format!("! {}{arrow}{}", alarm.text, alarm.advice)) + "\n"
+}
+
+fn rate(rate: f64) -> String {
+    if (0.05..10.0).contains(&rate) { format!("{rate:.1}") } else { count(rate.round() as u64) }
+}
+
+fn time(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "-".to_owned(), span)
+}
+
+/// Returns a table with a column for each word of `header`. A leading `<` aligns a column to the left.
+fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [String; N]>) -> String {
+    let columns: Vec<_> =
+        header.split(' ').map(|name| name.strip_prefix('<').map_or((name, Right), |name| (name, Left))).collect();
+    let mut table = Table::new(&columns);
+    rows.for_each(|row| table.row(row.map(|cell| plain(&cell)).into()));
+    table.print(None)
+}
+
+fn clients(all: &Overview) -> String {
+    let rows = all.clients.iter().map(|row| {
+        [
+            crate::table::cut(&row.id, 32),
+            row.from.map_or_else(|| "away".to_owned(), |from| from.ip().to_string()),
+            rate(row.in_rate),
+            rate(row.out_rate),
+            bytes(row.byte_rate as u64),
+            count(row.waiting),
+            time(row.oldest_ms),
+            count(row.unacknowledged),
+            rate(row.drop_rate),
+            time(row.heard_ms_ago),
+        ]
+    });
+    table("<CLIENT <FROM IN/s OUT/s BYTES/s WAIT OLDEST UNACKED DROPS/s HEARD", rows)
+}
+
+fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
+    let rows = flows.map(|flow| {
+        let kinds = [("rule ", &flow.rules), ("queue ", &flow.queues), ("", &flow.subscribers)];
+        let to: Vec<_> =
+            kinds.iter().flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}{name}"))).collect();
+        let about = if flow.is_estimate { "~" } else { "" };
+        [
+            format!("{about}{}", rate(flow.rate)),
+            bytes(flow.byte_rate as u64),
+            flow.publishers.join(", "),
+            flow.topic.clone(),
+            if to.is_empty() { "nobody here".to_owned() } else { to.join(", ") },
+        ]
+    });
+    table("MSG/s BYTES/s <FROM <TOPIC <TO", rows)
+}
+
+fn queues(all: &Overview) -> String {
+    let rows = all.queues.iter().map(|row| {
+        [
+            format!("{}{}", row.name, if row.is_paused { " (paused)" } else { "" }),
+            count(row.messages),
+            time(row.oldest_ms),
+            rate(row.in_rate),
+            rate(row.out_rate),
+            count(row.consumers),
+            count(row.leased),
+            time(row.full_in_ms),
+        ]
+    });
+    table("<QUEUE MESSAGES OLDEST IN/s OUT/s CONSUMERS LEASED FULL-IN", rows)
+}
+
+fn rules(stats: &Value) -> String {
+    let rows = stats.get("rules").and_then(Value::as_object).into_iter().flatten().map(|(id, rule)| {
+        let figure = |path| count(rule.pointer(path).and_then(Value::as_u64).unwrap_or(0));
+        let state = if rule.get("is_resting") == Some(&Value::Bool(true)) { " (resting)" } else { "" };
+        [
+            format!("{id}{state}"),
+            figure("/waiting"),
+            figure("/stats/calls"),
+            figure("/stats/outputs"),
+            figure("/stats/dead"),
+        ]
+    });
+    table("<RULE WAIT CALLS OUTPUTS DEAD", rows)
+}
+
+fn store(all: &Overview) -> String {
+    let Some(store) = &all.store else {
+        return "Messages are in memory only: `primer serve --data DIR` stores them\n".to_owned();
+    };
+    let budget = if store.daily_budget_bytes == 0 { "-".to_owned() } else { bytes(store.daily_budget_bytes) };
+    let row = [
+        bytes(store.write_rate as u64),
+        bytes(store.payload_rate as u64),
+        rate(store.commit_rate),
+        bytes(store.written_today_bytes),
+        budget,
+        bytes(store.live_bytes),
+        bytes(store.file_bytes),
+        bytes(store.limit_bytes),
+    ];
+    let figures = table("WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT", [row].into_iter());
+    format!("{figures}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
+}

@@ -1,0 +1,245 @@
+//! `primer top`: keys and screen.
+
+use std::{collections::VecDeque, io::IsTerminal, process::ExitCode, time::Duration};
+
+use clap::{Args, ValueEnum};
+use primer_broker::inspect::model::Overview;
+use ratatui::{
+    DefaultTerminal, Frame,
+    crossterm::event::{self, KeyCode, KeyModifiers},
+    layout::{
+        Constraint::{Fill, Length},
+        Layout,
+    },
+    style::{Style, Stylize},
+    text::Text,
+    widgets::{List, ListState, Paragraph, Wrap},
+};
+use serde_json::{Value, json};
+
+use super::{
+    CHANNEL, ask,
+    pages::{self, Page},
+    trace::{self, Tracer},
+    why,
+};
+use crate::{
+    control::{Control, Target, print},
+    table::plain,
+};
+
+const SORTS: [&str; 6] = ["in", "out", "bytes", "wait", "drops", "name"];
+/// Longest pause between two screens.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of alarms on the screen.
+const ALARMS_MAX: usize = 4;
+/// Maximum number of lines of a trace on the screen.
+const LINES_MAX: usize = 200;
+
+/// Options of `primer top`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Top {
+    /// First page.
+    #[arg(value_enum, default_value = "clients")]
+    page: Page,
+    /// Order of the clients.
+    #[arg(long, value_parser = SORTS, default_value = "in")]
+    sort: String,
+    /// Show only the clients, flows and queues with the text in their names.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// Maximum number of rows, 1 to 1000.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    limit: u16,
+    /// Print the page and exit. The default with --json, and without a terminal.
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug)]
+enum Mode {
+    Table,
+    Filter,
+    /// Question before a client is disconnected.
+    Confirm(String),
+    /// Text shown until the next key.
+    Notice(String),
+    Trace(Tracer, VecDeque<String>),
+}
+
+struct Screen<'t> {
+    top: &'t Top,
+    control: Control,
+    rules: Option<Control>,
+    page: Page,
+    sort: &'t str,
+    filter: String,
+    mode: Mode,
+    is_paused: bool,
+    cursor: ListState,
+    overview: Overview,
+    stats: Value,
+}
+
+pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
+    let mut screen = Screen {
+        top,
+        control: Control::connect(&top.target, &CHANNEL)?,
+        rules: None,
+        page: top.page,
+        sort: &top.sort,
+        filter: top.filter.clone().unwrap_or_default(),
+        mode: Mode::Table,
+        is_paused: false,
+        cursor: ListState::default(),
+        overview: Overview::default(),
+        stats: Value::Null,
+    };
+    screen.refresh()?;
+    if top.once || top.target.json || !std::io::stdout().is_terminal() {
+        let all = &screen.overview;
+        let alarms: String = all.alarms.iter().map(pages::alarm).collect();
+        let data = if top.page == Page::Rules { screen.stats.clone() } else { json!(all) };
+        print(&top.target, &data, |_| {
+            format!("{}{alarms}\n{}", pages::summary(all), top.page.text(all, &screen.stats))
+        })?;
+    } else {
+        let shown = screen.show(&mut ratatui::try_init()?);
+        ratatui::restore();
+        shown?;
+    }
+    screen.rules.into_iter().chain([screen.control]).try_for_each(Control::end).map(|()| ExitCode::SUCCESS)
+}
+
+impl Screen<'_> {
+    fn show(&mut self, terminal: &mut DefaultTerminal) -> anyhow::Result<()> {
+        loop {
+            terminal.draw(|frame| self.draw(frame))?;
+            if event::poll(PAUSE)?
+                && let Some(key) = event::read()?.as_key_press_event()
+            {
+                let is_interrupt = (key.code, key.modifiers) == (KeyCode::Char('c'), KeyModifiers::CONTROL);
+                if is_interrupt || matches!((&self.mode, key.code), (Mode::Table, KeyCode::Char('q'))) {
+                    return Ok(());
+                }
+                self.mode = self.press(key.code).unwrap_or_else(|error| Mode::Notice(plain(&error.to_string())));
+            }
+            self.refresh()?;
+        }
+    }
+
+    fn refresh(&mut self) -> anyhow::Result<()> {
+        // Also during a pause, so that the connections stay alive.
+        let fields = json!({"sort": self.sort, "filter": self.filter, "limit": self.top.limit});
+        let overview: Overview = ask(&mut self.control, "getOverview", fields)?;
+        if self.page == Page::Rules && self.rules.is_none() {
+            self.rules = Some(Control::connect(&self.top.target, &crate::rules::CONTROL)?);
+        }
+        let stats = self.rules.as_mut().map(|rules| rules.ask("stats", &json!({}))).transpose()?.unwrap_or_default();
+        if let Mode::Trace(tracer, lines) = &mut self.mode {
+            lines.extend(tracer.poll(&mut self.control)?.iter().map(trace::line));
+            lines.drain(..lines.len().saturating_sub(LINES_MAX));
+        }
+        if !self.is_paused {
+            if let Some(id) = self.selected() {
+                self.cursor.select(overview.clients.iter().position(|row| row.id == id));
+            }
+            (self.overview, self.stats) = (overview, stats);
+        }
+        Ok(())
+    }
+
+    fn selected(&self) -> Option<String> {
+        self.overview
+            .clients
+            .get(self.cursor.selected().filter(|_| self.page == Page::Clients)?)
+            .map(|row| row.id.clone())
+    }
+
+    /// Carries out a key, and returns the next mode.
+    fn press(&mut self, key: KeyCode) -> anyhow::Result<Mode> {
+        Ok(match (&self.mode, key, self.selected()) {
+            (Mode::Filter, KeyCode::Char(letter), _) => {
+                self.filter.push(letter);
+                Mode::Filter
+            }
+            (Mode::Filter, KeyCode::Backspace, _) => {
+                self.filter.pop();
+                Mode::Filter
+            }
+            (Mode::Confirm(client), KeyCode::Char('y'), _) => {
+                self.control.ask("disconnect", &json!({"client": client})).map(|_| Mode::Table)?
+            }
+            (Mode::Table, KeyCode::Char('/'), _) => Mode::Filter,
+            (Mode::Table, KeyCode::Char('k'), Some(client)) => Mode::Confirm(client),
+            (Mode::Table, KeyCode::Char('t'), Some(client)) => Mode::Trace(Tracer::new(&client, None), VecDeque::new()),
+            (Mode::Table, KeyCode::Enter, Some(client)) => {
+                Mode::Notice(why::text(&client, None, &ask(&mut self.control, "why", json!({"client": client}))?))
+            }
+            (Mode::Table, key, _) => {
+                self.navigate(key);
+                Mode::Table
+            }
+            _ => Mode::Table,
+        })
+    }
+
+    fn navigate(&mut self, key: KeyCode) {
+        match key {
+            KeyCode::Down => self.cursor.select_next(),
+            KeyCode::Up => self.cursor.select_previous(),
+            KeyCode::Esc => self.filter.clear(),
+            KeyCode::Char('p') => self.is_paused = !self.is_paused,
+            KeyCode::Char('s') => {
+                self.sort = SORTS.into_iter().skip_while(|sort| *sort != self.sort).nth(1).unwrap_or(SORTS[0]);
+            }
+            KeyCode::Char(key) => {
+                if let Some((_, page)) = ('1'..).zip(Page::value_variants()).find(|(digit, _)| *digit == key) {
+                    (self.page, self.cursor) = (*page, ListState::default());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn draw(&mut self, frame: &mut Frame<'_>) {
+        let alarms = Text::from(self.overview.alarms.iter().take(ALARMS_MAX).map(pages::alarm).collect::<String>());
+        let heights = [Length(2), Length(alarms.height() as u16), Length(1), Fill(1), Length(2)];
+        let [first, second, head, body, last] = Layout::vertical(heights).areas(frame.area());
+        frame.render_widget(Text::from(pages::summary(&self.overview)).bold(), first);
+        frame.render_widget(alarms.red(), second);
+        frame.render_widget(Text::from(self.help()).reversed(), last);
+        match &self.mode {
+            Mode::Notice(text) => frame.render_widget(Paragraph::new(&**text).wrap(Wrap { trim: false }), body),
+            Mode::Trace(_, lines) => {
+                frame.render_widget(List::new(lines.iter().rev().take(body.height.into()).rev().cloned()), body);
+            }
+            Mode::Table | Mode::Filter | Mode::Confirm(_) => {
+                let text = self.page.text(&self.overview, &self.stats);
+                let mut lines = text.lines();
+                frame.render_widget(lines.next().unwrap_or_default().bold(), head);
+                frame.render_stateful_widget(
+                    List::new(lines).highlight_style(Style::new().reversed()),
+                    body,
+                    &mut self.cursor,
+                );
+            }
+        }
+    }
+
+    fn help(&self) -> String {
+        let (sort, filter, pause) = (self.sort, plain(&self.filter), if self.is_paused { "PAUSED" } else { "pause" });
+        match &self.mode {
+            Mode::Table => format!(
+                "1 clients  2 flows  3 queues  4 rules  5 store  p {pause}  q quit\n\
+                 Down select  Enter why  t trace  k disconnect  s sort: {sort}  / filter {filter}"
+            ),
+            Mode::Filter => format!("Filter: {filter}_"),
+            Mode::Confirm(client) => format!("Disconnect {}? y/n", plain(client)),
+            Mode::Notice(_) | Mode::Trace(..) => "Any key returns".to_owned(),
+        }
+    }
+}

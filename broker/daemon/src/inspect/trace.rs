@@ -1,0 +1,96 @@
+//! `primer trace`: the packets of a client, for a limited time.
+
+use std::{
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use primer_broker::inspect::model::Traced;
+use serde_json::json;
+
+use super::{CHANNEL, ask};
+use crate::{
+    control::{Control, Target, print},
+    table::plain,
+    units,
+};
+
+/// Pause between two requests for lines.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Options of `primer trace`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Trace {
+    /// Client identifier. The client may connect later.
+    client: String,
+    /// Duration: seconds, or 500ms, 5m.
+    #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
+    duration: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) fn run(trace: &Trace) -> anyhow::Result<ExitCode> {
+    let mut control = Control::connect(&trace.target, &CHANNEL)?;
+    Tracer::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
+    control.end().map(|()| ExitCode::SUCCESS)
+}
+
+/// Reader of a trace.
+#[derive(Debug)]
+pub(super) struct Tracer {
+    client: String,
+    topic: Option<String>,
+    number: Option<u64>,
+    similar: Vec<String>,
+}
+
+impl Tracer {
+    pub(super) fn new(client: &str, topic: Option<&str>) -> Self {
+        Self { client: client.to_owned(), topic: topic.map(str::to_owned), number: None, similar: Vec::new() }
+    }
+
+    /// Returns the new lines, each with its time in milliseconds since 1970.
+    pub(super) fn poll(&mut self, control: &mut Control) -> anyhow::Result<Vec<(u64, String)>> {
+        let fields = json!({"client": self.client, "topic": self.topic, "trace": self.number});
+        let Traced { trace, mut lines, left_out, similar } = ask(control, "trace", fields)?;
+        let mut remark = |text| lines.push((units::now_unix_ms(), text));
+        if self.number.replace(trace).is_none() {
+            remark(format!("     tracing {}", self.client));
+        }
+        if left_out > 0 {
+            remark(format!("     {left_out} lines left out"));
+        }
+        if !similar.is_empty() && similar != self.similar {
+            remark(format!("     nobody has published to the topic yet, but to {similar:?}"));
+            self.similar = similar;
+        }
+        Ok(lines)
+    }
+
+    pub(super) fn print(mut self, control: &mut Control, target: &Target, duration: Duration) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        loop {
+            for one in self.poll(control)? {
+                print(target, &json!({"unix_ms": one.0, "text": one.1}), |_| line(&one))?;
+            }
+            let Some(left) = duration.checked_sub(begun.elapsed()) else { return Ok(()) };
+            #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+            std::thread::sleep(left.min(PAUSE));
+        }
+    }
+}
+
+pub(super) fn line((unix_ms, text): &(u64, String)) -> String {
+    let second = unix_ms / 1_000;
+    format!(
+        "{:02}:{:02}:{:02}.{:03}Z {}\n",
+        second / 3_600 % 24,
+        second / 60 % 60,
+        second % 60,
+        unix_ms % 1_000,
+        plain(text)
+    )
+}

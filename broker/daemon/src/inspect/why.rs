@@ -1,0 +1,78 @@
+//! `primer why`: the answer in a sentence, then the steps and the last incidents.
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::Args;
+use primer_broker::inspect::model::{self, Severity};
+use serde_json::json;
+
+use super::{CHANNEL, ask, trace::Tracer};
+use crate::{
+    control::{Control, Target, print},
+    table::plain,
+    units,
+};
+
+/// Options of `primer why`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Why {
+    /// Client identifier.
+    client: String,
+    /// Topic of the missing message.
+    topic: Option<String>,
+    /// Then follow the messages of the topic from their publishers to the client.
+    #[arg(long, requires = "topic")]
+    follow: bool,
+    /// Duration of --follow: seconds, or 500ms, 5m.
+    #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
+    duration: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
+    let (mut control, topic) = (Control::connect(&why.target, &CHANNEL)?, why.topic.as_deref());
+    let answer: model::Why = ask(&mut control, "why", json!({"client": why.client, "topic": topic}))?;
+    print(&why.target, &json!(answer), |_| text(&why.client, topic, &answer))?;
+    if why.follow {
+        Tracer::new(&why.client, topic).print(&mut control, &why.target, why.duration)?;
+    }
+    control.end()?;
+    Ok(if answer.arrives { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) fn text(client: &str, topic: Option<&str>, why: &model::Why) -> String {
+    let what = topic.unwrap_or("messages");
+    let sentence = match why.steps.iter().max_by_key(|step| step.severity).map(|step| (step.severity, &step.text)) {
+        Some((Severity::Fault, text)) => format!("{client} does not get {what}: {text}"),
+        Some((Severity::Warning, text)) => format!("{client} can miss {what}: {text}"),
+        _ => format!("{client} would get {what}"),
+    };
+    let mut lines = vec![sentence, String::new()];
+    for step in &why.steps {
+        let mark = match step.severity {
+            Severity::Fine => "ok",
+            Severity::Warning => "note",
+            Severity::Fault => "STOP",
+        };
+        lines.push(format!("  {mark:4}  {}", step.text));
+        lines.extend((!step.advice.is_empty()).then(|| format!("        -> {}", step.advice)));
+    }
+    if !why.drops.is_empty() || !why.incidents.is_empty() {
+        lines.push(String::new());
+    }
+    lines
+        .extend(why.drops.iter().map(|(reason, count)| format!("  dropped so far: {} {reason}", units::count(*count))));
+    for one in &why.incidents {
+        let who = format!("{} {}", one.client, one.topic);
+        lines.push(format!(
+            "  {} ago, {}x {}: {}",
+            units::age(Some(one.unix_ms)),
+            one.count,
+            who.trim_end(),
+            one.detail
+        ));
+    }
+    lines.iter().map(|line| plain(line) + "\n").collect()
+}

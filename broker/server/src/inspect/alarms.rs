@@ -1,0 +1,125 @@
+//! Present troubles of a broker, each as a sentence with its cause and a remedy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use primer::{drops::Reason, face::name::DEAD};
+use primer_core::readable::span;
+
+use super::{
+    incidents::{Entry, TAKEN_OVER},
+    model::{
+        Finding, Kind, Overview, QueueRow,
+        Severity::{Fault, Warning},
+    },
+    packets::list,
+};
+use crate::{hub::Hub, sys};
+
+/// Time for which an incident counts as present, in milliseconds.
+pub(super) const RECENT_MS: u64 = 60_000;
+/// Number of recent take-overs that point to two devices. A device that reconnects causes a single take-over.
+const TAKE_OVERS_MIN: u64 = 3;
+/// Time to the high watermark below which a growing queue is an alarm, in milliseconds.
+const FULL_SOON_MS: u64 = 3_600_000;
+/// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
+const STALLED_MS: u64 = 60_000;
+/// Maximum number of alarms.
+const ALARMS_MAX: usize = 50;
+
+pub(super) fn all(hub: &Hub, overview: &Overview) -> Vec<Finding> {
+    let mut all = Vec::from_iter(
+        sys::store::alarm(hub).map(|text| Finding::new(Fault, "store", format!("the store: {text}"), "")),
+    );
+    let (used, limit) = (hub.plane.budget.used(), hub.plane.budget.limit());
+    if used > limit / 10 * 9 {
+        let text = format!("{} of {} MiB of memory are used", used >> 20, limit >> 20);
+        all.push(Finding::new(
+            Warning,
+            "memory",
+            text,
+            "empty the longest queues and sessions, or raise --memory-limit",
+        ));
+    }
+    for peer in
+        hub.plane.node.cluster().into_iter().flat_map(|cluster| cluster.peers()).filter(|peer| !peer.is_steady())
+    {
+        all.push(Finding::new(
+            Warning,
+            "node",
+            format!("the node {} does not answer", peer.member.name),
+            "see `primer cluster status`",
+        ));
+    }
+    all.extend(overview.queues.iter().filter_map(of_queue));
+    let mut recent = hub.incidents.last(usize::MAX, |one| overview.uptime_ms < one.at_ms + RECENT_MS);
+    all.extend(of_losses(&recent));
+    recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
+    all.extend(
+        recent.chunk_by(|a, b| a.incident.client == b.incident.client).filter_map(|same| two_devices(same.iter())),
+    );
+    all.sort_by_key(|one| std::cmp::Reverse(one.severity));
+    all.truncate(ALARMS_MAX);
+    all
+}
+
+fn of_queue(queue: &QueueRow) -> Option<Finding> {
+    let QueueRow { name, messages, consumers, leased, .. } = queue;
+    if name.starts_with(DEAD) {
+        let (text, advice) =
+            (format!("dead letters in {name}: {messages}"), format!("see `primer queue browse '{name}'`"));
+        return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, advice));
+    }
+    let (cause, advice) = match consumers {
+        _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),
+        0 => ("it has no consumer".to_owned(), "start a consumer"),
+        _ => (
+            format!("its consumers hold {leased} messages, and finish {:.0} a second", queue.out_rate),
+            "add consumers, or find the slow group with `primer queue groups`",
+        ),
+    };
+    let (severity, kind, state) = match queue.full_in_ms {
+        Some(0) => (Fault, "queue_full", "is full".to_owned()),
+        Some(left_ms @ ..FULL_SOON_MS) if messages > leased => {
+            (Warning, "queue_fills", format!("is full in {}", span(left_ms)))
+        }
+        _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {
+            (Warning, "queue_stalls", "stalls".to_owned())
+        }
+        _ => return None,
+    };
+    Some(Finding::new(severity, kind, format!("the queue {name} {state}: {cause}"), advice))
+}
+
+/// Returns an alarm for each reason of recent drops and refusals. Drops that a client or a rule asks for are left out.
+fn of_losses(recent: &[Entry]) -> Vec<Finding> {
+    let is_wanted =
+        |reason: &str| [Reason::Offline, Reason::Expired, Reason::DroppedByRule].iter().any(|one| one.name() == reason);
+    let mut reasons: BTreeMap<_, (u64, BTreeSet<&str>, &str)> = BTreeMap::new();
+    for one in recent.iter().map(|one| &one.incident).filter(|one| one.kind <= Kind::Refusal && !is_wanted(&one.reason))
+    {
+        let (count, clients, _) = reasons.entry((one.kind, &*one.reason)).or_insert((0, BTreeSet::new(), &one.detail));
+        *count += one.count;
+        clients.insert(&one.client);
+    }
+    let alarm = |((kind, reason), (count, clients, detail)): ((Kind, &str), (u64, BTreeSet<&str>, &str))| {
+        let (severity, what) = if kind == Kind::Drop { (Fault, "dropped for") } else { (Warning, "refused from") };
+        let text = format!(
+            "{count} {what} {} in the last minute: {detail}",
+            list(clients.iter().map(|one| (*one).to_owned()))
+        );
+        Finding::new(severity, reason, text, "see `primer why CLIENT`")
+    };
+    reasons.into_iter().map(alarm).collect()
+}
+
+/// Returns an alarm if the recent incidents of one client identifier point to two devices.
+pub(super) fn two_devices<'e>(recent: impl Iterator<Item = &'e Entry>) -> Option<Finding> {
+    let ended: Vec<_> = recent.map(|one| &one.incident).filter(|one| one.reason == TAKEN_OVER).collect();
+    let (client, count) = (&ended.first()?.client, ended.iter().map(|one| one.count).sum::<u64>());
+    let from =
+        list(ended.iter().filter_map(|one| Some(one.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter());
+    let text =
+        format!("two devices seem to call themselves {client}: {count} take-overs in the last minute, from {from}");
+    (count >= TAKE_OVERS_MIN)
+        .then(|| Finding::new(Fault, "two_devices", text, "give each device a client identifier of its own"))
+}

@@ -1,0 +1,149 @@
+//! Last drops, refusals, endings and changes, so that an operator can ask afterwards.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    fmt::Display,
+    hash::BuildHasher,
+    net::SocketAddr,
+};
+
+use parking_lot::Mutex;
+
+use super::model::{Incident, Kind, cut};
+use crate::{
+    access::{Action, Identity},
+    limits::{INCIDENTS_MAX, SHOWN_BYTES_MAX},
+};
+
+/// Reason of a denied PUBLISH.
+pub(crate) const MAY_NOT_WRITE: &str = "not_authorized";
+/// Reason of a denied SUBSCRIBE.
+pub(crate) const MAY_NOT_SUBSCRIBE: &str = "subscribe_denied";
+/// Reason of a refused CONNECT.
+pub(crate) const CONNECT_REFUSED: &str = "connect_refused";
+/// Reason of an ending by a later connection with the same client identifier.
+pub(crate) const TAKEN_OVER: &str = "takenover";
+
+/// Incident at the moment of its event. Nothing is copied for a repetition.
+#[derive(Clone, Copy)]
+pub(crate) struct Event<'e> {
+    pub(crate) kind: Kind,
+    pub(crate) client: &'e str,
+    pub(crate) identity: Option<&'e Identity>,
+    pub(crate) topic: &'e str,
+    pub(crate) reason: &'e str,
+    pub(crate) detail: &'e dyn Display,
+    pub(crate) count: u64,
+}
+
+impl<'e> Event<'e> {
+    pub(crate) fn of(kind: Kind, identity: &'e Identity, reason: &'e str, detail: &'e dyn Display) -> Self {
+        Self { kind, client: &identity.client_id, identity: Some(identity), topic: "", reason, detail, count: 1 }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(super) incident: Incident,
+    /// Time by the node's clock, which no operator sets.
+    pub(super) at_ms: u64,
+    /// Client and action of a denial, to find the rule later.
+    pub(super) denied: Option<Box<(Identity, Action)>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Incidents {
+    rings: [Mutex<Ring>; 4],
+    hasher: foldhash::fast::RandomState,
+}
+
+#[derive(Debug, Default)]
+struct Ring {
+    entries: VecDeque<Entry>,
+    second: u64,
+    /// Order of the present second's entries, by the hash of client and reason.
+    fresh: HashMap<u64, usize, foldhash::fast::RandomState>,
+}
+
+impl Incidents {
+    /// Records an event, or counts it as a repetition. Each change is an incident of its own.
+    pub(crate) fn note(&self, now_ms: u64, unix_ms: impl FnOnce() -> u64, event: &Event<'_>) {
+        let Event { kind, client, identity, topic, reason, detail, count } = *event;
+        let ring = &mut *self.rings[kind as usize].lock();
+        if now_ms / 1_000 > ring.second {
+            ring.second = now_ms / 1_000;
+            ring.fresh.clear();
+        }
+        let from = identity.map(|one| one.peer);
+        let key = self.hasher.hash_one((
+            cut(client),
+            reason,
+            from.as_ref().map(SocketAddr::ip),
+            (kind == Kind::Change).then_some(ring.fresh.len()),
+        ));
+        if let Some(at) = ring.fresh.get(&key) {
+            let first = ring.entries.len() - ring.fresh.len();
+            ring.entries[first + at].incident.count += count;
+            return;
+        }
+        if ring.fresh.len() == INCIDENTS_MAX {
+            return;
+        }
+        if ring.entries.len() == INCIDENTS_MAX {
+            ring.entries.pop_front();
+        }
+        ring.fresh.insert(key, ring.fresh.len());
+        let action = match reason {
+            MAY_NOT_WRITE => Some(Action::Write),
+            MAY_NOT_SUBSCRIBE => Some(Action::Read),
+            _ => None,
+        };
+        let denied = action.zip(identity).filter(|(_, one)| one.names_len().max(topic.len()) <= SHOWN_BYTES_MAX);
+        let user = identity.and_then(|one| Some(cut(one.username.as_deref()?).to_owned()));
+        let [client, topic, reason, detail] =
+            [client, topic, reason, &detail.to_string()].map(|text| cut(text).to_owned());
+        let incident = Incident { unix_ms: unix_ms(), kind, client, user, from, topic, reason, detail, count };
+        ring.entries.push_back(Entry {
+            incident,
+            at_ms: now_ms,
+            denied: denied.map(|(action, one)| Box::new((one.clone(), action))),
+        });
+    }
+
+    /// Returns the last entries of each kind for which `is_wanted` returns true, newest first.
+    pub(super) fn last(&self, each_max: usize, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+        let mut all: Vec<Entry> = Vec::new();
+        for ring in &self.rings {
+            all.extend(ring.lock().entries.iter().rev().filter(|one| is_wanted(one)).take(each_max).cloned());
+        }
+        all.sort_by_key(|one| std::cmp::Reverse(one.at_ms));
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn note(incidents: &Incidents, now_ms: u64, kind: Kind, client: &str) {
+        incidents.note(
+            now_ms,
+            || now_ms,
+            &Event { kind, client, identity: None, topic: "t", reason: "r", detail: &"", count: 2 },
+        );
+    }
+
+    #[test]
+    fn a_storm_is_bounded_and_leaves_other_kinds_alone() {
+        let incidents = Incidents::default();
+        note(&incidents, 0, Kind::Refusal, &"é".repeat(30_000));
+        (0..9_000).for_each(|number| note(&incidents, number / 3, Kind::Drop, &number.to_string()));
+        for (now_ms, client) in [(5_000, "a"), (5_001, "b"), (5_999, "a"), (6_000, "a")] {
+            note(&incidents, now_ms, Kind::Drop, client);
+        }
+        let all: Vec<Incident> = incidents.last(usize::MAX, |_| true).into_iter().map(|one| one.incident).collect();
+        assert_eq!(all.len(), INCIDENTS_MAX + 1);
+        assert_eq!(all[INCIDENTS_MAX].client.len(), SHOWN_BYTES_MAX);
+        assert!(all.iter().take(3).map(|one| (&*one.client, one.count)).eq([("a", 2), ("b", 2), ("a", 4)]));
+    }
+}

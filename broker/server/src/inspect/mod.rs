@@ -1,0 +1,14 @@
+//! Looking into a running broker (docs/decisions/0043). [`model`] has the answers of `$CONTROL/broker/v1`.
+//!
+//! Connections write to `incidents`, `traffic` and `watch`. The other modules run only when an operator asks.
+
+mod alarms;
+pub(crate) mod commands;
+mod flows;
+pub(crate) mod incidents;
+pub mod model;
+mod overview;
+pub(crate) mod packets;
+pub(crate) mod traffic;
+pub(crate) mod watch;
+mod why;

@@ -1,0 +1,259 @@
+//! Answers of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are cut.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+/// State of a broker.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// Name of the node.
+    pub node: String,
+    /// Time since the start.
+    pub uptime_ms: u64,
+    /// Present troubles, worst first.
+    pub alarms: Vec<Finding>,
+    /// Sessions with a connection to the node.
+    pub connected: u64,
+    /// Other sessions.
+    pub away: u64,
+    /// Messages from clients.
+    pub in_rate: f64,
+    /// Messages to clients.
+    pub out_rate: f64,
+    /// Messages in sessions and queues.
+    pub waiting: u64,
+    /// Messages dropped or refused since the start.
+    pub dropped: u64,
+    /// First clients in the requested order.
+    pub clients: Vec<ClientRow>,
+    /// Busiest flows.
+    pub flows: Vec<Flow>,
+    /// Longest queues.
+    pub queues: Vec<QueueRow>,
+    /// Figures of the store; missing for a broker in memory.
+    pub store: Option<StoreRow>,
+}
+
+/// Session with its client.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientRow {
+    /// Client identifier.
+    pub id: String,
+    /// User name of the last connection.
+    pub user: Option<String>,
+    /// Address of the client; missing without a connection to the node.
+    pub from: Option<SocketAddr>,
+    /// Messages from the client.
+    pub in_rate: f64,
+    /// Messages to the client.
+    pub out_rate: f64,
+    /// Bytes in both directions.
+    pub byte_rate: f64,
+    /// Messages for the client dropped or refused.
+    pub drop_rate: f64,
+    /// Messages in the session, sent or not.
+    pub waiting: u64,
+    /// Lower bound for the age of the oldest message.
+    pub oldest_ms: Option<u64>,
+    /// Sent messages without an acknowledgement.
+    pub unacknowledged: u64,
+    /// Time since the last packet of a connected client.
+    pub heard_ms_ago: Option<u64>,
+}
+
+/// Similar topics with the same destinations.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Flow {
+    /// Client identifiers. Similar identifiers are joined, as in `plc-* (40)`.
+    pub publishers: Vec<String>,
+    /// Topics, with `+` for differing levels.
+    pub topic: String,
+    /// Rules of stage `ingress`. Rules of stage `group` appear as queues.
+    pub rules: Vec<String>,
+    /// Queues.
+    pub queues: Vec<String>,
+    /// Subscribers and share groups at the node.
+    pub subscribers: Vec<String>,
+    /// True if a destination writes the messages to the disk.
+    pub is_stored: bool,
+    /// Messages.
+    pub rate: f64,
+    /// Bytes of payloads.
+    pub byte_rate: f64,
+    /// True if the rates come from samples.
+    pub is_estimate: bool,
+}
+
+/// Queue.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueRow {
+    /// Name.
+    pub name: String,
+    /// Messages in the queue.
+    pub messages: u64,
+    /// Age of the oldest message, if known.
+    pub oldest_ms: Option<u64>,
+    /// Consumers of all groups.
+    pub consumers: u64,
+    /// Messages at consumers.
+    pub leased: u64,
+    /// New messages.
+    pub in_rate: f64,
+    /// Acknowledged messages.
+    pub out_rate: f64,
+    /// Time until the high watermark at the present growth; 0 for a queue that refuses messages.
+    pub full_in_ms: Option<u64>,
+    /// True while deliveries are paused.
+    pub is_paused: bool,
+}
+
+/// Store.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreRow {
+    /// Bytes written since midnight UTC, or since the start.
+    pub written_today_bytes: u64,
+    /// Daily write budget; 0 for none.
+    pub daily_budget_bytes: u64,
+    /// Bytes written.
+    pub write_rate: f64,
+    /// Bytes of payloads among the written bytes.
+    pub payload_rate: f64,
+    /// Commits.
+    pub commit_rate: f64,
+    /// Bytes of live records.
+    pub live_bytes: u64,
+    /// Size of all files.
+    pub file_bytes: u64,
+    /// Disk limit.
+    pub limit_bytes: u64,
+}
+
+/// Order of clients. Figures descend.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sort {
+    /// Messages from the client.
+    #[default]
+    In,
+    /// Messages to the client.
+    Out,
+    /// Bytes.
+    Bytes,
+    /// Waiting messages.
+    Wait,
+    /// Dropped messages.
+    Drops,
+    /// Client identifier.
+    Name,
+}
+
+/// Weight of a finding.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Nothing is wrong.
+    #[default]
+    Fine,
+    /// Messages can be late or missing.
+    Warning,
+    /// Messages do not arrive.
+    Fault,
+}
+
+/// Alarm, or step on the way of a message.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding {
+    /// Weight.
+    pub severity: Severity,
+    /// Stable name of the check, for scripts.
+    pub name: String,
+    /// The finding as a sentence.
+    pub text: String,
+    /// Remedy; empty if there is nothing to do.
+    pub advice: String,
+}
+
+/// Way of a message to a client.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Why {
+    /// True if no step is a fault.
+    pub arrives: bool,
+    /// Steps up to the first fault.
+    pub steps: Vec<Finding>,
+    /// Dropped messages of the session, by reason.
+    pub drops: BTreeMap<String, u64>,
+    /// Last incidents of the client or the topic, newest first.
+    pub incidents: Vec<Incident>,
+}
+
+/// Kind of an incident.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// A message for the client was dropped, or a rule has dropped a message of the client.
+    #[default]
+    Drop,
+    /// A CONNECT, PUBLISH or SUBSCRIBE of the client was refused or denied.
+    Refusal,
+    /// A connection of the client has ended.
+    Ending,
+    /// The client has changed something by a command.
+    Change,
+}
+
+/// Equal events of a client within a second.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Incident {
+    /// Time of the first event, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Kind.
+    pub kind: Kind,
+    /// Client identifier.
+    pub client: String,
+    /// User name.
+    pub user: Option<String>,
+    /// Address of the client.
+    pub from: Option<SocketAddr>,
+    /// Topic or filter of the first event; empty if unknown.
+    pub topic: String,
+    /// Stable name of the reason.
+    pub reason: String,
+    /// The reason in words.
+    pub detail: String,
+    /// Number of events.
+    pub count: u64,
+}
+
+/// New lines of a trace.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traced {
+    /// Number of the trace, for the next request.
+    pub trace: u64,
+    /// Lines, each with the time in milliseconds since 1970.
+    pub lines: Vec<(u64, String)>,
+    /// Number of lines beyond the limit.
+    pub left_out: u64,
+    /// Topics in use and similar to the followed topic, until a message of the topic arrives.
+    pub similar: Vec<String>,
+}
+
+impl Finding {
+    pub(super) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into() }
+    }
+}
+
+/// Cuts a text of a client to a length for people.
+pub(crate) fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(crate::limits::SHOWN_BYTES_MAX)]
+}

@@ -1,0 +1,222 @@
+//! Overview of a broker: rates from two walks over sessions and queues, computed once for all viewers.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use primer::{
+    face::{SubscriberKey, unix_ms_of},
+    info::QueueInfo,
+    journal::Figures,
+};
+use tokio::{sync::Mutex, task::yield_now, time::sleep};
+
+use super::{
+    alarms, flows,
+    model::{ClientRow, Overview, QueueRow, Sort, StoreRow, cut},
+    traffic::Traffic,
+};
+use crate::{
+    hub::Hub,
+    limits::{SWEEP_SLICE, WATCH_LEASE_MS},
+    session::SharedSession,
+};
+
+/// Shortest pause between two walks.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Longest pause between two walks.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Pause as a multiple of the duration of a walk, which then takes half a percent of a core.
+const PAUSE_FACTOR: u32 = 200;
+
+/// Last walk, while there are viewers.
+#[derive(Debug, Default)]
+pub(super) struct Observer(Arc<Mutex<Option<Walk>>>);
+
+#[derive(Debug, Default)]
+struct Walk {
+    at_ms: u64,
+    next_ms: u64,
+    publishes: [u64; 2],
+    sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
+    queues: HashMap<Arc<str>, QueueInfo>,
+    store: Option<Figures>,
+    overview: Arc<Overview>,
+}
+
+impl Observer {
+    /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
+    pub(super) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
+        let (mut last, clock) = (self.0.lock().await, hub.plane.clock.clone());
+        hub.watch.samples(clock.now_ms());
+        let before = match last.take() {
+            Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&last.insert(walk).overview),
+            Some(walk) => walk,
+            None => {
+                let first = Walk::after(&Walk::default(), hub).await;
+                sleep(PAUSE_MIN).await;
+                first
+            }
+        };
+        let walk = last.insert(Walk::after(&before, hub).await);
+        let (shared, at_ms, end) = (Arc::clone(&self.0), walk.at_ms, clock.instant(walk.next_ms + WATCH_LEASE_MS));
+        tokio::spawn(async move {
+            tokio::time::sleep_until(end.into()).await;
+            shared.lock().await.take_if(|walk| walk.at_ms == at_ms);
+        });
+        Arc::clone(&walk.overview)
+    }
+}
+
+impl Walk {
+    async fn after(before: &Self, hub: &Hub) -> Self {
+        let (begun, at_ms) = (Instant::now(), hub.plane.clock.now_ms());
+        let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
+        let publishes = [hub.counters.publishes_received.get(), hub.counters.publishes_sent.get()];
+        let mut walk =
+            Self { at_ms, publishes, store: hub.plane.journal().map(|one| one.store().figures()), ..Self::default() };
+        let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
+        let store = walk.store.zip(before.store).map(|(now, before)| store_row(hub, &now, &before, seconds));
+        let mut all = Overview {
+            node: hub.node_name().into_owned(),
+            uptime_ms: at_ms,
+            in_rate,
+            out_rate,
+            store,
+            dropped: hub.plane.drops.total(),
+            ..Overview::default()
+        };
+        let mut idle = Duration::ZERO;
+        for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
+            for session in sessions {
+                let (row, traffic) = client_row(
+                    session,
+                    at_ms,
+                    &before.sessions.get(&session.key).cloned().unwrap_or_default(),
+                    seconds,
+                );
+                walk.sessions.insert(session.key, traffic);
+                all.clients.push(row);
+            }
+            idle += let_others_run().await;
+        }
+        for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
+            for info in queues.iter().map(primer::Queue::info) {
+                all.queues.push(queue_row(hub, &info, before.queues.get(&info.name).unwrap_or(&info), seconds));
+                walk.queues.insert(Arc::clone(&info.name), info);
+            }
+            idle += let_others_run().await;
+        }
+        all.connected = all.clients.iter().filter(|row| row.from.is_some()).count() as u64;
+        all.away = all.clients.len() as u64 - all.connected;
+        all.waiting = all.clients.iter().map(|row| row.waiting).chain(all.queues.iter().map(|row| row.messages)).sum();
+        all.flows = flows::all(hub).await;
+        all.alarms = alarms::all(hub, &all);
+        let pause = (begun.elapsed().saturating_sub(idle) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
+    }
+}
+
+async fn let_others_run() -> Duration {
+    let begun = Instant::now();
+    yield_now().await;
+    begun.elapsed()
+}
+
+fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, seconds: f64) -> (ClientRow, Traffic<u32>) {
+    let state = session.lock();
+    let (traffic, from) = (state.traffic.snapshot(), state.connected.as_ref().map(|identity| identity.peer));
+    let row = ClientRow {
+        id: cut(&session.client_id).to_owned(),
+        user: state.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
+        from,
+        in_rate: (traffic.received - before.received) as f64 / seconds,
+        out_rate: f64::from(traffic.sent.wrapping_sub(before.sent)) / seconds,
+        byte_rate: (traffic.bytes - before.bytes) as f64 / seconds,
+        drop_rate: f64::from(traffic.dropped.wrapping_sub(before.dropped)) / seconds,
+        waiting: state.queue.len() as u64,
+        oldest_ms: state.oldest_ms(now_ms),
+        unacknowledged: state.machine.in_flight() as u64,
+        heard_ms_ago: from.map(|_| now_ms.saturating_sub(session.heard_at_ms())),
+    };
+    (row, traffic)
+}
+
+fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
+    let limits = [
+        (now.messages, before.messages, now.definition.messages_max),
+        (now.bytes, before.bytes, now.definition.bytes_max),
+    ];
+    let time_left = |(now, before, max): (usize, usize, usize)| {
+        (now > before || now >= max).then(|| {
+            (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
+        })
+    };
+    let is_over = now.counts.refused + now.counts.trimmed > before.counts.refused + before.counts.trimmed;
+    QueueRow {
+        name: now.name.to_string(),
+        messages: now.messages as u64,
+        oldest_ms: now.oldest.map(|at| hub.plane.clock.unix_ms().saturating_sub(unix_ms_of(at))),
+        consumers: now.groups.iter().map(|group| group.figures.consumers as u64).sum(),
+        leased: now.groups.iter().map(|group| group.figures.leased as u64).sum(),
+        in_rate: now.counts.pushed.saturating_sub(before.counts.pushed) as f64 / seconds,
+        out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
+        full_in_ms: limits.into_iter().filter_map(time_left).chain(is_over.then_some(0)).min(),
+        is_paused: now.is_paused,
+    }
+}
+
+fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {
+    let rate = |of: fn(&Figures) -> u64| (of(now) - of(before)) as f64 / seconds;
+    StoreRow {
+        written_today_bytes: now.written_today_bytes,
+        daily_budget_bytes: crate::sys::store::daily_budget(hub),
+        write_rate: rate(|one| one.written_bytes),
+        payload_rate: rate(|one| one.payload_bytes),
+        commit_rate: rate(|one| one.commits),
+        live_bytes: now.live_bytes,
+        file_bytes: now.file_bytes,
+        limit_bytes: now.budget_bytes,
+    }
+}
+
+/// Returns the overview with the first rows whose names contain `filter`.
+pub(super) fn page(all: &Overview, sort: Sort, filter: &str, limit: usize) -> Overview {
+    let figure = |row: &ClientRow| match sort {
+        Sort::In => row.in_rate,
+        Sort::Out => row.out_rate,
+        Sort::Bytes => row.byte_rate,
+        Sort::Wait => row.waiting as f64,
+        Sort::Drops => row.drop_rate,
+        Sort::Name => 0.0,
+    };
+    let clients = all.clients.iter().filter(|row| row.id.contains(filter));
+    let flows =
+        all.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(|name| name.contains(filter)));
+    let queues = all.queues.iter().filter(|row| row.name.contains(filter));
+    Overview {
+        clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
+        flows: flows.take(limit).cloned().collect(),
+        queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
+        node: all.node.clone(),
+        alarms: all.alarms.clone(),
+        store: all.store.clone(),
+        ..*all
+    }
+}
+
+fn first<'r, T: Clone + 'r>(
+    rows: impl Iterator<Item = &'r T>,
+    limit: usize,
+    order: impl Fn(&&T, &&T) -> std::cmp::Ordering,
+) -> Vec<T> {
+    let mut rows: Vec<&T> = rows.collect();
+    if rows.len() > limit {
+        rows.select_nth_unstable_by(limit, &order);
+        rows.truncate(limit);
+    }
+    rows.sort_unstable_by(order);
+    rows.into_iter().cloned().collect()
+}
