@@ -304,7 +304,7 @@ async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<
 }
 
 fn remembered(member: &Member, room: usize) -> Result<Value, String> {
-    let all = member.table.entries(""); // up to date also while another node runs the rule
+    let all = member.entries();
     let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
     let (mut entries, mut bytes, mut left_out) = (Map::new(), SPARE, 0_usize);
     for (key, value) in &all {

@@ -1,6 +1,9 @@
 //! Data of a rule for all versions of its script: state, counters and last messages.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
@@ -74,6 +77,15 @@ impl Member {
             *self.state.lock() = state;
         }
         has_changed
+    }
+
+    /// Returns the latest state: from the table if another node has run the rule, and otherwise from memory, where a
+    /// call counts before its commit.
+    pub(crate) fn entries(&self) -> Vec<(String, Vec<u8>)> {
+        if self.read_at.load(std::sync::atomic::Ordering::Relaxed) != self.table.foreign_changes() {
+            return self.table.entries("");
+        }
+        self.state.lock().entries().map(|(key, value)| (key.to_owned(), value.to_vec())).collect()
     }
 
     /// Returns the current version of the rule.
@@ -163,7 +175,8 @@ impl Member {
     /// Clears the state of the rule. Returns the number of removed entries.
     pub(crate) fn forget(&self) -> usize {
         let mut state = self.state.lock();
-        let keys: Vec<String> = self.table.entries("").into_iter().map(|(key, _)| key).collect();
+        let stored = self.table.entries("").into_iter().map(|(key, _)| key);
+        let keys: BTreeSet<String> = stored.chain(state.entries().map(|(key, _)| key.to_owned())).collect();
         state.clear();
         for key in &keys {
             if let Err(error) = self.table.set(key, None) {
