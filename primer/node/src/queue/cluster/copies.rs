@@ -81,7 +81,9 @@ impl SharedQueue {
         (to, mut room, reads): (NodeId, usize, &Arc<Semaphore>),
         part: &mut Part,
     ) -> bool {
-        let Some(Replicated { replica, peers, withheld, .. }) = state.replicated.as_deref_mut() else { return false };
+        let Some(Replicated { replica, peers, withheld, sent_below, .. }) = state.replicated.as_deref_mut() else {
+            return false;
+        };
         let (peer, mut waiting) = (peers.entry(to).or_default(), None);
         part.finished_ids = std::mem::take(&mut peer.finished_ids);
         part.update = replica.poll(now_ms, to, |position, dot| {
@@ -100,6 +102,7 @@ impl SharedQueue {
             };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
+            *sent_below = (position + 1).max(*sent_below);
             room = room.saturating_sub(bytes);
             Lookup::Sent(bytes)
         });

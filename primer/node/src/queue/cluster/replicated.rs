@@ -59,8 +59,8 @@ pub(crate) struct Replicated {
     pub(super) warn_at_ms: u64,
     /// Messages below the position were at a staying node at the last check.
     pub(super) handed_over_below: u64,
-    /// Messages below the position may be at other nodes.
-    pub(super) shared_below: u64,
+    /// Position after the last message sent to any node.
+    pub(super) sent_below: u64,
     /// Earliest time for the next write of the summary.
     pub(super) store_at_ms: u64,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
@@ -114,7 +114,7 @@ impl Replicated {
             last_home: None,
             warn_at_ms: 0,
             handed_over_below: 0,
-            shared_below: 0,
+            sent_below: 0,
             store_at_ms: 0,
             has_lost: false,
             unsynced: None,

@@ -116,7 +116,7 @@ impl Replicated {
             return Vec::new();
         }
         let own = self.replica.next_dot().actor;
-        let shared = self.replica.messages().filter(|(at, dot)| *at < self.shared_below || dot.actor != own);
+        let shared = self.replica.messages().filter(|(at, dot)| *at < self.sent_below || dot.actor != own);
         shared.map(|(at, _)| Position(at)).collect()
     }
 

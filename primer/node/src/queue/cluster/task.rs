@@ -202,7 +202,7 @@ impl Task {
             .as_ref()
             .filter(|_| is_synced)
             .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
-        let (mut has_more, end) = (false, state.machine.next_position().0);
+        let mut has_more = false;
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
             let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
             let room = outbox.room(now_ms);
@@ -220,9 +220,6 @@ impl Task {
         }
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = has_more;
-            if replicated.view.nodes.len() > 1 {
-                replicated.shared_below = end;
-            }
             if replicated.replica.is_behind() {
                 self.behind.insert(queue.key.0);
                 is_waiting = true;
