@@ -107,7 +107,7 @@ impl Launch {
     #[track_caller]
     pub fn try_start(self) -> Result<Broker, String> {
         let is_alone = matches!(self.kind, Kind::Mosquitto) || self.args.iter().any(|arg| arg == "--join");
-        if is_alone || !twin::is_wanted() {
+        if is_alone || !twin::has_twins() {
             return self.try_start_one();
         }
         let [first, second] = twin::arguments().map(|arguments| {

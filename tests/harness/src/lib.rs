@@ -34,6 +34,7 @@ pub use broker::{Broker, Launch};
 pub use client::{Client, Refused};
 pub use primer_scratch::ScratchDir;
 pub use raw::{Raw, Received};
+pub use twin::has_twins;
 pub use wire::{Packet, Prop, Publish, Version};
 
 /// Time limit for expected events. The limit is generous because CI has two cores and runs tests in parallel.

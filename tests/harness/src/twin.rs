@@ -24,7 +24,8 @@ fn twins() -> MutexGuard<'static, Option<HashMap<u16, Twin>>> {
 }
 
 /// Returns true if brokers get a second node.
-pub(crate) fn is_wanted() -> bool {
+#[must_use]
+pub fn has_twins() -> bool {
     std::env::var_os("PRIMER_TEST_TWIN").is_some()
 }
 

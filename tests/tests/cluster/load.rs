@@ -13,7 +13,7 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Raw, Received, TIMEOUT,
+    Broker, Client, Raw, Received, TIMEOUT,
     wire::{self, Ack, Packet, Publish, Version},
 };
 
@@ -21,6 +21,9 @@ use crate::fixture::{Cluster, DATA, apply, await_ready, eventually, json, resume
 
 /// Number of the publisher, and of its message.
 type Number = (usize, u64);
+
+/// Number of the publisher in wills.
+const WILLS: usize = 99;
 
 /// Subscribers by client identifier, with filter and QoS. The first word of the identifier names the tally.
 const SUBSCRIBERS: [(&str, &str, u8); 9] = [
@@ -148,7 +151,23 @@ impl Run {
         eventually("publishes are acknowledged", || lock(&self.acknowledged).len() >= enough);
     }
 
-    fn fail(&self, node: &mut Broker, kind: usize) {
+    /// Connects a client that does not come back. Its will counts like an acknowledged message.
+    ///
+    /// Regression: a node that woke up claimed such a client back, and published the will a second time.
+    fn doomed(&self, node: &Broker, fault: usize) -> Client {
+        let will = wire::Will::new("n/will", format!("{WILLS} {fault}").as_bytes()).qos(2);
+        let mut client = Client::v5_with(node.addr(), &format!("doomed {fault}"), |connect| {
+            connect.session_expiry(fault as u32 % 2 * 3600).will(will)
+        });
+        client.ping();
+        for all in [&self.sent, &self.acknowledged] {
+            lock(all).insert((WILLS, fault as u64));
+        }
+        client
+    }
+
+    fn fail(&self, node: &mut Broker, fault: usize) {
+        let (doomed, kind) = (self.doomed(node, fault), fault % 5);
         let mut alive = lock(&self.alive);
         match kind {
             0 | 1 => node.pause(),
@@ -157,6 +176,7 @@ impl Run {
         }
         alive.retain(|other| *other != node.addr());
         drop(alive);
+        drop(doomed);
         self.await_messages();
         match kind {
             1 => thread::sleep(Duration::from_secs(3)),
@@ -211,7 +231,7 @@ fn run(count: usize) {
         }
         for fault in 0..faults {
             run.await_messages();
-            run.fail(&mut cluster.nodes[fault % count], fault % 5);
+            run.fail(&mut cluster.nodes[fault % count], fault);
             for node in &cluster.nodes {
                 let connected = || json(node, &["cluster", "status"]).to_string().matches("\"connected\"").count();
                 eventually("the cluster is whole", || connected() == count - 1);

@@ -250,13 +250,15 @@ impl Replication {
         now_ms < self.times.lock().awake_since_ms + LOST_MS
     }
 
+    /// Returns true for a short time after a pause of the process.
+    pub(crate) fn is_waking(&self, now_ms: u64) -> bool {
+        let times = self.times.lock();
+        now_ms < times.waking_until_ms || times.has_slept(now_ms)
+    }
+
     /// After a pause of the process, waits until the other nodes have had the time to say what they have taken over.
     pub(crate) async fn awake(&self, clock: &Clock) {
-        let is_waking = |now_ms| {
-            let times = self.times.lock();
-            now_ms < times.waking_until_ms || times.has_slept(now_ms)
-        };
-        while is_waking(clock.now_ms()) {
+        while self.is_waking(clock.now_ms()) {
             Box::pin(tokio::time::sleep(REPLICA_TURN)).await; // boxed, because every connection has this future
         }
     }

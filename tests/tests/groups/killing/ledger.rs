@@ -131,7 +131,10 @@ impl Ledger {
                     ));
                 }
             }
-            faults.extend(order(&inner.groups["keys"].came));
+            // In a cluster, a publish without an acknowledgement can come late, from its copy at the other node.
+            let mut came = inner.groups["keys"].came.clone();
+            came.retain(|key| !primer_harness::has_twins() || inner.acknowledged.contains_key(key));
+            faults.extend(order(&came));
             let plain: Vec<&Key> = inner
                 .acknowledged
                 .keys()
