@@ -7,6 +7,9 @@
 #
 # In a container nobody is "this machine", so it listens on all addresses; say who may come in:
 #   docker run ... -v ./passwords:/passwords:ro -e PRIMER_ACCESS__PASSWORD_FILE=/passwords primer
+#
+# The dashboard and the metrics, with a sign-in link in `docker logs`:
+#   docker run ... -p 127.0.0.1:18083:18083 -e PRIMER_HTTP__BIND=:18083 primer
 FROM scratch
 COPY primer /primer
 # Any number will do; /data belongs to it when the volume is new.

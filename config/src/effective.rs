@@ -125,6 +125,10 @@ impl Effective {
         if let Some(Value::Path(path)) = self.value(name) { Some(path.clone()) } else { None }
     }
 
+    pub(crate) fn texts(&self, name: &str) -> &[String] {
+        if let Some(Value::Texts(texts)) = self.value(name) { texts } else { &[] }
+    }
+
     pub(crate) fn addresses(&self, name: &str) -> &[Address] {
         if let Some(Value::Addresses(addresses)) = self.value(name) { addresses } else { &[] }
     }

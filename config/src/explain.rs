@@ -39,6 +39,8 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
     let ending: Vec<_> = settings.effective.entries().filter(|(whole, _)| whole.ends_with(&end)).collect();
     match ending.as_slice() {
         [] => None,
+        // A bare `certfile` means that of a listener.
+        [_] if ["certfile", "keyfile"].contains(&name) => None,
         [(whole, entry)] => Some(about(settings, whole, entry)),
         _ => Some(lines(settings, |key, _| key.ends_with(&end))),
     }

@@ -58,6 +58,8 @@ pub enum Kind {
     Origins,
     /// Topic filters.
     Filters,
+    /// User names.
+    Names,
     /// Names or addresses of machines, each with or without a port.
     Hosts,
     /// The secret of a cluster.
@@ -119,6 +121,7 @@ impl Kind {
             Self::Networks => every(given, &list, network).map(Value::Networks),
             Self::Origins => every(given, &list, origin).map(Value::Texts),
             Self::Filters => every(given, &list, filter).map(Value::Texts),
+            Self::Names => every(given, &list, |name| Some(name.to_owned())).map(Value::Texts),
             Self::Hosts => every(given, &list, host).map(Value::Texts),
             Self::Secret => text(given).filter(|text| cluster::Secret::new(text).is_ok()).map(secret),
             Self::Join => text(given).filter(|text| text.parse::<cluster::Invitation>().is_ok()).map(secret),
@@ -168,6 +171,7 @@ impl Kind {
             Self::Networks => "a list of addresses and networks: [\"192.0.2.1\", \"10.0.0.0/8\"]".to_owned(),
             Self::Origins => "a list of origins: [\"https://example.org\"]".to_owned(),
             Self::Filters => "a list of topic filters: [\"telemetry/#\"]".to_owned(),
+            Self::Names => "a list of user names: [\"alice\"]".to_owned(),
             Self::Hosts => {
                 "a list of machines, each with or without a port: [\"10.0.0.5\", \"gate-2:7883\"]".to_owned()
             }
@@ -204,7 +208,13 @@ impl Kind {
     const fn is_list(&self) -> bool {
         matches!(
             self,
-            Self::Addresses | Self::Networks | Self::Origins | Self::Filters | Self::Hosts | Self::Certificates
+            Self::Addresses
+                | Self::Networks
+                | Self::Origins
+                | Self::Filters
+                | Self::Names
+                | Self::Hosts
+                | Self::Certificates
         )
     }
 

@@ -134,7 +134,17 @@ mod tests {
             .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line))
             .map(|line| format!("{line}\n"))
             .collect();
-        let names = ["passwords", "acl", "server.crt", "server.key", "ca.crt", "revoked.crl", "other.crt", "other.key"];
+        let names = [
+            "passwords",
+            "acl",
+            "api-keys",
+            "server.crt",
+            "server.key",
+            "ca.crt",
+            "revoked.crl",
+            "other.crt",
+            "other.key",
+        ];
         let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
         let machine = machine.file("primer.toml", &uncommented);
         let settings = machine.load(&Flags::default()).unwrap();

@@ -579,7 +579,7 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
         ("persistence_location", &["is storage.directory here\n", "storage.directory is not set"]),
         ("port", &["listeners.tcp.default.bind = "]),
         ("receive_maximum", &["mqtt.receive_maximum = 65535\n", "reload"]),
-        ("enabled", &["listeners.tcp.default.enabled = true\n"]),
+        ("enabled", &["listeners.tcp.default.enabled = true", "http.enabled = true"]),
     ] {
         let text = explain::key(&settings, word).unwrap_or_else(|| panic!("{word} is not found"));
         assert!(texts.iter().all(|wanted| text.contains(wanted)), "{word}: {text}");

@@ -1,12 +1,16 @@
 //! Immutable set of all rules of a node. The files are compiled together and refused together. A new set replaces the
 //! old set as a whole.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use primer_core::trie::Trie;
 use rhai::Position;
 
 use crate::{
+    edges::Destination,
     host::Host,
     load_error::{LoadError, LoadErrors},
     message::Stage,
@@ -20,6 +24,8 @@ pub struct Ruleset {
     rules: Vec<Arc<Rule>>,
     /// Topic filters of the rules of stage `ingress`, with their indexes in `rules`.
     ingress: Trie<u32, ()>,
+    /// Literal destinations by rule.
+    pub(crate) destinations: BTreeMap<String, BTreeSet<Destination>>,
     warnings: Vec<LoadError>,
 }
 
@@ -46,6 +52,7 @@ impl Ruleset {
             return Err(LoadErrors(errors));
         }
         let warnings = overlaps(&compiled);
+        let destinations = compiled.iter().map(|(_, one)| (one.rule.id().to_owned(), one.places.clone())).collect();
         let rules: Vec<Arc<Rule>> = compiled.into_iter().map(|(_, compiled)| Arc::new(compiled.rule)).collect();
         let mut ingress = Trie::new();
         for (index, rule) in rules.iter().enumerate() {
@@ -56,7 +63,7 @@ impl Ruleset {
                 })?;
             }
         }
-        Ok(Self { rules, ingress, warnings })
+        Ok(Self { rules, ingress, destinations, warnings })
     }
 
     /// Returns all rules, ordered by file and line.

@@ -41,6 +41,10 @@ pub(crate) struct Stats {
     pub(crate) taken_bytes: AtomicU64,
     pub(crate) live_records: AtomicU64,
     latency: [AtomicU64; BUCKETS],
+    commit_us: AtomicU64,
+    busy_seconds: AtomicU64,
+    /// End of the second that began with a commit, in the milliseconds of the store.
+    busy_until_ms: AtomicU64,
     today: Mutex<Today>,
 }
 
@@ -56,10 +60,15 @@ impl Stats {
         counter.fetch_add(number, Relaxed);
     }
 
-    pub(crate) fn commit(&self, messages: u64, took: Duration) {
+    pub(crate) fn commit(&self, now_ms: u64, messages: u64, took: Duration) {
+        if now_ms >= self.busy_until_ms.load(Relaxed) {
+            self.busy_until_ms.store(now_ms + 1_000, Relaxed);
+            Self::add(&self.busy_seconds, 1);
+        }
         Self::add(&self.commits, 1);
         Self::add(&self.group_messages, messages);
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        Self::add(&self.commit_us, micros);
         let bucket = (64 - micros.leading_zeros()) as usize;
         if let Some(count) = self.latency.get(bucket.min(BUCKETS - 1)) {
             Self::add(count, 1);
@@ -104,6 +113,9 @@ impl Stats {
             commits: get(&self.commits),
             failed_commits: get(&self.failed_commits),
             group_messages: get(&self.group_messages),
+            commit_buckets: self.latency.each_ref().map(get),
+            commit_us: get(&self.commit_us),
+            busy_seconds: get(&self.busy_seconds),
             commit_p50_us: self.latency_us(0.5),
             commit_p99_us: self.latency_us(0.99),
             cleaned_bytes: get(&self.cleaned_bytes),
@@ -145,6 +157,12 @@ pub struct Figures {
     pub commit_p50_us: u64,
     /// 99th percentile of the duration of a commit in microseconds, rounded up to a power of two.
     pub commit_p99_us: u64,
+    /// Commits by duration. Bucket `n` ends at 2^`n` microseconds, and the last bucket has no end.
+    pub commit_buckets: [u64; BUCKETS],
+    /// Duration of all commits in microseconds.
+    pub commit_us: u64,
+    /// Number of seconds with a commit.
+    pub busy_seconds: u64,
     /// Bytes that cleaning has moved.
     pub cleaned_bytes: u64,
     /// Bytes of live records, which at least one queue still holds.

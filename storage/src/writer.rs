@@ -245,7 +245,7 @@ impl Writer {
         }
         self.last_commit = begun.elapsed();
         self.on_their_way = answered + self.shared.pending.lock().messages;
-        self.shared.stats.commit(messages, self.last_commit);
+        self.shared.stats.commit(self.shared.now_ms(), messages, self.last_commit);
         assert!(group > self.shared.done.load(Ordering::Acquire), "groups end in the order of their numbers");
         self.shared.end(group, is_durable);
         drop(spent); // slow, so it runs after the waiting tasks were woken

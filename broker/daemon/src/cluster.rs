@@ -8,7 +8,7 @@ use primer_broker::cluster::Secret;
 use serde_json::{Value, json};
 
 use crate::{
-    control::{self, Channel, Control, Target},
+    control::{self, Channel, Control, Target, text},
     table::{Align, Table, plain},
     units,
 };
@@ -139,10 +139,6 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
 
 fn tell(target: &Target, command: &str, fields: &Value, people: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
     control::tell(target, &CONTROL, command, fields, people)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn created(data: &Value) -> String {

@@ -34,6 +34,12 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     if let Err(error) = serve::guard(&settings.access) {
         faults.push(format!("{error:#}"));
     }
+    if settings.http.bind.is_some() {
+        faults.extend(
+            settings.http.tls.iter().filter_map(|tls| Some(format!("http: {}", Tls::load(tls, ALPN_HTTP).err()?))),
+        );
+        faults.extend(serve::http::policy(settings, settings).err().map(|error| format!("{error:#}")));
+    }
     let data = settings.broker.data.as_ref();
     faults.extend(data.and_then(|data| fault_of_directory(&data.directory)));
     faults

@@ -10,6 +10,7 @@ mod control;
 mod data;
 mod dump;
 mod files_of_config;
+mod http;
 mod import;
 mod inspect;
 mod machine;
@@ -66,6 +67,13 @@ enum Command {
     Why(Box<inspect::why::Why>),
     /// Print the packets from and to one client.
     Trace(Box<inspect::trace::Trace>),
+    /// Show the log level of a running broker, or change the level for a while.
+    Log(Box<inspect::log::Log>),
+    /// Print a link to the dashboard that works once, and open the link on a desktop.
+    Dashboard(Box<http::Dashboard>),
+    /// Manage the keys of the REST API.
+    #[command(subcommand)]
+    Key(Box<http::Key>),
     /// Manage the queues of a running broker, and put or get messages.
     #[command(subcommand)]
     Queue(Box<queue::Queue>),
@@ -106,6 +114,9 @@ fn main() -> ExitCode {
         Command::Top(arguments) => control::unless_unread(inspect::top::run(&arguments)),
         Command::Why(arguments) => control::unless_unread(inspect::why::run(&arguments)),
         Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
+        Command::Log(arguments) => inspect::log::run(&arguments),
+        Command::Dashboard(arguments) => http::dashboard(&arguments),
+        Command::Key(what) => http::key(&what),
         Command::Queue(what) => queue::run(*what),
         Command::Cluster(what) => cluster::run(*what),
         Command::Rules(what) => rules::run(*what),

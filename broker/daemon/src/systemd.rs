@@ -5,7 +5,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
 use listenfd::ListenFd;
-use primer_broker::options::{Bind, ListenerOptions};
+use primer_broker::{
+    console::Console,
+    options::{Bind, ListenerOptions},
+};
 use sd_notify::NotifyState;
 
 /// Returns the sockets that the service manager has opened for the broker, with their names (`FileDescriptorName=`).
@@ -92,13 +95,15 @@ pub(crate) fn tell_stopping(at_most: Duration) {
     tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
-/// Feeds the watchdog, if one is set, for as long as the runtime schedules tasks.
-pub(crate) async fn feed_watchdog() {
+/// Feeds the watchdog, if one is set, for as long as `/livez` would answer 200.
+pub(crate) async fn feed_watchdog(console: Console) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     let mut turns = tokio::time::interval((limit / 3).max(Duration::from_millis(10)));
     loop {
         turns.tick().await;
-        tell(&[NotifyState::Watchdog]);
+        if console.is_live() {
+            tell(&[NotifyState::Watchdog]);
+        }
     }
 }
 

@@ -30,6 +30,7 @@ use crate::{
         commands::ClusterCommands,
         sessions::{leaving, reconcile, rows::Rows},
     },
+    console::Console,
     front::{
         Front,
         listener::{self, Listener, Listening, Origin},
@@ -37,7 +38,7 @@ use crate::{
     },
     housekeeper,
     hub::{Hub, alarm},
-    inspect::commands::BrokerCommands,
+    inspect::{commands::BrokerCommands, overview::Observer},
     options::{Bind, DataOptions, Options},
     publish::{
         batch::{Batch, Publication, qos_of},
@@ -132,6 +133,7 @@ pub struct Broker {
     entrances: Vec<Entrance>,
     listeners: Vec<Arc<Listener>>,
     tasks: Vec<JoinHandle<()>>,
+    observer: Observer,
 }
 
 impl Broker {
@@ -170,7 +172,8 @@ impl Broker {
         hub.plane.node.run()?;
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
-        hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub)));
+        let observer = Observer::default();
+        hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
         cluster::start(&hub);
         hub.plane.node.run_cluster();
         prepare(&hub.plane.node);
@@ -180,7 +183,7 @@ impl Broker {
         let (mut addresses, mut entrances) = (Vec::new(), Vec::new());
         let all = bound.iter().map(|(_, listener)| listener).chain(awaited.iter().map(|(_, listener)| listener));
         let listeners: Vec<Arc<Listener>> = all.cloned().collect();
-        tasks.push(tokio::spawn(listener::watch_certificates(listeners.clone())));
+        tasks.push(tokio::spawn(listener::watch_certificates(Arc::clone(&hub), listeners.clone())));
         for (listening, listener) in bound {
             addresses.extend(listening.address());
             entrances.push(Entrance {
@@ -199,7 +202,7 @@ impl Broker {
             tasks.push(tokio::spawn(listener::run_when_there(Arc::clone(&front), place, listener)));
         }
         let program_listener = Arc::new(Listener::of_the_program());
-        Ok(Self { hub, front, program_listener, addresses, entrances, listeners, tasks })
+        Ok(Self { hub, front, program_listener, addresses, entrances, listeners, tasks, observer })
     }
 
     /// Returns the result of opening the store; `None` for a broker in memory.
@@ -235,6 +238,12 @@ impl Broker {
             }
             sleep(Duration::from_secs(5)).await; // the broker may join later
         }
+    }
+
+    /// Returns a handle for another face of the broker, such as HTTP.
+    #[must_use]
+    pub fn console(&self) -> Console {
+        Console::new(&self.front, &self.listeners, self.observer.clone())
     }
 
     /// Returns the endpoints to which clients connect.

@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 use crate::{
     access::Identity,
     hub::Hub,
-    inspect::{incidents::Event, model::Kind},
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publish::batch::Publication,
     session::{SharedSession, direct::Direct},
@@ -79,14 +78,14 @@ pub(crate) fn take_in(
 }
 
 /// Beginnings of the commands that change nothing.
-const READING: [&str; 9] = ["get", "list", "stat", "browse", "history", "trace", "heals", "ready", "why"];
+const READING: [&str; 10] = ["dryRun", "get", "list", "stat", "browse", "history", "trace", "heals", "ready", "why"];
 
 /// Records a successful change as an incident.
 fn note_change(hub: &Hub, identity: &Identity, answer: &Value) {
     let Some(command) = answer["command"].as_str().filter(|_| answer.get("error").is_none()) else { return };
     if !READING.iter().any(|word| command.starts_with(word)) {
         let detail = format!("{command} {}", answer["data"]["name"].as_str().unwrap_or_default());
-        hub.note(&Event::of(Kind::Change, identity, command, &detail.trim_end()));
+        hub.note_change(identity, command, detail.trim_end());
     }
 }
 

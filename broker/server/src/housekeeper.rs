@@ -1,12 +1,13 @@
 //! Background work at set times: delayed messages, wills, ends of sessions, expiry, `$SYS`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use primer::face::RetainedMessage;
 use primer_core::message::Message;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
+    bans,
     cluster::retained,
     hub::{Hub, Timer},
     limits::{SWEEP_INTERVAL, SWEEP_SLICE},
@@ -41,6 +42,7 @@ async fn run(hub: Arc<Hub>) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut answered = 0;
     let mut alarm = None;
+    let mut ban_changes = 0;
     let mut dropped = Dropped::default();
     loop {
         let mut next = next_sweep.min(sys.next());
@@ -56,6 +58,7 @@ async fn run(hub: Arc<Hub>) {
         }
         hub.replication.awake(&hub.plane.clock).await;
         let mut batch = Batch::of_task(&hub);
+        hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
         recovery::look(&hub, &mut batch);
         recovery::publish_due(&hub, &mut batch);
         run_timers(&hub, &mut batch);
@@ -69,6 +72,7 @@ async fn run(hub: Arc<Hub>) {
             batch.finish(&hub);
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
+            bans::follow_cluster(&hub, &mut ban_changes);
             hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;
             dropped.tell(&hub, now);

@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Cow,
+    collections::BTreeMap,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -29,6 +30,7 @@ use crate::{
     cluster::{replication::Replication, retained_notes::RetainedNotes},
     inspect::{
         incidents::{Event, Incidents},
+        model::{Kind, cut},
         watch::Watch,
     },
     limits::CONTROL_TASKS_MAX,
@@ -111,6 +113,10 @@ pub(crate) struct Hub {
     pub(crate) denials: Denials,
     pub(crate) incidents: Incidents,
     pub(crate) watch: Watch,
+    /// Expiry of each listener's certificate, in seconds since 1970.
+    pub(crate) certificates: Mutex<BTreeMap<String, i64>>,
+    /// Time of the housekeeper's last turn.
+    pub(crate) ticked_at_ms: AtomicU64,
     /// Connections by client identifier, for the log.
     pub(crate) arrivals: Repeats,
     /// Connections that were denied, by address, for the log.
@@ -157,6 +163,8 @@ impl Hub {
             denials: Denials::default(),
             incidents: Incidents::default(),
             watch: Watch::default(),
+            certificates: Mutex::default(),
+            ticked_at_ms: AtomicU64::new(0),
             arrivals: Repeats::default(),
             turned_away: Repeats::default(),
             control_tasks: Arc::new(Semaphore::new(CONTROL_TASKS_MAX)),
@@ -192,6 +200,17 @@ impl Hub {
         let now_ms = self.plane.clock.now_ms();
         self.incidents.note(now_ms, || self.plane.clock.unix_ms(), event);
         self.watch.tell_event(now_ms, event);
+    }
+
+    /// Records a change in the log and as an incident.
+    pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
+        tracing::info!(
+            "Change by {:?} from {}: {}",
+            cut(by.username.as_ref().unwrap_or(&by.client_id)),
+            by.peer,
+            cut(what).escape_debug()
+        );
+        self.note(&Event::of(Kind::Change, by, reason, &what));
     }
 
     /// Returns the result of opening the store.

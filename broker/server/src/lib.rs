@@ -13,6 +13,7 @@
 //! - `control`: commands over MQTT;
 //! - `cluster`: connections to other nodes, and their messages;
 //! - `inspect`: overview, incidents, traces, and the way of a message to a client;
+//! - `console`: reading and changing the broker from another face, such as HTTP;
 //! - `sys`: counters, events and the `$SYS` tree.
 //!
 //! The `hub` holds the shared state. `docs/ARCHITECTURE.md` follows one publish.
@@ -20,9 +21,11 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod access;
+pub mod bans;
 mod broker;
 pub mod cluster;
 mod connection;
+pub mod console;
 mod control;
 mod front;
 mod heavy;
@@ -41,7 +44,7 @@ pub use self::{
     broker::{Broker, Entrance, StartError},
     front::{authentication::SCRAM_ITERATIONS, transport},
     options::{DataOptions, Options},
-    sys::snapshot::Snapshot,
+    sys::{counters::Histogram, snapshot::Snapshot},
 };
 pub use primer;
 pub use primer::journal;

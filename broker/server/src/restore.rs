@@ -168,7 +168,10 @@ impl Found {
         for own in self.retained.drain(..) {
             journal.retained.take(own.position);
             let qos = own.note.first().copied().unwrap_or(0) & 3;
+            let (unix_s, publisher) = schema::retained_origin(&own.note).unwrap_or_default();
             let new = RetainedMessage {
+                publisher,
+                unix_s,
                 message: own.message.clone(),
                 qos,
                 kept: Some(journal::StoredMessage { position: own.position, at: own.at }),

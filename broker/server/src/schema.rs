@@ -400,7 +400,23 @@ pub fn retained_note(qos: QoS, stamp: Option<Stamp>) -> Vec<u8> {
 /// Returns the time of the publish from the note of a retained message.
 #[must_use]
 pub fn retained_stamp(note: &[u8]) -> Option<Stamp> {
-    Stamp::read(note.get(1..)?).map(|(stamp, _)| stamp)
+    Stamp::read(note.get(1..)?).map(|(stamp, _)| stamp).filter(|stamp| stamp.to_bytes() != [0; 16])
+}
+
+/// Length of the note of a retained message up to the end of its stamp. Zeros stand for no stamp.
+const RETAINED_HEAD_BYTES: usize = 17;
+
+/// Adds the time, in seconds since 1970, and the publisher to the note of a retained message.
+pub(crate) fn with_origin(mut note: Vec<u8>, unix_s: u32, publisher: Option<&str>) -> Vec<u8> {
+    note.resize(RETAINED_HEAD_BYTES, 0);
+    note.extend(unix_s.to_le_bytes().iter().chain(publisher.unwrap_or_default().as_bytes()));
+    note
+}
+
+/// Decodes the bytes added by [`with_origin`].
+pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
+    let (unix_s, name) = note.get(RETAINED_HEAD_BYTES..)?.split_first_chunk()?;
+    Some((u32::from_le_bytes(*unix_s), std::str::from_utf8(name).ok().filter(|name| !name.is_empty()).map(Arc::from)))
 }
 
 /// Returns the key of the deletion of a retained message.

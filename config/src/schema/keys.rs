@@ -35,6 +35,11 @@ pub static SECTIONS: &[Section] = &[
         doc: "Cluster with other brokers, see docs/guides/clusters.md. The same lines work on all of them.",
         keys: CLUSTER,
     },
+    Section {
+        name: "http",
+        doc: "Dashboard, REST API, metrics and health checks, see docs/guides/http.md.",
+        keys: super::http::KEYS,
+    },
     Section { name: "sys", doc: "Statistics below $SYS.", keys: SYS },
 ];
 

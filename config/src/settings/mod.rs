@@ -1,6 +1,7 @@
 //! Builds the options of the crates from the effective configuration.
 
 mod checks;
+pub(crate) mod http;
 mod listeners;
 
 use std::{
@@ -72,6 +73,8 @@ pub struct Settings {
     pub drain_timeout: Duration,
     /// Options of the log.
     pub log: Log,
+    /// Options of the HTTP server.
+    pub http: http::Http,
     /// Problems that do not make the configuration invalid.
     pub warnings: Vec<Problem>,
     /// Effective value and origin of each key.
@@ -98,6 +101,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     let layers = layers::read(flags, environment, machine, &mut problems);
     let effective = Effective::new(layers, &mut problems);
     checks::run(&effective, machine, &mut problems);
+    http::check(&effective, &mut problems);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
@@ -110,6 +114,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
             level: effective.text("log.level").unwrap_or_default().to_owned(),
             is_json: effective.text("log.format") == Some("json"),
         },
+        http: http::options(&effective),
         warnings: problems.warnings,
         effective,
     })
@@ -212,10 +217,7 @@ fn durability(effective: &Effective) -> Vec<(String, Sync)> {
 const SHORT: [(&str, Short); 3] = [("accept", Short::Accept), ("wait", Short::Wait), ("reject", Short::Reject)];
 
 fn filters(effective: &Effective, key: &str) -> std::vec::IntoIter<String> {
-    match effective.value(key) {
-        Some(Value::Texts(filters)) => filters.clone().into_iter(),
-        _ => Vec::new().into_iter(),
-    }
+    Vec::from(effective.texts(key)).into_iter()
 }
 
 fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
@@ -273,10 +275,7 @@ fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
 }
 
 fn cluster(effective: &Effective) -> ClusterOptions {
-    let texts = |key| match effective.value(key) {
-        Some(Value::Texts(texts)) => texts.clone(),
-        _ => Vec::new(),
-    };
+    let texts = |key| effective.texts(key).to_vec();
     let secret = |key| match effective.value(key) {
         Some(Value::Secret(text)) => Some(text.as_str()),
         _ => None,

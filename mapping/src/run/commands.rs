@@ -4,10 +4,12 @@
 //! listRules       {}                                  lists rules, scripts, tables and errors
 //! getScript       name, version?                      returns the text of a script
 //! applyScript     name, text, check?                  activates a new version, or only checks the text
+//! dryRun          name, text, last?, messages?        compares a text with the active version, on the last messages
 //! rollbackScript  name, version?                      activates an older version: the previous version by default
 //! removeScript    name                                removes a script and its rules
 //! reload          {}                                  reads the directory now
 //! stats           rule?                               returns counters
+//! listResting     {}                                  lists the resting rules
 //! history         rule, last?                         returns the last messages of a rule, for a dry run
 //! trace           rule?, topic?, calls?, seconds?     returns the next calls, step by step
 //! getState        rule                                returns the state of a rule
@@ -20,12 +22,13 @@ use std::{
 };
 
 use primer::face::{Carrying, Commands, Fields};
-use primer_core::topic;
+use primer_core::{address::queue_topic, topic};
 use serde_json::{Map, Value, json};
 
 use super::{
     Shared,
     active::{Candidate, Switched, UNKEPT, Wish},
+    difference::Trial,
     folder, history,
     library::From,
     member::Member,
@@ -33,7 +36,7 @@ use super::{
     trace::Wanted,
     view,
 };
-use crate::{record, state};
+use crate::{edges::Destination, record, state};
 
 /// Maximum number of calls in one trace.
 const CALLS_MAX: usize = 100;
@@ -95,6 +98,16 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
             fields.finish()?;
             history_of(&*shared.member(&rule)?, last, room)
         }
+        "dryRun" => {
+            let trial = Trial::read(fields)?;
+            beside(shared, move |shared| trial.run(shared)).await?
+        }
+        "listResting" => {
+            fields.finish()?;
+            let (members, now_ms) = (shared.members(), shared.node.clock().now_ms());
+            let resting: Vec<_> = members.iter().filter(|one| one.breaker.is_on(now_ms)).map(|one| &*one.id).collect();
+            Ok(json!({"rules": resting}))
+        }
         "trace" => trace(shared, fields, room).await,
         "getState" => {
             let rule = fields.text("rule")?;
@@ -108,7 +121,8 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
         }
         other => Err(format!(
             "there is no command {other:?} about rules; there are listRules, getScript, applyScript, rollbackScript, \
-             removeScript, reload, stats, history, trace, getState and resetState"
+             removeScript, dryRun, listResting, reload, stats, history, trace, getState and \
+             resetState"
         )),
     }
 }
@@ -244,6 +258,12 @@ fn list(shared: &Shared) -> Value {
 fn shown(shared: &Shared, member: &Member) -> Map<String, Value> {
     let mut all = view::rule(&member.rule());
     all.extend(figures(shared, member));
+    let current = Arc::clone(&shared.guards.current.read());
+    let targets = current.ruleset.destinations.get(&*member.id).into_iter().flatten().map(|one| match one {
+        Destination::Topic(topic) => topic.clone(),
+        Destination::Queue(queue) => queue_topic(queue),
+    });
+    all.insert("targets".to_owned(), targets.collect());
     all
 }
 

@@ -10,6 +10,7 @@ mod circuit_breaker;
 mod commands;
 mod common_scripts;
 mod convert;
+mod difference;
 mod folder;
 mod group;
 mod history;

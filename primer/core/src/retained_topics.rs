@@ -85,6 +85,12 @@ impl<V> Retained<V> {
         self.topics.get(topic)
     }
 
+    /// Returns the value of the first topic at or after a text.
+    #[must_use]
+    pub fn first_from(&self, text: &str) -> Option<&V> {
+        self.topics.range::<str, _>((Bound::Included(text), Bound::Unbounded)).next().map(|(_, value)| value)
+    }
+
     /// Returns the number of topics.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -42,9 +42,14 @@ pub enum TopicError {
 /// # Errors
 /// Returns the rule that the text breaks.
 pub fn check_topic(topic: &str) -> Result<(), TopicError> {
-    // Topics are short: a check of all bytes, several at a time, is faster than a search with an early exit.
+    // The compiler checks the eight bytes of a chunk at once.
     let is_plain = |byte: u8| text::is_plain_byte(byte) & (byte != b'+') & (byte != b'#');
-    let is_usual = topic.bytes().fold(true, |is_usual, byte| is_usual & is_plain(byte));
+    let are_plain = |some: &[u8; 8]| some.iter().fold(true, |all, byte| all & is_plain(*byte));
+    let is_usual = match topic.as_bytes().last_chunk() {
+        // The last chunk overlaps the others, so that no single bytes are left.
+        Some(last) => are_plain(last) && topic.as_bytes().as_chunks().0.iter().all(are_plain),
+        None => topic.bytes().all(is_plain),
+    };
     if is_usual && !topic.is_empty() && topic.len() <= TOPIC_BYTES_MAX {
         return Ok(());
     }
@@ -136,6 +141,15 @@ pub fn matches(filter: &str, topic: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_forbidden_byte_is_found_at_every_place() {
+        for (before, after) in (0..20).flat_map(|before| (0..20).map(move |after| (before, after))) {
+            let is_valid =
+                |letter| check_topic(&format!("{}{letter}{}", "a".repeat(before), "a".repeat(after))).is_ok();
+            assert_eq!(['+', '#', '\0', 'é'].map(is_valid), [false, false, false, true], "{before} {after}");
+        }
+    }
 
     #[test]
     fn names_and_filters_are_told_apart() {

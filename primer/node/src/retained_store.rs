@@ -30,6 +30,10 @@ pub struct RetainedMessage {
     pub kept: Option<journal::StoredMessage>,
     /// Time of the publish in a cluster.
     pub stamp: Option<Box<Stamp>>,
+    /// Client identifier of the publisher, if known.
+    pub publisher: Option<Arc<str>>,
+    /// Time of the publish in seconds since 1970; 0 if unknown.
+    pub unix_s: u32,
 }
 
 /// Result of publishing a retained message.
@@ -173,6 +177,12 @@ impl RetainedStore {
         self.state.read().topics.get(topic).cloned()
     }
 
+    /// Returns the message of the first topic at or after a text, in the order of bytes.
+    #[must_use]
+    pub fn first_from(&self, text: &str) -> Option<RetainedMessage> {
+        self.state.read().topics.first_from(text).cloned()
+    }
+
     /// Returns the time at which the next message expires.
     #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
@@ -245,7 +255,11 @@ impl RetainedState {
 
 fn cost(kept: &RetainedMessage) -> usize {
     let deadline = if kept.message.expires_at_ms() == NEVER_MS { 0 } else { ENTRY_OVERHEAD_BYTES };
-    kept.message.len() + 2 * kept.message.topic().len() + ENTRY_OVERHEAD_BYTES + deadline
+    kept.message.len()
+        + 2 * kept.message.topic().len()
+        + ENTRY_OVERHEAD_BYTES
+        + deadline
+        + kept.publisher.as_deref().map_or(0, str::len)
 }
 
 #[cfg(test)]
@@ -264,7 +278,7 @@ mod tests {
         message: Message,
         kept: Option<journal::StoredMessage>,
     ) -> Result<Published, Refused> {
-        store.publish(budget, RetainedMessage { message, qos: 0, kept, stamp: None }, false)
+        store.publish(budget, RetainedMessage { message, qos: 0, kept, stamp: None, publisher: None, unix_s: 0 }, false)
     }
 
     /// Regression: deadlines of replaced, deleted and refused messages stayed, and no limit covered them.

@@ -289,6 +289,13 @@ impl Node {
         table
     }
 
+    /// Returns a [shared table](Self::shared_table) if the table exists. Writes nothing to the disk otherwise.
+    #[must_use]
+    pub fn find_shared_table(&self, name: &str) -> Option<Table> {
+        let exists = self.inner.tables.0.lock().contains_key(name);
+        exists.then(|| self.shared_table(name))
+    }
+
     /// Tells the cluster about the entries of all shared tables.
     pub(crate) fn announce_tables(&self) {
         let all: Vec<Arc<Shared>> = self.inner.tables.0.lock().values().cloned().collect();

@@ -28,6 +28,7 @@ pub struct Launch {
     args: Vec<String>,
     env: Vec<(String, String)>,
     port: Option<u16>,
+    has_default_http: bool,
 }
 
 /// Broker program to start.
@@ -74,6 +75,13 @@ impl Launch {
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Leaves the address of the HTTP server to the broker. Otherwise the system picks a port.
+    #[must_use]
+    pub fn default_http(mut self) -> Self {
+        self.has_default_http = true;
         self
     }
 
@@ -418,6 +426,9 @@ fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
         if name.to_string_lossy().starts_with("PRIMER_") {
             command.env_remove(name);
         }
+    }
+    if !launch.has_default_http {
+        command.env("PRIMER_HTTP__BIND", "127.0.0.1:0");
     }
     command
         .args(["-p", &port.to_string()])

@@ -5,6 +5,7 @@
 //! - [`wire`] builds and parses packets of MQTT 3.1, 3.1.1 and 5.0 as plain bytes, which a test can corrupt.
 //! - [`Client`] is a well-behaved blocking client on top of [`Raw`] and [`wire`].
 //! - [`mqttbytes_client`] uses the crate mqttbytes to generate load and to cross-check the packet format.
+//! - [`http`] sends requests to the HTTP server of a broker.
 //! - [`program`] locates the program, for tests of subcommands other than `serve`.
 //! - [`ScratchDir`] is a temporary directory of a test.
 //! - [`certificates`] creates certificate authorities, certificates and keys for TLS.
@@ -20,6 +21,7 @@ use std::time::Duration;
 pub mod broker;
 pub mod certificates;
 pub mod client;
+pub mod http;
 pub mod mqttbytes_client;
 pub mod peers;
 pub mod port;
@@ -42,3 +44,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time to wait before a test concludes that nothing arrives. Short, because every such check takes the full time.
 pub const SILENCE: Duration = Duration::from_millis(200);
+
+/// Repeats a check until it succeeds.
+#[track_caller]
+pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while !is_so() {
+        assert!(std::time::Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}

@@ -28,6 +28,16 @@ pub fn openssl() -> Option<Command> {
     present("openssl", on_path("openssl").map(Command::new))
 }
 
+/// Returns the `curl` program.
+///
+/// # Panics
+/// Panics in CI if the program is not installed.
+#[must_use]
+#[track_caller]
+pub fn curl() -> Option<Command> {
+    present("curl", on_path("curl").map(Command::new))
+}
+
 /// Returns a Python interpreter that can import the module: `PRIMER_PYTHON`, `target/interop/venv`, or the system's.
 ///
 /// # Panics
@@ -64,6 +74,36 @@ pub fn node_with_mqtt() -> Option<Command> {
         command
     });
     present("MQTT.js", command)
+}
+
+/// Returns Node with the modules for browser tests. `CHROMIUM` and `PRIMER_BIN` name the browser and the program.
+///
+/// # Panics
+/// Panics in CI if a part is not installed.
+#[must_use]
+#[track_caller]
+pub fn node_with_browser() -> Option<Command> {
+    let chromium = present(
+        "chromium with playwright-core",
+        on_path("chromium").filter(|_| interop_dir().join("node_modules/playwright-core").is_dir()),
+    )?;
+    let mut node = node_with_mqtt()?;
+    node.env("CHROMIUM", chromium).env("PRIMER_BIN", crate::program::primer()).current_dir(workspace());
+    Some(node)
+}
+
+/// Returns a tool that `.ci/run` installs. The tool runs at the root of the workspace.
+///
+/// # Panics
+/// Panics in CI if the tool is not installed.
+#[must_use]
+#[track_caller]
+pub fn tool(name: &str) -> Option<Command> {
+    let mut places =
+        ["bin", "venv/bin", "node_modules/.bin"].into_iter().map(|folder| interop_dir().join(folder).join(name));
+    let mut tool = Command::new(present(name, places.find(|path| path.is_file()))?);
+    tool.current_dir(workspace());
+    Some(tool)
 }
 
 /// Returns the path of the `faketime` library, which sets the wall clock of a single process.

@@ -61,6 +61,13 @@ pub fn run(arguments: &[&str], input: &[u8]) -> Ran {
     ran
 }
 
+/// Runs a command against a broker. Spaces separate the words.
+#[must_use]
+#[track_caller]
+pub fn against(broker: &crate::Broker, words: &str) -> Ran {
+    run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), b"")
+}
+
 impl Ran {
     /// Checks the exit code, and that standard output has all words.
     #[track_caller]

@@ -10,11 +10,11 @@ use std::{
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use primer_harness::{
-    Broker, Client, TIMEOUT,
+    Broker, Client,
     port::free_port,
     program,
     wire::{self, Ack, Publish},
@@ -90,15 +90,7 @@ pub(crate) fn json(node: &Broker, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 
-/// Repeats a check until it succeeds.
-#[track_caller]
-pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
+pub(crate) use primer_harness::eventually;
 
 /// Connection between two nodes that can be cut in each direction, as a firewall or a broken cable would.
 #[derive(Debug)]

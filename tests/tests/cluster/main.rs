@@ -6,6 +6,7 @@ mod definitions;
 mod faults;
 mod fixture;
 mod groups;
+mod http;
 mod load;
 mod members;
 mod messages;

@@ -1,9 +1,6 @@
 //! Brokers, clients and commands of the suite.
 
-use primer_harness::{
-    Broker, Client,
-    ran::{self, Ran},
-};
+use primer_harness::{Broker, Client};
 
 /// Starts a broker with files in its directory, given by name and text.
 pub(crate) fn with_files(option: [&str; 2], files: &[(&str, &str)]) -> Broker {
@@ -22,9 +19,7 @@ pub(crate) fn subscriber(broker: &Broker, id: &str, filter: &str) -> Client {
     client
 }
 
-pub(crate) fn primer(broker: &Broker, words: &str) -> Ran {
-    ran::run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), b"")
-}
+pub(crate) use primer_harness::ran::against as primer;
 
 pub(crate) fn with_acl(acl: &str) -> Broker {
     with_files(["--config", "a.toml"], &[("a.toml", "[access]\nacl_file = 'acl'\n"), ("acl", acl)])

@@ -17,6 +17,8 @@ use crate::workspace::Workspace;
 const FILES: &[(&str, &str)] = &[
     ("packaging/primer.service", "lib/systemd/system/primer.service"),
     ("packaging/primer.toml", "etc/primer/primer.toml"),
+    ("packaging/grafana/primer.json", "usr/share/doc/primer/examples/grafana.json"),
+    ("packaging/prometheus/alerts.yml", "usr/share/doc/primer/examples/alerts.yml"),
     ("packaging/primer.socket", "usr/share/doc/primer/examples/primer.socket"),
     ("config/primer.toml", "usr/share/doc/primer/examples/primer.toml"),
 ];

@@ -25,6 +25,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-mapping", These(&["primer", "primer-core"])),
     ("primer-devices", These(&["primer-core"])),
     ("primer-broker", These(&["primer", "primer-core", "primer-devices", "primer-mapping", "primer-mqtt"])),
+    ("primer-admin", These(&["primer", "primer-broker", "primer-core", "primer-mqtt"])),
     ("primer-dump", These(&["primer", "primer-broker", "primer-core", "primer-mqtt"])),
     ("primer-bench", These(&["primer-mqtt"])),
     ("primer-dial", These(&[])),

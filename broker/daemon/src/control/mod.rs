@@ -201,3 +201,8 @@ pub(crate) fn write(bytes: &[u8]) -> anyhow::Result<()> {
         result => Ok(result?),
     }
 }
+
+/// Returns a string of an answer; empty for other values.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

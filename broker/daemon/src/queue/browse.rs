@@ -7,12 +7,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{
-    CONTROL, Named,
-    show::{number, text},
-};
+use super::{CONTROL, Named, show::number};
 use crate::{
-    control::{Control, Target, print},
+    control::{Control, Target, print, text},
     table::{Align, Table, plain, terminal_width},
     units,
 };

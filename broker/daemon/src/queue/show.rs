@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::CONTROL;
 use crate::{
-    control::{Control, Target, print},
+    control::{Control, Target, print, text},
     table::{Align, Table, plain},
     units,
 };
@@ -224,8 +224,4 @@ fn state(queue: &Value) -> &'static str {
 
 pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

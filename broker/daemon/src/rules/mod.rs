@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::{
-    control::{self, Channel, Target},
+    control::{self, Channel, Target, text},
     table::plain,
     units,
 };
@@ -88,10 +88,6 @@ fn tell(target: &Target, command: &str, fields: &Value, people: impl FnOnce(&Val
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 fn list(value: &Value) -> &[Value] {

@@ -6,7 +6,9 @@ use std::{io::IsTerminal, time::Duration};
 use anyhow::Context;
 use primer_config::Log;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::{EnvFilter, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt};
+use tracing_subscriber::{EnvFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
+
+use super::log_level::LogLevel;
 
 /// Environment variable with the log level of each part of the program. Overrides the configuration.
 const VARIABLE: &str = "PRIMER_LOG";
@@ -19,8 +21,9 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The running log. Dropping the value writes the buffered lines.
 pub(super) struct Output {
-    /// `None` if the environment variable has fixed the level.
-    level: Option<reload::Handle<EnvFilter, Registry>>,
+    pub(super) level: LogLevel,
+    /// True if the environment variable overrides the configuration.
+    is_fixed: bool,
     lost: ErrorCounter,
     _writer: WorkerGuard,
 }
@@ -43,16 +46,19 @@ pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     } else {
         registry.with(lines.with_ansi(std::io::stderr().is_terminal())).init();
     }
-    Ok(Output { level: named.is_none().then_some(handle), lost, _writer: writer })
+    Ok(Output {
+        is_fixed: named.is_some(),
+        level: LogLevel::new(handle, named.unwrap_or_else(|| log.level.clone())),
+        lost,
+        _writer: writer,
+    })
 }
 
 impl Output {
     /// Sets the level.
     pub(super) fn set(&self, log: &Log) {
-        if let Some(handle) = &self.level
-            && let Err(error) = handle.reload(EnvFilter::new(&log.level))
-        {
-            tracing::warn!(%error, "cannot change the log level");
+        if !self.is_fixed {
+            self.level.configure(&log.level);
         }
     }
 

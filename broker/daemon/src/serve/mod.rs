@@ -2,13 +2,16 @@
 
 mod access;
 mod flags;
+pub(crate) mod http;
 mod log;
+mod log_level;
 mod reload;
 mod tell;
 
 use std::{
     pin::pin,
     process::ExitCode,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,9 +23,10 @@ use primer_config::{Flags, Settings};
 use primer_mapping::{Host, Mapping};
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use self::{access::guard, flags::Said};
 use self::{log::Output, reload::Running};
 use crate::{config, machine, probe, systemd};
+
+pub(crate) use self::{access::guard, flags::Said};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -70,12 +74,22 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let guard = guard(&settings.access).context("the broker did not start")?;
     let mut parts = None;
     let rules = settings.rules.clone();
-    let prepare = |node: &Node| parts = Some((node.clone(), Mapping::start(node, Host::new(), rules)));
+    let prepare = |node: &Node| {
+        node.set_commands("logging", Arc::new(log.level.clone()));
+        parts = Some((node.clone(), Mapping::start(node, Host::new(), rules)));
+    };
     let broker = start(&settings, &guard, prepare)?;
     tell::tell(&settings, &broker, begun);
+    let admin = match http::start(&broker, &settings) {
+        Ok(admin) => admin,
+        Err(error) => {
+            broker.shutdown(Duration::ZERO).await;
+            return Err(error);
+        }
+    };
     let status = format!("serves {} listeners", broker.entrances().len());
     systemd::tell_ready(&status);
-    let watchdog = tokio::spawn(systemd::feed_watchdog());
+    let watchdog = tokio::spawn(systemd::feed_watchdog(broker.console()));
     let mut lost_lines = pin!(log.tell_lost());
     let mut removed = None;
     loop {
@@ -90,7 +104,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
             _ = hangup.recv() => {
                 systemd::tell_reloading();
                 if let Some((node, mapping)) = &parts {
-                    let running = Running { broker: &broker, guard: &guard, node, log, started };
+                    let running = Running { broker: &broker, guard: &guard, node, log, started, admin: admin.as_ref() };
                     if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
                         mapping.reload().await; // logs its own result
                     }

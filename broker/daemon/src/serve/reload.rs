@@ -2,6 +2,7 @@
 //! leaves its settings unchanged.
 
 use primer::Node;
+use primer_admin::Admin;
 use primer_broker::{Broker, access::Guard};
 use primer_config::{Difference, Flags, Settings};
 
@@ -14,6 +15,7 @@ pub(super) struct Running<'b> {
     pub(super) guard: &'b Guard,
     pub(super) node: &'b Node,
     pub(super) log: &'b Output,
+    pub(super) admin: Option<&'b Admin>,
     /// Settings at the start of the program.
     pub(super) started: &'b Settings,
 }
@@ -35,6 +37,15 @@ impl Running<'_> {
                  To admit all clients, set access.allow_anonymous = true"
             );
             return false;
+        }
+        if let Some(admin) = self.admin {
+            match super::http::policy(self.started, &new) {
+                Ok(policy) => admin.set_policy(policy),
+                Err(error) => {
+                    tracing::error!("the configuration is wrong and stays as it was: {error:#}");
+                    return false;
+                }
+            }
         }
         for (pattern, definition) in &new.broker.queues {
             if let Err(error) = self.node.define(pattern, definition.clone()) {

@@ -70,6 +70,10 @@ pub struct PublishToken {
 }
 
 impl PublishToken {
+    /// Token of a publish without a connection, for a caller that reads the outcome itself.
+    pub const DETACHED: Self =
+        Self { packet_id: PacketId::MIN, qos: QoS::AtLeastOnce, epoch: 0, serial: 0, fingerprint: 0 };
+
     /// Returns the packet identifier of a QoS 2 publish. Until the PUBREL, a publish with the same
     /// identifier may be a retransmission.
     #[must_use]

@@ -70,7 +70,8 @@ fn outgoing_ip() -> Option<IpAddr> {
 }
 
 /// Returns the name of this machine.
-pub(super) fn host_name() -> String {
+#[must_use]
+pub fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
 }

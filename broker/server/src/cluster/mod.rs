@@ -28,6 +28,7 @@ use self::{keys::NodeKey, transport::TlsTransport};
 use crate::{hub::Hub, limits::DRAIN_PATIENCE, session::subscription_rights};
 
 pub(crate) use self::arrivals::deliver;
+pub use self::invitation::host_name;
 pub use self::{
     invitation::{Invitation, NoInvitation, is_host},
     keys::{SECRET_CHARS_MIN, Secret, ShortSecret},
@@ -112,7 +113,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: TlsTransport) {
     node.is_first = if options.secret.is_some() { node.seeds.is_empty() } else { table.get(CREATED).is_some() };
     node.seeds.clone_from(&invitation.seeds);
     if node.name.is_empty() {
-        node.name = invitation::host_name();
+        node.name = host_name();
     }
     let cluster = hub.plane.node.prepare_to_join(node, Arc::new(transport));
     hub.replication.look(&cluster, hub.plane.clock.now_ms());

@@ -5,7 +5,10 @@ use std::{cell::RefCell, sync::Arc};
 
 use primer_mqtt::{
     ReasonCode, Violation,
-    codec::{self, Decoded, packet::Outcome, packet::Packet},
+    codec::{
+        self, Decoded,
+        packet::{Outcome, Packet},
+    },
     session::Step,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -14,6 +17,7 @@ use super::Connection;
 use crate::{
     front::authentication::{Exchange, Reply},
     heavy,
+    inspect::traffic::AckTimer,
     limits::{BATCH_PACKETS_MAX, BURST_MAX, FILTERS_PER_TURN_MAX},
     publish::{
         batch::Batch,
@@ -68,7 +72,8 @@ struct Parsed {
 #[derive(Default)]
 struct Tally {
     packets: u64,
-    publishes: u64,
+    /// Publishes by QoS.
+    publishes: [u64; 3],
     payload_bytes: u64,
     /// Number of packets that the session machine answered immediately.
     answers: u64,
@@ -114,7 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         hub.counters.packets_sent.add(tally.answers);
         hub.counters.publishes_received.add(tally.publishes);
         hub.counters.publish_bytes_received.add(tally.payload_bytes);
-        self.slow_down(tally.publishes, used as u64);
+        self.slow_down(tally.publishes.iter().sum(), used as u64);
         result.map(|()| used)
     }
 
@@ -125,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
-        let (mut got_credit, publishes) = (false, tally.publishes);
+        let (mut got_credit, publishes) = (false, tally.publishes.iter().sum::<u64>());
         while steps.len() < BATCH_PACKETS_MAX {
             let rest = bytes.get(parsed.used..).unwrap_or_default();
             let (packet, len) = match codec::decode(rest, &self.rules) {
@@ -146,7 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             tally.packets += 1;
             match &packet {
                 Packet::Publish(publish) => {
-                    tally.publishes += 1;
+                    tally.publishes[publish.qos as usize] += 1;
                     tally.payload_bytes += publish.payload.len() as u64;
                 }
                 Packet::PingReq | Packet::PubRec(_) | Packet::PubRel(_) => tally.answers += 1,
@@ -180,7 +185,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.session.note_room(state);
         }
         state.account_aliases(&self.hub);
-        state.traffic.add_read(parsed.used, tally.publishes - publishes);
+        state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
+        if tally.publishes[1..] != [0, 0] && state.ack_timer.is_none() {
+            state.ack_timer = AckTimer::sample(steps, self.acks.len());
+        }
         if state.never_reads(&self.hub) && parsed.violation.is_none() {
             self.hub.counters.slow_closed.add(1);
             let detail = "the client causes answers and does not read them";

@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
     access::{Attempt, Authenticator, Identity, Standing},
+    bans,
     cluster::sessions::connecting,
     connection::Admitted,
     front::{
@@ -81,7 +82,9 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
     let mut request = match understand(hub, &buffer) {
         Ok(request) => request,
         Err(Answer { bytes, refusal }) => {
-            hub.counters.refused_connects.add(1);
+            hub.counters.refused_connects.add(
+                if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR }.name(),
+            );
             say_last(stream, &bytes).await?;
             return Err(refusal);
         }
@@ -156,6 +159,9 @@ fn judge(
         request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
     let identity = identity(request, origin, standing);
+    if bans::is_banned(&hub.plane.node, &identity) {
+        return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
+    }
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err((ReasonCode::NOT_AUTHORIZED, "the will's topic"));
     }
@@ -217,7 +223,7 @@ async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(
         CONNECT_REFUSED,
         &format!("{reason}: {why}"),
     ));
-    hub.counters.refused_connects.add(1);
+    hub.counters.refused_connects.add(reason.name());
     let mut bytes = Vec::new();
     let why = if terms.problem_information { why } else { "" };
     refuse_connect(terms.version, reason, why, terms.packet_bytes_max, &mut bytes);

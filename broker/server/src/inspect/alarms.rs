@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer::{drops::Reason, face::name::DEAD};
+use primer::face::{Fields, name::DEAD};
 use primer_core::readable::span;
+use serde_json::Map;
 
 use super::{
     incidents::{Entry, TAKEN_OVER},
     model::{
-        Finding, Kind, Overview, QueueRow,
+        Finding, Kind, QueueRow,
         Severity::{Fault, Warning},
     },
     packets::list,
 };
-use crate::{hub::Hub, sys};
+use crate::{hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
 
 /// Time for which an incident counts as present, in milliseconds.
 pub(super) const RECENT_MS: u64 = 60_000;
@@ -26,9 +27,10 @@ const STALLED_MS: u64 = 60_000;
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
-pub(super) fn all(hub: &Hub, overview: &Overview) -> Vec<Finding> {
+pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let mut all = Vec::from_iter(
-        sys::store::alarm(hub).map(|text| Finding::new(Fault, "store", format!("the store: {text}"), "")),
+        sys::store::alarm(hub)
+            .map(|text| Finding::new(Fault, "store", format!("the store: {text}"), "see the guide \"Storage\"")),
     );
     let (used, limit) = (hub.plane.budget.used(), hub.plane.budget.limit());
     if used > limit / 10 * 9 {
@@ -50,8 +52,10 @@ pub(super) fn all(hub: &Hub, overview: &Overview) -> Vec<Finding> {
             "see `primer cluster status`",
         ));
     }
-    all.extend(overview.queues.iter().filter_map(of_queue));
-    let mut recent = hub.incidents.last(usize::MAX, |one| overview.uptime_ms < one.at_ms + RECENT_MS);
+    all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
+    all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
+    let now_ms = hub.plane.clock.now_ms();
+    let mut recent = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + RECENT_MS);
     all.extend(of_losses(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
     all.extend(
@@ -60,6 +64,47 @@ pub(super) fn all(hub: &Hub, overview: &Overview) -> Vec<Finding> {
     all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
+}
+
+fn of_disk(hub: &Hub) -> Option<Finding> {
+    let journal = hub.plane.journal().filter(|journal| journal.admits().is_ok())?;
+    let (severity, text) = match journal.admits_kept(&hub.plane.budget) {
+        Err(_) => (Fault, "queues and retained messages have their whole share of the disk, and refuse more"),
+        Ok(()) if journal.is_above(90) => (Warning, "messages take over 90 % of their room on the disk"),
+        Ok(()) => return None,
+    };
+    Some(Finding::new(severity, "disk", text, "empty the longest queues and sessions, or raise --disk-limit"))
+}
+
+fn of_certificates(hub: &Hub) -> Vec<Finding> {
+    let now_s = (hub.plane.clock.unix_ms() / 1_000).cast_signed();
+    let alarm = |(name, ends_s): (&String, &i64)| {
+        let (severity, when) = match (ends_s - now_s).div_euclid(24 * 3600) {
+            ..0 => (Fault, "has expired".to_owned()),
+            days @ ..CERTIFICATE_DAYS_WARNED => (Warning, format!("expires in {days} days")),
+            _ => return None,
+        };
+        Some(Finding::new(
+            severity,
+            "certificate",
+            format!("the certificate of {name} {when}"),
+            "replace the files; no restart is needed",
+        ))
+    };
+    hub.certificates.lock().iter().filter_map(alarm).collect()
+}
+
+async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
+    let resting = hub.plane.node.commands("rules")?.carry_out("listResting", Fields::new(Map::new()), 0).await.ok()?;
+    let alarm = |id| {
+        Finding::new(
+            Fault,
+            "rule_rests",
+            format!("the rule {id} rests: too many calls have reached a limit"),
+            "see `primer rules stats`",
+        )
+    };
+    Some(resting["rules"].as_array()?.iter().map(alarm).collect())
 }
 
 fn of_queue(queue: &QueueRow) -> Option<Finding> {
@@ -92,11 +137,8 @@ fn of_queue(queue: &QueueRow) -> Option<Finding> {
 
 /// Returns an alarm for each reason of recent drops and refusals. Drops that a client or a rule asks for are left out.
 fn of_losses(recent: &[Entry]) -> Vec<Finding> {
-    let is_wanted =
-        |reason: &str| [Reason::Offline, Reason::Expired, Reason::DroppedByRule].iter().any(|one| one.name() == reason);
     let mut reasons: BTreeMap<_, (u64, BTreeSet<&str>, &str)> = BTreeMap::new();
-    for one in recent.iter().map(|one| &one.incident).filter(|one| one.kind <= Kind::Refusal && !is_wanted(&one.reason))
-    {
+    for one in recent.iter().map(|one| &one.incident).filter(|one| one.severity() >= Warning) {
         let (count, clients, _) = reasons.entry((one.kind, &*one.reason)).or_insert((0, BTreeSet::new(), &one.detail));
         *count += one.count;
         clients.insert(&one.client);
@@ -107,7 +149,10 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
             "{count} {what} {} in the last minute: {detail}",
             list(clients.iter().map(|one| (*one).to_owned()))
         );
-        Finding::new(severity, reason, text, "see `primer why CLIENT`")
+        Finding {
+            client: clients.first().map(|one| (*one).to_owned()),
+            ..Finding::new(severity, reason, text, "see `primer why CLIENT`")
+        }
     };
     reasons.into_iter().map(alarm).collect()
 }
@@ -120,6 +165,8 @@ pub(super) fn two_devices<'e>(recent: impl Iterator<Item = &'e Entry>) -> Option
         list(ended.iter().filter_map(|one| Some(one.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter());
     let text =
         format!("two devices seem to call themselves {client}: {count} take-overs in the last minute, from {from}");
-    (count >= TAKE_OVERS_MIN)
-        .then(|| Finding::new(Fault, "two_devices", text, "give each device a client identifier of its own"))
+    (count >= TAKE_OVERS_MIN).then(|| Finding {
+        client: Some(client.clone()),
+        ..Finding::new(Fault, "two_devices", text, "give each device a client identifier of its own")
+    })
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! {"command":"getOverview","sort":"in","filter":"plc","limit":100}   all fields are optional
 //! {"command":"why","client":"ID","topic":"TOPIC"}                    the topic is optional
-//! {"command":"listIncidents","client":"ID","limit":100}              all fields are optional
+//! {"command":"listIncidents","client":"ID","kind":"drop","limit":9}  all fields are optional
 //! {"command":"trace","client":"ID","topic":"TOPIC","trace":7}        repeat with the number from the first answer
 //! {"command":"disconnect","client":"ID"}
 //! ```
@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::{
-    model::{Sort, Traced, cut},
-    overview::{self, Observer},
+    model::{Kind, Sort, Traced, cut},
+    overview::Observer,
     why,
 };
 use crate::{hub::Hub, limits::TRACES_MAX};
@@ -57,11 +57,17 @@ impl Commands for BrokerCommands {
                         .map_err(|error| error.to_string())
                 }
                 "listIncidents" => {
+                    let kind: Option<Kind> = fields
+                        .any("kind")
+                        .map(serde_json::from_value)
+                        .transpose()
+                        .map_err(|error| format!("`kind`: {error}"))?;
                     let (client, limit) = (fields.text_if_any("client")?, fields.count("limit", ROWS.0, ROWS.1)?);
                     fields.finish()?;
-                    let last = hub
-                        .incidents
-                        .last(limit, |one| client.as_ref().is_none_or(|client| one.incident.client == cut(client)));
+                    let last = hub.incidents.last(limit, |one| {
+                        kind.is_none_or(|kind| kind == one.incident.kind)
+                            && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
+                    });
                     Ok(json!({"incidents": last.iter().take(limit).map(|one| &one.incident).collect::<Vec<_>>()}))
                 }
                 "disconnect" => {
@@ -76,8 +82,8 @@ impl Commands for BrokerCommands {
 }
 
 impl BrokerCommands {
-    pub(crate) fn new(hub: &Arc<Hub>) -> Self {
-        Self { hub: Arc::downgrade(hub), observer: Observer::default(), last_trace: AtomicU64::new(1) }
+    pub(crate) fn new(hub: &Arc<Hub>, observer: Observer) -> Self {
+        Self { hub: Arc::downgrade(hub), observer, last_trace: AtomicU64::new(1) }
     }
 
     async fn overview(&self, hub: &Hub, mut fields: Fields) -> Result<Value, String> {
@@ -89,9 +95,7 @@ impl BrokerCommands {
             (fields.text_if_any("filter")?.unwrap_or_default(), fields.count("limit", ROWS.0, ROWS.1)?);
         fields.finish()?;
         let all = self.observer.overview(hub).await;
-        spawn_blocking(move || json!(overview::page(&all, sort, &filter, limit)))
-            .await
-            .map_err(|error| error.to_string())
+        spawn_blocking(move || json!(all.page(sort, &filter, limit))).await.map_err(|error| error.to_string())
     }
 
     fn trace(&self, hub: &Hub, mut fields: Fields) -> Result<Value, String> {

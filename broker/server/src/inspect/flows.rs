@@ -1,15 +1,22 @@
 //! Flows: samples of publishes, grouped by their topics and destinations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+};
 
 use primer_core::address::Address;
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
-    model::{Flow, cut},
+    incidents::{CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
+    model::{Flow, Incident, Kind, Loss, Passed, cut},
     watch::Sample,
 };
-use crate::{hub::Hub, limits::LOOKS_MAX};
+use crate::{
+    hub::Hub,
+    limits::{LOOKS_MAX, SAMPLE_WINDOW_MS},
+};
 
 /// Maximum number of names in a column of a flow.
 const NAMES_MAX: usize = 8;
@@ -23,36 +30,92 @@ struct Way {
     is_stored: bool,
 }
 
-/// Returns all flows, busiest first.
+/// Maximum number of samples in a flow.
+const SAMPLES_MAX: usize = 3;
+
+/// Samples and incidents of a topic, or of a flow.
+#[derive(Default)]
+struct Lane<'l> {
+    way: Way,
+    topics: Vec<&'l str>,
+    samples: Vec<&'l Sample>,
+    losses: Vec<&'l Incident>,
+}
+
+/// Returns all flows: faults first, then warnings, then by rate.
 pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
-    let (mut samples, window_ms) = hub.watch.samples(hub.plane.clock.now_ms());
-    samples.sort_by(|a, b| a.topic.cmp(&b.topic));
-    let mut lanes: BTreeMap<_, (Way, Vec<&Sample>)> = BTreeMap::new();
-    for same in samples.chunk_by(|a, b| a.topic == b.topic) {
-        let (topic, mut way) = (&*same[0].topic, way_of(hub, &same[0]));
+    let now_ms = hub.plane.clock.now_ms();
+    let (samples, window_ms) = hub.watch.samples(now_ms);
+    let is_loss =
+        |one: &Incident| one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE].contains(&&*one.reason);
+    let losses = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + SAMPLE_WINDOW_MS && is_loss(&one.incident));
+    let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
+        losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
+    let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();
+    samples.iter().for_each(|one| topics.entry(&one.topic).or_default().samples.push(one));
+    of_topics.into_iter().for_each(|one| topics.entry(&one.topic).or_default().losses.push(one));
+    let mut lanes: BTreeMap<_, Lane<'_>> = BTreeMap::new();
+    for (topic, one) in topics {
+        let way =
+            way_of(hub, topic, one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain)));
         let kinds = [&way.rules, &way.queues, &way.subscribers]
             .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
-        let (all, samples) = lanes
+        let lane = lanes
             .entry((topic.split('/').next().map(kind), topic.split('/').count(), kinds, way.is_stored))
             .or_default();
-        for (all, more) in [
-            (&mut all.rules, &mut way.rules),
-            (&mut all.queues, &mut way.queues),
-            (&mut all.subscribers, &mut way.subscribers),
-        ] {
-            all.extend(std::mem::take(more));
-        }
-        all.is_stored = way.is_stored;
-        samples.extend(same.iter().map(|sample| &**sample));
+        lane.way.rules.extend(way.rules);
+        lane.way.queues.extend(way.queues);
+        lane.way.subscribers.extend(way.subscribers);
+        lane.way.is_stored = way.is_stored;
+        lane.topics.push(topic);
+        lane.samples.extend(one.samples);
+        lane.losses.extend(one.losses);
         tokio::task::consume_budget().await;
     }
-    let mut flows: Vec<Flow> = lanes.into_values().map(|(way, samples)| flow(&way, &samples, window_ms)).collect();
-    flows.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+    // A session drops old messages without reading their topics. The busiest lane of the client shows the loss.
+    let mut lanes: Vec<Lane<'_>> = lanes.into_values().collect();
+    lanes.sort_by_key(|lane| Reverse(lane.samples.len()));
+    let mut rest = Lane { topics: vec!["#"], ..Lane::default() };
+    for loss in of_sessions {
+        let lane = lanes.iter_mut().find(|lane| lane.way.subscribers.contains(&loss.client)).unwrap_or(&mut rest);
+        lane.way.subscribers.insert(loss.client.clone());
+        lane.losses.push(loss);
+    }
+    lanes.extend(Some(rest).filter(|rest| !rest.losses.is_empty()));
+    let mut flows: Vec<Flow> = lanes.into_iter().map(|lane| flow(lane, window_ms)).collect();
+    let worst = |flow: &Flow| flow.losses.iter().map(|loss| loss.severity).max().unwrap_or_default();
+    flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
     flows
 }
 
-fn way_of(hub: &Hub, sample: &Sample) -> Way {
-    let (node, topic) = (&hub.plane.node, crate::publish::targets::undelayed(&sample.topic));
+fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
+    let mut all: BTreeMap<_, Loss> = BTreeMap::new();
+    for one in incidents {
+        let new =
+            || Loss { client: one.client.clone(), reason: one.reason.clone(), severity: one.severity(), rate: 0.0 };
+        all.entry((one.kind, &one.reason)).or_insert_with(new).rate +=
+            one.count as f64 * 1_000.0 / SAMPLE_WINDOW_MS as f64;
+    }
+    all.into_values().collect()
+}
+
+fn passed(sample: &&Sample) -> Passed {
+    let Sample { at_ms, retain, bytes, .. } = **sample;
+    let text = String::from_utf8_lossy(&sample.head)
+        .replace(|letter: char| letter.is_control() && !letter.is_whitespace(), ".");
+    Passed {
+        at_ms,
+        client: sample.client.clone(),
+        topic: sample.topic.clone(),
+        qos: sample.qos as u8,
+        retain,
+        bytes,
+        text: Some(cut(&text).to_owned()),
+    }
+}
+
+fn way_of(hub: &Hub, whole: &str, (qos, retain): (QoS, bool)) -> Way {
+    let (node, topic) = (&hub.plane.node, crate::publish::targets::undelayed(whole));
     let queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.queues_of(topic).unwrap_or_default(),
@@ -61,7 +124,7 @@ fn way_of(hub: &Hub, sample: &Sample) -> Way {
         rules: node.ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
-        is_stored: node.journal().is_some() && (sample.retain || topic != sample.topic)
+        is_stored: node.journal().is_some() && (retain || topic != whole)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
     hub.plane.routes.read().matching(topic, |found| {
@@ -72,25 +135,33 @@ fn way_of(hub: &Hub, sample: &Sample) -> Way {
         let members = found.groups().flat_map(|(_, group)| group.members().values());
         let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
         way.is_stored |=
-            first.any(|one| one.options.qos.min(sample.qos) != QoS::AtMostOnce && one.session.lock().durable.is_some());
+            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().durable.is_some());
     });
     way
 }
 
-fn flow(way: &Way, samples: &[&Sample], window_ms: u64) -> Flow {
-    let mut levels: Vec<&str> = samples[0].topic.split('/').collect();
-    for sample in samples {
+fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, window_ms: u64) -> Flow {
+    let mut levels: Vec<&str> = topics[0].split('/').collect();
+    for topic in topics {
         levels
             .iter_mut()
-            .zip(sample.topic.split('/'))
+            .zip(topic.split('/'))
             .filter(|(known, level)| *known != level)
             .for_each(|(known, _)| *known = "+");
     }
+    let shown = SAMPLES_MAX.min(samples.len());
+    if samples.len() > shown {
+        samples.select_nth_unstable_by_key(shown, |one| Reverse(one.at_ms));
+    }
+    samples[..shown].sort_by_key(|one| Reverse(one.at_ms));
+    let refused = losses.iter().filter(|one| one.kind == Kind::Refusal).map(|one| &one.client);
+    let publishers: HashSet<&String, foldhash::fast::RandomState> =
+        samples.iter().map(|one| &one.client).chain(refused).collect();
     let rate = |of: fn(&Sample) -> u64| {
         samples.iter().map(|one| one.weight * of(one)).sum::<u64>() as f64 * 1_000.0 / window_ms as f64
     };
     Flow {
-        publishers: joined(&samples.iter().map(|one| one.client.clone()).collect()),
+        publishers: joined(&publishers.into_iter().cloned().collect()),
         topic: levels.join("/"),
         rules: joined(&way.rules),
         queues: joined(&way.queues),
@@ -99,6 +170,8 @@ fn flow(way: &Way, samples: &[&Sample], window_ms: u64) -> Flow {
         rate: rate(|_| 1),
         byte_rate: rate(|one| one.bytes),
         is_estimate: samples.iter().any(|one| one.weight > 1),
+        losses: by_reason(&losses),
+        samples: samples[..shown].iter().map(passed).collect(),
     }
 }
 

@@ -8,8 +8,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use primer::drops::Reason;
 
-use super::model::{Incident, Kind, cut};
+use super::model::{Incident, Kind, Severity, cut};
 use crate::{
     access::{Action, Identity},
     limits::{INCIDENTS_MAX, SHOWN_BYTES_MAX},
@@ -49,6 +50,23 @@ pub(crate) struct Entry {
     pub(super) at_ms: u64,
     /// Client and action of a denial, to find the rule later.
     pub(super) denied: Option<Box<(Identity, Action)>>,
+}
+
+impl Incident {
+    /// Returns the weight of lost messages. Drops that a client or a rule asks for are fine.
+    pub(super) fn severity(&self) -> Severity {
+        match self.kind {
+            _ if [Reason::Offline, Reason::Expired, Reason::DroppedByRule]
+                .iter()
+                .any(|one| one.name() == self.reason) =>
+            {
+                Severity::Fine
+            }
+            Kind::Drop => Severity::Fault,
+            Kind::Refusal => Severity::Warning,
+            Kind::Ending | Kind::Change => Severity::Fine,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

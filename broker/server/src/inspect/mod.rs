@@ -2,12 +2,12 @@
 //!
 //! Connections write to `incidents`, `traffic` and `watch`. The other modules run only when an operator asks.
 
-mod alarms;
+pub(crate) mod alarms;
 pub(crate) mod commands;
 mod flows;
 pub(crate) mod incidents;
 pub mod model;
-mod overview;
+pub(crate) mod overview;
 pub(crate) mod packets;
 pub(crate) mod traffic;
 pub(crate) mod watch;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// State of a broker.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Overview {
     /// Name of the node.
     pub node: String,
@@ -34,17 +34,22 @@ pub struct Overview {
     pub queues: Vec<QueueRow>,
     /// Figures of the store; missing for a broker in memory.
     pub store: Option<StoreRow>,
+    /// Time of the figures, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Number of flows, listed or not.
+    pub flow_count: u64,
 }
 
 /// Session with its client.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClientRow {
     /// Client identifier.
     pub id: String,
     /// User name of the last connection.
     pub user: Option<String>,
     /// Address of the client; missing without a connection to the node.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub from: Option<SocketAddr>,
     /// Messages from the client.
     pub in_rate: f64,
@@ -66,7 +71,7 @@ pub struct ClientRow {
 
 /// Similar topics with the same destinations.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Flow {
     /// Client identifiers. Similar identifiers are joined, as in `plc-* (40)`.
     pub publishers: Vec<String>,
@@ -86,11 +91,66 @@ pub struct Flow {
     pub byte_rate: f64,
     /// True if the rates come from samples.
     pub is_estimate: bool,
+    /// Drops and refusals of the last seconds. The figures are counted, not sampled.
+    pub losses: Vec<Loss>,
+    /// Last sampled messages, newest first.
+    pub samples: Vec<Passed>,
+}
+
+/// Dropped or refused messages of a flow.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Loss {
+    /// Subscriber of a drop, or publisher of a refusal. With several clients, the latest.
+    pub client: String,
+    /// Stable name of the reason.
+    pub reason: String,
+    /// Warning for a refusal, fault for a drop, and fine if a client or a rule has asked for the drop.
+    pub severity: Severity,
+    /// Messages.
+    pub rate: f64,
+}
+
+/// Sampled message.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Passed {
+    /// Time of the publish, in milliseconds since the start of the broker.
+    pub at_ms: u64,
+    /// Publisher.
+    pub client: String,
+    /// Topic.
+    pub topic: String,
+    /// QoS.
+    pub qos: u8,
+    /// Retain flag.
+    pub retain: bool,
+    /// Size of the payload.
+    pub bytes: u64,
+    /// Beginning of the payload; missing without the right to see payloads.
+    pub text: Option<String>,
+}
+
+/// Listener.
+#[derive(Debug, Clone, Default)]
+pub struct ListenerRow {
+    /// Name. A listener with several addresses has a row for each.
+    pub name: String,
+    /// Address or path.
+    pub bind: String,
+    /// False while the machine lacks the address.
+    pub is_open: bool,
+    /// Open connections.
+    pub connections: u64,
+    /// Maximum number of connections.
+    pub connections_max: u64,
+    /// Expiry of the certificate, in seconds since 1970.
+    pub certificate_ends_unix_s: Option<i64>,
 }
 
 /// Queue.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueRow {
     /// Name.
     pub name: String,
@@ -110,11 +170,15 @@ pub struct QueueRow {
     pub full_in_ms: Option<u64>,
     /// True while deliveries are paused.
     pub is_paused: bool,
+    /// Share of the high watermark in use, from 0 to 1.
+    pub fill: f64,
+    /// Time until the queue is empty at the present rates.
+    pub empty_in_ms: Option<u64>,
 }
 
 /// Store.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StoreRow {
     /// Bytes written since midnight UTC, or since the start.
     pub written_today_bytes: u64,
@@ -136,6 +200,7 @@ pub struct StoreRow {
 
 /// Order of clients. Figures descend.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Sort {
     /// Messages from the client.
@@ -155,6 +220,7 @@ pub enum Sort {
 
 /// Weight of a finding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Nothing is wrong.
@@ -168,7 +234,7 @@ pub enum Severity {
 
 /// Alarm, or step on the way of a message.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Finding {
     /// Weight.
     pub severity: Severity,
@@ -178,11 +244,15 @@ pub struct Finding {
     pub text: String,
     /// Remedy; empty if there is nothing to do.
     pub advice: String,
+    /// Client that an alarm is about.
+    pub client: Option<String>,
+    /// Queue that an alarm is about.
+    pub queue: Option<String>,
 }
 
 /// Way of a message to a client.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Why {
     /// True if no step is a fault.
     pub arrives: bool,
@@ -196,6 +266,7 @@ pub struct Why {
 
 /// Kind of an incident.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// A message for the client was dropped, or a rule has dropped a message of the client.
@@ -211,7 +282,7 @@ pub enum Kind {
 
 /// Equal events of a client within a second.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Incident {
     /// Time of the first event, in milliseconds since 1970.
     pub unix_ms: u64,
@@ -222,6 +293,7 @@ pub struct Incident {
     /// User name.
     pub user: Option<String>,
     /// Address of the client.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub from: Option<SocketAddr>,
     /// Topic or filter of the first event; empty if unknown.
     pub topic: String,
@@ -235,7 +307,7 @@ pub struct Incident {
 
 /// New lines of a trace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Traced {
     /// Number of the trace, for the next request.
     pub trace: u64,
@@ -249,7 +321,7 @@ pub struct Traced {
 
 impl Finding {
     pub(super) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into() }
+        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into(), client: None, queue: None }
     }
 }
 

@@ -32,8 +32,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 200;
 
 /// Last walk, while there are viewers.
-#[derive(Debug, Default)]
-pub(super) struct Observer(Arc<Mutex<Option<Walk>>>);
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Observer(Arc<Mutex<Option<Walk>>>);
 
 #[derive(Debug, Default)]
 struct Walk {
@@ -41,16 +41,26 @@ struct Walk {
     next_ms: u64,
     publishes: [u64; 2],
     sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
-    queues: HashMap<Arc<str>, QueueInfo>,
+    /// Two earlier states of the queues, older first.
+    queues: [Arc<Baseline>; 2],
     store: Option<Figures>,
     overview: Arc<Overview>,
 }
 
+/// Time between two baselines. Over a single second, the outlook of a slow queue would come and go.
+const BASELINE_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+struct Baseline {
+    at_ms: u64,
+    queues: HashMap<Arc<str>, QueueInfo>,
+}
+
 impl Observer {
     /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
-    pub(super) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
+    pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
         let (mut last, clock) = (self.0.lock().await, hub.plane.clock.clone());
-        hub.watch.samples(clock.now_ms());
+        hub.watch.prolong(clock.now_ms());
         let before = match last.take() {
             Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&last.insert(walk).overview),
             Some(walk) => walk,
@@ -82,6 +92,7 @@ impl Walk {
         let mut all = Overview {
             node: hub.node_name().into_owned(),
             uptime_ms: at_ms,
+            unix_ms: hub.plane.clock.unix_ms(),
             in_rate,
             out_rate,
             store,
@@ -102,18 +113,25 @@ impl Walk {
             }
             idle += let_others_run().await;
         }
+        let ([older, newer], mut now) = (&before.queues, Baseline { at_ms, ..Baseline::default() });
         for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
             for info in queues.iter().map(primer::Queue::info) {
-                all.queues.push(queue_row(hub, &info, before.queues.get(&info.name).unwrap_or(&info), seconds));
-                walk.queues.insert(Arc::clone(&info.name), info);
+                let known =
+                    [older, newer].into_iter().find_map(|one| Some((one.queues.get(&info.name)?, at_ms - one.at_ms)));
+                let (then, ago_ms) = known.unwrap_or((&info, 1));
+                all.queues.push(queue_row(hub, &info, then, ago_ms as f64 / 1_000.0));
+                now.queues.insert(Arc::clone(&info.name), info);
             }
             idle += let_others_run().await;
         }
+        let is_due = at_ms >= newer.at_ms + BASELINE_MS || now.queues.len() != newer.queues.len();
+        walk.queues = if is_due { [Arc::clone(newer), Arc::new(now)] } else { before.queues.clone() };
         all.connected = all.clients.iter().filter(|row| row.from.is_some()).count() as u64;
         all.away = all.clients.len() as u64 - all.connected;
         all.waiting = all.clients.iter().map(|row| row.waiting).chain(all.queues.iter().map(|row| row.messages)).sum();
         all.flows = flows::all(hub).await;
-        all.alarms = alarms::all(hub, &all);
+        all.alarms = alarms::all(hub, &all.queues).await;
+        all.flow_count = all.flows.len() as u64;
         let pause = (begun.elapsed().saturating_sub(idle) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
     }
@@ -144,7 +162,7 @@ fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, secon
     (row, traffic)
 }
 
-fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
+pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
     let limits = [
         (now.messages, before.messages, now.definition.messages_max),
         (now.bytes, before.bytes, now.definition.bytes_max),
@@ -154,7 +172,8 @@ fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> Qu
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
         })
     };
-    let is_over = now.counts.refused + now.counts.trimmed > before.counts.refused + before.counts.trimmed;
+    let is_over = 2 * now.messages > before.messages
+        && now.counts.refused + now.counts.trimmed > before.counts.refused + before.counts.trimmed;
     QueueRow {
         name: now.name.to_string(),
         messages: now.messages as u64,
@@ -165,6 +184,10 @@ fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> Qu
         out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
         full_in_ms: limits.into_iter().filter_map(time_left).chain(is_over.then_some(0)).min(),
         is_paused: now.is_paused,
+        fill: limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0),
+        empty_in_ms: (1..before.messages)
+            .contains(&now.messages)
+            .then(|| (now.messages as f64 * 1_000.0 * seconds / (before.messages - now.messages) as f64) as u64),
     }
 }
 
@@ -182,28 +205,33 @@ fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreR
     }
 }
 
-/// Returns the overview with the first rows whose names contain `filter`.
-pub(super) fn page(all: &Overview, sort: Sort, filter: &str, limit: usize) -> Overview {
-    let figure = |row: &ClientRow| match sort {
-        Sort::In => row.in_rate,
-        Sort::Out => row.out_rate,
-        Sort::Bytes => row.byte_rate,
-        Sort::Wait => row.waiting as f64,
-        Sort::Drops => row.drop_rate,
-        Sort::Name => 0.0,
-    };
-    let clients = all.clients.iter().filter(|row| row.id.contains(filter));
-    let flows =
-        all.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(|name| name.contains(filter)));
-    let queues = all.queues.iter().filter(|row| row.name.contains(filter));
-    Overview {
-        clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
-        flows: flows.take(limit).cloned().collect(),
-        queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
-        node: all.node.clone(),
-        alarms: all.alarms.clone(),
-        store: all.store.clone(),
-        ..*all
+impl Overview {
+    /// Returns the overview with the first rows whose names contain `filter`.
+    #[must_use]
+    pub fn page(&self, sort: Sort, filter: &str, limit: usize) -> Self {
+        let figure = |row: &ClientRow| match sort {
+            Sort::In => row.in_rate,
+            Sort::Out => row.out_rate,
+            Sort::Bytes => row.byte_rate,
+            Sort::Wait => row.waiting as f64,
+            Sort::Drops => row.drop_rate,
+            Sort::Name => 0.0,
+        };
+        let clients = self.clients.iter().filter(|row| row.id.contains(filter));
+        let flows = self
+            .flows
+            .iter()
+            .filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(|name| name.contains(filter)));
+        let queues = self.queues.iter().filter(|row| row.name.contains(filter));
+        Self {
+            clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
+            flows: flows.take(limit).cloned().collect(),
+            queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
+            node: self.node.clone(),
+            alarms: self.alarms.clone(),
+            store: self.store.clone(),
+            ..*self
+        }
     }
 }
 

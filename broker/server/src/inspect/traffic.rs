@@ -1,6 +1,13 @@
 //! Counters of one session, which change under the session's lock.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Instant};
+
+use primer_mqtt::{
+    codec::packet::QoS,
+    session::{Step, Terms},
+};
+
+use crate::sys::counters::Counters;
 
 /// Maximum number of marks of a backlog.
 const MARKS_MAX: usize = 8;
@@ -45,6 +52,63 @@ impl Ages {
     /// Returns a lower bound for the age of the message at a position, in milliseconds.
     pub(crate) fn age_ms(&self, now_ms: u64, position: u64) -> Option<u64> {
         self.0.iter().find(|(below, _)| position < *below).map(|(_, at_ms)| now_ms.saturating_sub(*at_ms))
+    }
+}
+
+/// Last connection of a session at the node. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Visit {
+    pub(crate) connected_at_ms: u64,
+    pub(crate) left_at_ms: u64,
+    pub(crate) keep_alive_s: u16,
+    pub(crate) level: u8,
+    pub(crate) clean_start: bool,
+}
+
+impl Visit {
+    pub(crate) const fn begin(now_ms: u64, terms: &Terms) -> Self {
+        Self {
+            connected_at_ms: now_ms,
+            left_at_ms: now_ms,
+            keep_alive_s: terms.keep_alive_s,
+            level: terms.version.level(),
+            clean_start: terms.clean_start,
+        }
+    }
+}
+
+/// Measurement of the time from the read of a publish to the acknowledgement.
+#[derive(Debug)]
+pub(crate) struct AckTimer {
+    begun: Instant,
+    qos: QoS,
+    /// Number of acknowledgements ahead.
+    ahead: usize,
+}
+
+impl AckTimer {
+    /// Begins a measurement at every 64th call of a thread.
+    pub(crate) fn sample(steps: &[Step<'_>], ahead: usize) -> Option<Box<Self>> {
+        thread_local! { static CALLS: Cell<u8> = const { Cell::new(0) }; }
+        if CALLS.replace((CALLS.get() + 1) % 64) != 0 {
+            return None;
+        }
+        steps.iter().find_map(|step| match step {
+            Step::Publish { incoming, token: Some(_) } => {
+                Some(Box::new(Self { begun: Instant::now(), qos: incoming.qos, ahead }))
+            }
+            _ => None,
+        })
+    }
+
+    /// Counts written acknowledgements. Returns true at the end of the measurement.
+    pub(crate) fn advance(&mut self, counters: &Counters, written: usize) -> bool {
+        if written <= self.ahead {
+            self.ahead -= written;
+            return false;
+        }
+        counters.ack_times.lock()[usize::from(self.qos == QoS::ExactlyOnce)].add(self.begun.elapsed());
+        true
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
     model::{Kind, cut},
     packets,
 };
-use crate::limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS};
+use crate::limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS};
 
 const SAMPLING: u8 = 1;
 const TRACING: u8 = 2;
@@ -40,13 +40,15 @@ pub(crate) struct Watch {
 /// Publish that stands for `weight` publishes.
 #[derive(Debug)]
 pub(super) struct Sample {
-    at_ms: u64,
+    pub(super) at_ms: u64,
     pub(super) client: String,
     pub(super) topic: String,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) bytes: u64,
     pub(super) weight: u64,
+    /// Beginning of the payload.
+    pub(super) head: Box<[u8]>,
 }
 
 #[derive(Debug, Default)]
@@ -153,6 +155,13 @@ impl Watch {
 
     /// Begins or prolongs the sampling. Returns the samples, and the time that the samples cover.
     pub(super) fn samples(&self, now_ms: u64) -> (Vec<Arc<Sample>>, u64) {
+        self.prolong(now_ms);
+        let sampler = self.sampler.lock();
+        (sampler.samples.iter().cloned().collect(), now_ms.saturating_sub(sampler.since_ms).clamp(1, SAMPLE_WINDOW_MS))
+    }
+
+    /// Begins or prolongs the sampling.
+    pub(super) fn prolong(&self, now_ms: u64) {
         let mut sampler = self.sampler.lock();
         if self.modes.fetch_or(SAMPLING, Relaxed) & SAMPLING == 0 {
             *sampler = Sampler { since_ms: now_ms, second: (now_ms, 0, 0), ..Sampler::default() };
@@ -164,7 +173,6 @@ impl Watch {
             sampler.one_in = 1;
             self.gap.fetch_min(0, Relaxed);
         }
-        (sampler.samples.iter().cloned().collect(), now_ms.saturating_sub(sampler.since_ms).clamp(1, SAMPLE_WINDOW_MS))
     }
 
     /// Begins or prolongs a trace, and takes its lines. Returns `None` if there are too many traces.
@@ -236,6 +244,7 @@ impl Sampler {
                 qos: incoming.qos,
                 retain: incoming.retain,
                 bytes: incoming.payload.len() as u64,
+                head: incoming.payload.get(..SHOWN_BYTES_MAX).unwrap_or(incoming.payload).into(),
                 weight,
             }));
         }

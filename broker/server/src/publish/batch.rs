@@ -512,7 +512,7 @@ impl<'b> Batch<'b> {
     pub(crate) fn finish(&mut self, hub: &Hub) {
         let _nobody_waits = self.submit(hub);
         self.wakers.drain(..).for_each(Waker::wake);
-        hub.counters.publishes_sent.add(std::mem::take(&mut self.sent));
+        hub.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);
         hub.counters.publish_bytes_sent.add(std::mem::take(&mut self.sent_bytes));
     }
 }

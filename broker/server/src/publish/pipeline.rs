@@ -472,6 +472,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
         }
     }
     hub.counters.packets_sent.add((before - acks.len()) as u64);
+    state.ack_timer.take_if(|timer| timer.advance(&hub.counters, before - acks.len()));
     state.count_dropped(hub);
     result
 }

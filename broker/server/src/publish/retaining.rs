@@ -12,6 +12,7 @@ use crate::{
     access,
     cluster::retained,
     hub::Hub,
+    limits::SHOWN_BYTES_MAX,
     publish::{
         ack_collector::AckCollector,
         batch::{Batch, Burst, Publication},
@@ -22,7 +23,7 @@ use crate::{
 };
 
 /// Gives a retained publication to the retained store, and to those of the other nodes.
-pub(super) fn give_to_retained(
+pub(crate) fn give_to_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -89,15 +90,25 @@ pub(crate) fn try_to_keep(
     }
     let position = kept.as_ref().map(|kept| kept.position);
     let qos = publication.qos;
+    let publisher = publication.publisher.filter(|id| id.len() <= SHOWN_BYTES_MAX);
+    let unix_s = (stamp.map_or_else(|| hub.plane.clock.unix_ms(), |stamp| stamp.unix_ms) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
-    let new = RetainedMessage { message, qos: qos as u8, kept, stamp: stamp.map(Box::new) };
+    let new = RetainedMessage {
+        message,
+        qos: qos as u8,
+        kept,
+        stamp: stamp.map(Box::new),
+        publisher: publisher.cloned(),
+        unix_s,
+    };
     let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital)?;
     if published.has_deadline {
         hub.timers_changed.notify_one();
     }
     let Some(journal) = journal else { return Ok(Delivered::Queued(Ok(published.accepted))) };
     if let Some(position) = position {
-        batch.own_destination(0, journal.retained.id, position, &schema::retained_note(qos, stamp));
+        let note = schema::with_origin(schema::retained_note(qos, stamp), unix_s, publisher.map(|id| &**id));
+        batch.own_destination(0, journal.retained.id, position, &note);
     }
     let before = published.replaced;
     let was_kept = before.as_ref().and_then(|before| before.kept.clone());

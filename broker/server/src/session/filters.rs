@@ -1,7 +1,7 @@
 //! Filters of a session's subscriptions. Most sessions have one or two filters, some have a million. A single
 //! filter needs no map.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Bound};
 
 use crate::inspect::model::cut;
 
@@ -75,6 +75,17 @@ impl Filters {
             first.len() == count
         });
         first
+    }
+
+    /// Returns up to `count` filters after a filter, in order.
+    pub(crate) fn after(&self, last: &str, count: usize) -> Vec<Box<str>> {
+        match self {
+            Self::Many(filters) => {
+                filters.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).take(count).cloned().collect()
+            }
+            Self::One(filter) if **filter > *last => vec![filter.clone()],
+            _ => Vec::new(),
+        }
     }
 
     /// Returns all filters.

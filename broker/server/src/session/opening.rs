@@ -28,6 +28,7 @@ use crate::{
     access::Identity,
     front::arrival::Arrival,
     hub::{Hub, Timer},
+    inspect::traffic::Visit,
     schema,
     session::{
         SessionState, SharedSession, delivery::Queued, end, keep_alive::KeepAliveCheck, state::durable::Durable,
@@ -292,6 +293,7 @@ impl Entering<'_> {
         let proof = commit_opening(state.opened, &state.queue);
         let is_another = state.read_by(hub, identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
+        state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
         state.ask_anew(hub, is_another);
         if !state.machine.accept(proof, terms, &hub.options.protocol, greeting, &mut state.outbox) {
             state.close = Some(ReasonCode::PACKET_TOO_LARGE);

@@ -50,7 +50,7 @@ use tokio::sync::Notify;
 use crate::{
     access::Identity,
     hub::Hub,
-    inspect::traffic::{Ages, Traffic},
+    inspect::traffic::{AckTimer, Ages, Traffic, Visit},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     publish::batch::{Batch, Burst},
     schema::{self, Share},
@@ -154,6 +154,8 @@ pub(crate) struct SessionState {
     charge: Charge,
     pub(crate) membership: Membership,
     pub(crate) traffic: Traffic,
+    pub(crate) visit: Option<Visit>,
+    pub(crate) ack_timer: Option<Box<AckTimer>>,
     /// Age of the queue; `None` if the last sweep has found no message.
     ages: Option<Box<Ages>>,
 }
@@ -219,6 +221,8 @@ impl SharedSession {
             charge: Charge::default(),
             membership: Membership::default(),
             traffic: Traffic::default(),
+            visit: None,
+            ack_timer: None,
             ages: None,
         };
         Self {
@@ -478,6 +482,8 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64) {
         self.machine.detach();
+        self.ack_timer = None;
+        self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
         self.leave_queues();
         self.connected = None;
@@ -503,25 +509,6 @@ impl SessionState {
             durable.note(journal);
         }
         self.account(hub);
-    }
-
-    /// Stores the terms of a session without a connection here. `gone_at_ms` is `None` during a connection elsewhere.
-    pub(crate) fn store_terms(&mut self, hub: &Hub, gone_at_ms: Option<u64>) {
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        match gone_at_ms.and_then(|at_ms| journal.to_steady_ms(at_ms)) {
-            Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
-            None => durable.remove(schema::GONE_AT.into()),
-        }
-        durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
-        match &self.will {
-            Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
-            None => durable.remove(schema::WILL.into()),
-        }
-        match &self.reader {
-            Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
-            None => durable.remove(schema::USER.into()),
-        }
-        durable.note(journal);
     }
 
     /// Removes and returns the will, which is due, and its place in the store.

@@ -89,6 +89,8 @@ pub(crate) fn subscribe(
     confirmation = Rows::lock(hub).and_then(|rows| rows.subscribe(session, changes)).or(confirmation);
     confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub)).chain(confirmation));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
+    hub.counters.subscribes.add(1);
+    hub.counters.subscribes_refused.add(codes.iter().filter(|code| ReasonCode(**code).is_error()).count() as u64);
     let why = wanted.iter().find_map(|one| one.refused).map(ReasonCode::name);
     let mut guard = session.lock();
     let state = &mut *guard;
@@ -151,6 +153,7 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 
 /// Carries out an UNSUBSCRIBE and answers it.
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
+    hub.counters.unsubscribes.add(1);
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
     let is_replica = session.lock().replica.is_some();
     let code = |(whole, was_routed): (&&str, bool)| match remove(&mut session.lock(), whole) || was_routed {
@@ -238,6 +241,7 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
                 topic: whole,
                 ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
             });
+            hub.counters.subscribes_denied.add(1);
             Some(hub.denial())
         }
         _ => None,

@@ -1,7 +1,12 @@
 //! Counters of the server, as relaxed atomics. A hot path sums up a batch and adds the sum once.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use primer::face::QueueCopies;
 
 macro_rules! counters {
@@ -10,6 +15,12 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
             $(#[doc = $text] pub(crate) $field: Count,)*
+            pub(crate) publishes_received: ByQos,
+            pub(crate) publishes_sent: ByQos,
+            pub(crate) refused_connects: ByReason,
+            pub(crate) disconnects: ByReason,
+            /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2.
+            pub(crate) ack_times: Mutex<[Histogram; 2]>,
         }
     };
 }
@@ -17,8 +28,6 @@ macro_rules! counters {
 counters! {
     packets_received: "Control packets received.",
     packets_sent: "Control packets sent, without PUBLISH packets.",
-    publishes_received: "PUBLISH packets received.",
-    publishes_sent: "PUBLISH packets sent.",
     publish_bytes_received: "Payload bytes received.",
     publish_bytes_sent: "Payload bytes sent.",
     bytes_received: "Bytes read from sockets.",
@@ -27,7 +36,11 @@ counters! {
     connects: "CONNECTs that were answered with success.",
     sessions_expired: "Sessions that ended by their expiry.",
     taken_over: "Connections that ended because their client identifier connected again.",
-    refused_connects: "CONNECTs that were refused.",
+    subscribes: "SUBSCRIBE packets received.",
+    connects_anonymous: "Successful CONNECTs without a proven user.",
+    subscribes_refused: "Filters refused for any reason.",
+    subscribes_denied: "Filters refused for lack of the right to read.",
+    unsubscribes: "UNSUBSCRIBE packets received.",
     shed_connections: "Connections closed unread because a limit was reached.",
     violations: "Connections that ended because the client broke the protocol.",
     slow_closed: "Connections closed because the client did not read.",
@@ -96,5 +109,60 @@ impl Gauge {
 
     pub(crate) fn max(&self) -> u64 {
         self.max.load(Ordering::Relaxed)
+    }
+}
+
+/// Counter for each QoS.
+#[derive(Debug, Default)]
+pub(crate) struct ByQos([Count; 3]);
+
+impl ByQos {
+    #[inline]
+    pub(crate) fn add(&self, more: [u64; 3]) {
+        self.0.iter().zip(more).for_each(|(count, more)| count.add(more));
+    }
+
+    pub(crate) fn each(&self) -> [u64; 3] {
+        self.0.each_ref().map(Count::get)
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.each().iter().sum()
+    }
+}
+
+/// Counters of rare events, by reason.
+#[derive(Debug, Default)]
+pub(crate) struct ByReason(Mutex<BTreeMap<&'static str, u64>>);
+
+impl ByReason {
+    pub(crate) fn add(&self, reason: &'static str) {
+        *self.0.lock().entry(reason).or_default() += 1;
+    }
+
+    /// Returns the counters, with the reasons in snake case.
+    pub(crate) fn each(&self) -> BTreeMap<String, u64> {
+        self.0.lock().iter().map(|(reason, count)| (reason.to_lowercase().replace([' ', '-'], "_"), *count)).collect()
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.lock().values().sum()
+    }
+}
+
+/// Distribution of durations.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Histogram {
+    /// Counts. Bucket `n` ends at 2^`n` microseconds, and the last bucket has no end.
+    pub buckets: [u64; 26],
+    /// Sum of the durations in microseconds.
+    pub sum_us: u64,
+}
+
+impl Histogram {
+    pub(crate) fn add(&mut self, took: Duration) {
+        let micros = took.as_micros() as u64;
+        self.buckets[((u64::BITS - micros.leading_zeros()) as usize).min(self.buckets.len() - 1)] += 1;
+        self.sum_us += micros;
     }
 }

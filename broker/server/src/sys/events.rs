@@ -64,6 +64,7 @@ pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
         Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",
         Some((reason, _)) => reason.name(),
     };
+    hub.counters.disconnects.add(reason);
     hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
     let event = json!({
         "clientid": &**client_id,

@@ -1,14 +1,14 @@
 //! Figures of the broker at one moment: the source of `$SYS`, and of every other face that shows them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{drops::Reason, info::QueueInfo, journal::Figures};
 
 use super::store;
-use crate::hub::Hub;
+use crate::{hub::Hub, sys::counters::Histogram};
 
 /// Figures of a broker. Counters start at zero with the process.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Snapshot {
     /// Time since the start of the broker.
@@ -29,6 +29,8 @@ pub struct Snapshot {
     pub connections_accepted: u64,
     /// CONNECT packets answered with success.
     pub connects: u64,
+    /// CONNECT packets answered with success, without a proven user.
+    pub connects_anonymous: u64,
     /// CONNECT packets refused.
     pub connects_refused: u64,
     /// Connections closed unread because a limit was reached.
@@ -85,12 +87,29 @@ pub struct Snapshot {
     pub alarm: Option<String>,
     /// Counters of the replication of sessions, by name; empty without a cluster.
     pub cluster: Vec<(&'static str, u64)>,
+    /// PUBLISH packets received, by QoS.
+    pub received_by_qos: [u64; 3],
+    /// PUBLISH packets sent, by QoS.
+    pub sent_by_qos: [u64; 3],
+    /// CONNECT packets refused, by reason.
+    pub refusals: BTreeMap<String, u64>,
+    /// Ended connections, by reason.
+    pub disconnects: BTreeMap<String, u64>,
+    /// SUBSCRIBE packets received.
+    pub subscribes: u64,
+    /// Filters refused for any reason.
+    pub subscribes_refused: u64,
+    /// Filters refused for lack of the right to read.
+    pub subscribes_denied: u64,
+    /// UNSUBSCRIBE packets received.
+    pub unsubscribes: u64,
+    /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2. Every 64th read is measured.
+    pub ack_times: [Histogram; 2],
 }
 
 impl Snapshot {
     /// Reads all figures. The sessions are locked one after another.
     pub(crate) fn of(hub: &Hub) -> Self {
-        let c = &hub.counters;
         let sessions = hub.registry.all();
         let (mut connected, mut queued, mut queued_bytes) = (0, 0, 0);
         for session in &sessions {
@@ -99,6 +118,23 @@ impl Snapshot {
             queued += state.queue.len() as u64;
             queued_bytes += state.queue.bytes() as u64;
         }
+        let node = &hub.plane.node;
+        Self {
+            sessions: sessions.len() as u64,
+            connected,
+            queued,
+            queued_bytes,
+            delayed: hub.delayed() as u64,
+            session_drops: hub.session_drops.all(),
+            queues: node.infos(),
+            cluster: node.cluster().map(|_| hub.counters.of_cluster(&node.queue_copies()).into()).unwrap_or_default(),
+            ..Self::recount(hub, &Self::default())
+        }
+    }
+
+    /// Reads the counters, and locks no session or queue. Takes their sums from `walked`, and leaves their lists empty.
+    pub(crate) fn recount(hub: &Hub, walked: &Self) -> Self {
+        let c = &hub.counters;
         let (subscriptions, shared_subscriptions) = {
             let trie = hub.plane.routes.read();
             (trie.len() as u64, trie.shared_len() as u64)
@@ -106,13 +142,13 @@ impl Snapshot {
         Self {
             uptime: hub.uptime(),
             unix_ms: hub.plane.clock.unix_ms(),
-            sessions: sessions.len() as u64,
-            connected,
+
             sessions_expired: c.sessions_expired.get(),
             connections: hub.connections.get(),
             connections_max: hub.connections.max(),
             connections_accepted: c.sockets.get(),
             connects: c.connects.get(),
+            connects_anonymous: c.connects_anonymous.get(),
             connects_refused: c.refused_connects.get(),
             connections_shed: c.shed_connections.get(),
             taken_over: c.taken_over.get(),
@@ -126,26 +162,29 @@ impl Snapshot {
             payload_bytes_sent: c.publish_bytes_sent.get(),
             bytes_received: c.bytes_received.get(),
             bytes_sent: c.bytes_sent.get(),
-            queued,
-            queued_bytes,
             retained: hub.plane.retained.len() as u64,
             retained_bytes: hub.plane.retained.bytes() as u64,
-            delayed: hub.delayed() as u64,
+
             subscriptions,
             shared_subscriptions,
             memory_bytes: hub.plane.budget.used() as u64,
             memory_bytes_max: hub.plane.budget.peak() as u64,
             drops: Reason::ALL.iter().map(|reason| (*reason, hub.plane.drops.get(*reason))).collect(),
-            session_drops: hub.session_drops.all(),
-            queues: hub.plane.node.infos(),
+            session_drops: Vec::new(),
+            queues: Vec::new(),
             store: hub.plane.journal().map(|journal| journal.store().figures()),
             alarm: store::alarm(hub),
-            cluster: hub
-                .plane
-                .node
-                .cluster()
-                .map(|_| c.of_cluster(&hub.plane.node.queue_copies()).into())
-                .unwrap_or_default(),
+            cluster: walked.cluster.clone(),
+            received_by_qos: c.publishes_received.each(),
+            sent_by_qos: c.publishes_sent.each(),
+            refusals: c.refused_connects.each(),
+            disconnects: c.disconnects.each(),
+            subscribes: c.subscribes.get(),
+            subscribes_refused: c.subscribes_refused.get(),
+            subscribes_denied: c.subscribes_denied.get(),
+            unsubscribes: c.unsubscribes.get(),
+            ack_times: *c.ack_times.lock(),
+            ..*walked
         }
     }
 

@@ -73,14 +73,7 @@ impl Drop for SocketPath {
 /// not have it. `before` is the port of the previous listener.
 pub(crate) fn bind(bind: &Bind, before: Option<u16>) -> io::Result<Option<Listening>> {
     match bind {
-        Bind::Tcp(address) => match tcp(*address) {
-            // `::` on a machine without IPv6 means all IPv4 addresses.
-            Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_absent(&error) => {
-                tcp((Ipv4Addr::UNSPECIFIED, address.port()).into())
-            }
-            bound => bound,
-        }
-        .map(|listener| Some(Listening::Tcp(listener))),
+        Bind::Tcp(address) => bind_tcp(*address).map(|listener| Some(Listening::Tcp(listener))),
         Bind::IfPresent(address) => {
             let mut address = *address;
             let follows = address.port() == 0 && before.is_some();
@@ -107,6 +100,16 @@ pub(crate) fn bind(bind: &Bind, before: Option<u16>) -> io::Result<Option<Listen
             let listener = UnixListener::from_std(listener)?;
             Ok(Some(Listening::Unix(listener, SocketPath::new(path.unwrap_or_default(), false))))
         }
+    }
+}
+
+pub(crate) fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    match tcp(address) {
+        // `::` on a machine without IPv6 means all IPv4 addresses.
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_absent(&error) => {
+            tcp((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        bound => bound,
     }
 }
 

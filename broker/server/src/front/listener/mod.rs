@@ -6,7 +6,12 @@ mod late;
 mod origin;
 mod proxy;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite},
@@ -14,11 +19,6 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-pub(crate) use self::{
-    bind::{Listening, bind, is_absent},
-    late::run_when_there,
-    origin::{Listener, Origin},
-};
 use self::{
     heard::{Heard, Listened},
     origin::Counted,
@@ -31,10 +31,17 @@ use crate::{
     sys::events,
 };
 
+pub(crate) use self::{
+    bind::{Listening, bind, bind_tcp, is_absent},
+    late::run_when_there,
+    origin::{Listener, Origin},
+};
+
 const DAY_S: u64 = 24 * 3600;
 
 /// Accepts connections until the broker stops.
 pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<Listener>) {
+    listener.is_open.store(true, Ordering::Relaxed);
     let hub = &front.hub;
     while !hub.is_stopping() {
         let accepted = tokio::select! {
@@ -85,9 +92,12 @@ fn warn_of_end(listener: &Listener) {
 }
 
 /// Loads certificates that have changed on disk, for new connections.
-pub(crate) async fn watch_certificates(listeners: Vec<Arc<Listener>>) {
+pub(crate) async fn watch_certificates(hub: Arc<Hub>, listeners: Vec<Arc<Listener>>) {
     let mut warn_at = Instant::now();
     loop {
+        hub.certificates
+            .lock()
+            .extend(listeners.iter().filter_map(|one| Some((one.name().to_owned(), one.tls()?.expires_at_s()))));
         if Instant::now() >= warn_at {
             warn_at += Duration::from_secs(DAY_S);
             listeners.iter().for_each(|listener| warn_of_end(listener));
@@ -246,6 +256,7 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     let (identity, terms) = (Arc::clone(&admitted.identity), admitted.terms.clone());
     let connection = Connection::new(Arc::clone(hub), stream, admitted);
     hub.counters.connects.add(1);
+    hub.counters.connects_anonymous.add(identity.proven().is_none().into());
     hub.counters.packets_sent.add(1);
     events::connected(hub, &identity, &terms);
     Some(connection)

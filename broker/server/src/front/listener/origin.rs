@@ -4,7 +4,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -23,6 +23,7 @@ use crate::{
         },
     },
     hub::Hub,
+    inspect::model::ListenerRow,
     options::{Bind, CertificateName, ListenerOptions},
 };
 
@@ -40,6 +41,8 @@ pub(crate) struct Listener {
     options: ListenerOptions,
     tls: Option<Tls>,
     connections: AtomicUsize,
+    /// False while the machine lacks the address.
+    pub(crate) is_open: AtomicBool,
 }
 
 impl Listener {
@@ -47,13 +50,25 @@ impl Listener {
     pub(crate) fn new(options: ListenerOptions) -> Result<Self, TlsError> {
         let alpn = if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
         let tls = options.tls.as_ref().map(|tls| Tls::load(tls, alpn)).transpose()?;
-        Ok(Self { options, tls, connections: AtomicUsize::new(0) })
+        Ok(Self { options, tls, connections: AtomicUsize::new(0), is_open: AtomicBool::new(false) })
     }
 
     /// Returns the listener for byte streams from the host program.
     pub(crate) fn of_the_program() -> Self {
         let options = ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into()));
-        Self { options, tls: None, connections: AtomicUsize::new(0) }
+        Self { options, tls: None, connections: AtomicUsize::new(0), is_open: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn row(&self) -> ListenerRow {
+        let ListenerOptions { name, bind, connections_max, .. } = &self.options;
+        ListenerRow {
+            name: name.clone(),
+            bind: bind.to_string(),
+            is_open: self.is_open.load(Ordering::Relaxed),
+            connections: self.connections.load(Ordering::Relaxed) as u64,
+            connections_max: *connections_max as u64,
+            certificate_ends_unix_s: self.tls().map(Tls::expires_at_s),
+        }
     }
 
     pub(crate) fn tls(&self) -> Option<&Tls> {

@@ -49,7 +49,7 @@ pub struct WebSocket<S> {
 }
 
 impl<S> WebSocket<S> {
-    fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
             decoder: Decoder::default(),

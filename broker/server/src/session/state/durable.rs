@@ -203,6 +203,25 @@ impl Wanted {
 }
 
 impl SessionState {
+    /// Stores the terms of a session without a connection here. `gone_at_ms` is `None` during a connection elsewhere.
+    pub(crate) fn store_terms(&mut self, hub: &Hub, gone_at_ms: Option<u64>) {
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
+        match gone_at_ms.and_then(|at_ms| journal.to_steady_ms(at_ms)) {
+            Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
+            None => durable.remove(schema::GONE_AT.into()),
+        }
+        durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
+        match &self.will {
+            Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
+            None => durable.remove(schema::WILL.into()),
+        }
+        match &self.reader {
+            Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
+            None => durable.remove(schema::USER.into()),
+        }
+        durable.note(journal);
+    }
+
     /// Passes a packet to the session machine.
     ///
     /// # Errors

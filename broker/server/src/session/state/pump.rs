@@ -26,13 +26,13 @@ use crate::{
 /// Number of sent messages and of their payload bytes.
 #[derive(Debug, Default)]
 struct Tally {
-    messages: u64,
+    messages: [u64; 3],
     bytes: u64,
 }
 
 impl Tally {
-    const fn add(&mut self, payload: &[u8]) {
-        self.messages += 1;
+    const fn add(&mut self, qos: QoS, payload: &[u8]) {
+        self.messages[qos as usize] += 1;
         self.bytes += payload.len() as u64;
     }
 }
@@ -49,7 +49,7 @@ impl SessionState {
         self.send_again(hub, now_ms, &mut tally);
         self.send_ready(hub, now_ms, &mut tally);
         hub.counters.publishes_sent.add(tally.messages);
-        self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages as u32);
+        self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages.iter().sum::<u64>() as u32);
         hub.counters.publish_bytes_sent.add(tally.bytes);
         self.count_dropped(hub);
     }
@@ -74,7 +74,7 @@ impl SessionState {
                 return;
             };
             let sent = self.machine.send_again(resend, &delivery, &mut self.outbox);
-            tally.add(delivery.payload);
+            tally.add(delivery.qos, delivery.payload);
             if sent == Sent::TooLarge {
                 self.take_out(resend.position);
                 self.count_drops(hub, Reason::TooLarge, 1);
@@ -137,7 +137,7 @@ impl SessionState {
             match sent {
                 Sent::Written => {
                     holds |= is_held;
-                    tally.add(delivery.payload);
+                    tally.add(delivery.qos, delivery.payload);
                 }
                 Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
                 Sent::Offline => {

@@ -1,0 +1,134 @@
+//! Bans.
+
+use std::net::IpAddr;
+
+use axum::{
+    Extension, Json,
+    extract::{Path, Query},
+    response::IntoResponse,
+};
+use primer_broker::bans::{self, Ban, BanKind};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::{
+    page::{Page, Paging, read_time, time},
+    routes::Routes,
+};
+use crate::{
+    app::{App, AppState},
+    auth::caller::Caller,
+    error::{Answer, ApiError, Done},
+    guard::Audit,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Viewer, [routes!(list_bans)]);
+    all.add(Role::Administrator, [routes!(create_ban), routes!(delete_ban)]);
+}
+
+#[derive(Serialize, ToSchema)]
+struct Banned {
+    r#as: BanKind,
+    who: String,
+    by: String,
+    reason: String,
+    at: String,
+    /// RFC 3339, or `infinity`.
+    until: String,
+}
+
+impl From<Ban> for Banned {
+    fn from(ban: Ban) -> Self {
+        Self {
+            r#as: ban.kind,
+            who: ban.who,
+            by: ban.by,
+            reason: ban.reason,
+            at: time(ban.at_unix_ms),
+            until: ban.until_unix_ms.map_or_else(|| "infinity".to_owned(), time),
+        }
+    }
+}
+
+/// Seconds since 1970, RFC 3339, or `infinity`.
+#[derive(Deserialize, ToSchema)]
+#[serde(untagged)]
+enum Until {
+    Seconds(u64),
+    Text(String),
+}
+
+#[derive(Deserialize, ToSchema)]
+struct NewBan {
+    r#as: BanKind,
+    who: String,
+    by: Option<String>,
+    reason: Option<String>,
+    until: Option<Until>,
+}
+
+fn canonical(kind: BanKind, who: String) -> Result<String, ApiError> {
+    match kind {
+        BanKind::PeerHost => who
+            .parse::<IpAddr>()
+            .map(|ip| ip.to_canonical().to_string())
+            .map_err(|_| ApiError::bad("`who` is to be an IP address")),
+        _ if who.is_empty() => Err(ApiError::bad("`who` is empty")),
+        _ => Ok(who),
+    }
+}
+
+async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
+    app.walk(move |console| console.set_ban(kind, &who, ban.as_ref()))
+        .await?
+        .map_err(|error| ApiError::bad(error.to_string()))?;
+    app.synced().await
+}
+
+/// Lists the bans in force.
+#[utoipa::path(get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>)))]
+async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
+    app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
+}
+
+/// Bans and disconnects a client, a user or an address, at all nodes.
+#[utoipa::path(post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned)))]
+async fn create_ban(
+    app: AppState,
+    caller: Extension<Caller>,
+    Json(new): Json<NewBan>,
+) -> Result<impl IntoResponse, ApiError> {
+    let (kind, who, at_unix_ms) = (new.r#as, canonical(new.r#as, new.who)?, app.console.node().clock().unix_ms());
+    let until_unix_ms = match new.until {
+        Some(Until::Seconds(seconds)) => Some(seconds.saturating_mul(1_000)),
+        Some(Until::Text(text)) if text != "infinity" => Some(read_time("until", &text, 1_000)?),
+        _ => None,
+    };
+    if until_unix_ms.is_some_and(|until| until <= at_unix_ms) {
+        return Err(ApiError::bad(format!("`until` is over: the broker's time is {}", time(at_unix_ms))));
+    }
+    if bans::get(app.console.node(), kind, &who).is_some() {
+        return Err(ApiError::exists("the ban exists: lift it first"));
+    }
+    let ban = Ban {
+        kind,
+        who: who.clone(),
+        by: new.by.unwrap_or_else(|| caller.actor.name.to_string()),
+        reason: new.reason.unwrap_or_default(),
+        at_unix_ms,
+        until_unix_ms,
+    };
+    set(&app, kind, who.clone(), Some(ban.clone())).await?;
+    Ok((Extension(Audit::Detail(who)), Json(Banned::from(ban))))
+}
+
+/// Lifts a ban.
+#[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
+async fn delete_ban(app: AppState, Path((kind, who)): Path<(BanKind, String)>) -> Done {
+    let ban = bans::get(app.console.node(), kind, &canonical(kind, who)?)
+        .ok_or_else(|| ApiError::missing("there is no such ban"))?;
+    set(&app, kind, ban.who, None).await
+}

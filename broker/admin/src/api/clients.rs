@@ -1,0 +1,309 @@
+//! Clients of this node, and persistent sessions of all nodes.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use axum::{
+    Extension, Json,
+    extract::{Path, Query},
+    http::StatusCode,
+    response::IntoResponse,
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use futures_util::future::join_all;
+use primer_broker::console::{Console, SessionError, SessionInfo, SessionMessage};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::{
+    page::{Page, Paging, check_bulk, read_time, time},
+    routes::Routes,
+};
+use crate::{
+    app::{App, AppState},
+    error::{Answer, ApiError, Done},
+    guard::Audit,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Viewer, [routes!(list_clients), routes!(scroll_clients), routes!(get_client)]);
+    all.add(
+        Role::Operator,
+        [routes!(disconnect), routes!(disconnect_all), routes!(list_waiting), routes!(list_in_flight)],
+    );
+}
+
+/// Session with its client. With `fields`, only the named fields are present.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct Client {
+    clientid: String,
+    username: Option<String>,
+    node: String,
+    connected: bool,
+    connected_at: Option<String>,
+    disconnected_at: Option<String>,
+    ip_address: Option<String>,
+    port: Option<u16>,
+    proto_name: String,
+    proto_ver: Option<u8>,
+    keepalive: Option<u16>,
+    clean_start: bool,
+    expiry_interval: u32,
+    is_persistent: bool,
+    durable: bool,
+    subscriptions_cnt: usize,
+    mqueue_len: usize,
+    mqueue_max: usize,
+    mqueue_dropped: u32,
+    inflight_cnt: usize,
+    inflight_max: usize,
+    recv_msg: u64,
+    send_msg: u32,
+}
+
+impl Client {
+    fn of(console: &Console, one: SessionInfo) -> Self {
+        let peer = one.identity.as_ref().map(|identity| identity.peer);
+        Self {
+            clientid: one.id.to_string(),
+            username: one.identity.and_then(|identity| identity.username.as_deref().map(str::to_owned)),
+            node: one.home.unwrap_or_else(|| console.node_name()),
+            connected: one.is_connected,
+            connected_at: one.connected_unix_ms.map(time),
+            disconnected_at: one.disconnected_unix_ms.map(time),
+            ip_address: peer.map(|peer| peer.ip().to_string()),
+            port: peer.map(|peer| peer.port()),
+            proto_name: if one.level == Some(3) { "MQIsdp" } else { "MQTT" }.to_owned(),
+            proto_ver: one.level,
+            keepalive: one.keep_alive_s,
+            clean_start: one.clean_start,
+            expiry_interval: one.expiry_s,
+            is_persistent: one.expiry_s > 0,
+            durable: one.is_durable,
+            subscriptions_cnt: one.subscriptions,
+            mqueue_len: one.waiting,
+            mqueue_max: console.options().queue.messages_max,
+            mqueue_dropped: one.dropped,
+            inflight_cnt: one.in_flight,
+            inflight_max: one.window,
+            recv_msg: one.received,
+            send_msg: one.sent,
+        }
+    }
+}
+
+#[derive(PartialEq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum ConnState {
+    Connected,
+    Disconnected,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Filter {
+    clientid: Option<String>,
+    username: Option<String>,
+    /// Part of the client identifier.
+    like_clientid: Option<String>,
+    /// Part of the user name.
+    like_username: Option<String>,
+    node: Option<String>,
+    #[param(value_type = Option<String>)]
+    ip_address: Option<IpAddr>,
+    #[param(inline)]
+    conn_state: Option<ConnState>,
+    proto_ver: Option<u8>,
+    clean_start: Option<bool>,
+    /// RFC 3339, or milliseconds since 1970.
+    gte_connected_at: Option<String>,
+    lte_connected_at: Option<String>,
+    /// Names of fields with commas between, or `all`.
+    fields: Option<String>,
+    /// `meta.cursor` of the page before.
+    cursor: Option<u64>,
+}
+
+impl Filter {
+    fn admits(&self, node: &str, one: &SessionInfo) -> bool {
+        let user = one.identity.as_ref().and_then(|identity| identity.username.as_deref()).unwrap_or_default();
+        self.cursor.is_none_or(|last| one.number > last)
+            && self.clientid.as_deref().is_none_or(|id| *id == *one.id)
+            && self.username.as_deref().is_none_or(|name| name == user)
+            && self.like_clientid.as_deref().is_none_or(|part| one.id.contains(part))
+            && self.like_username.as_deref().is_none_or(|part| user.contains(part))
+            && self.node.as_deref().is_none_or(|name| name == one.home.as_deref().unwrap_or(node))
+            && self.ip_address.is_none_or(|ip| one.identity.as_ref().is_some_and(|identity| identity.peer.ip() == ip))
+            && self.conn_state.as_ref().is_none_or(|state| (*state == ConnState::Connected) == one.is_connected)
+            && self.proto_ver.is_none_or(|level| Some(level) == one.level)
+            && self.clean_start.is_none_or(|is| is == one.clean_start)
+    }
+
+    fn page(&self, console: &Console, paging: Paging) -> Answer<Page<Value>> {
+        let bound = |name, text: &Option<String>| text.as_ref().map(|text| read_time(name, text, 1)).transpose();
+        let times = bound("gte_connected_at", &self.gte_connected_at)?.unwrap_or(0)
+            ..=bound("lte_connected_at", &self.lte_connected_at)?.unwrap_or(u64::MAX);
+        let fields: Option<BTreeSet<&str>> =
+            self.fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
+        let (node, mut last) = (console.node_name(), 0);
+        let wanted = console
+            .sessions()
+            .filter(|one| self.admits(&node, one) && times.contains(&one.connected_unix_ms.unwrap_or(0)));
+        let mut page = paging.of(wanted, |one| {
+            last = one.number;
+            let mut row = json!(Client::of(console, one));
+            if let Some((row, fields)) = row.as_object_mut().zip(fields.as_ref()) {
+                row.retain(|name, _| fields.contains(&**name));
+            }
+            row
+        });
+        page.meta.cursor = page.meta.hasnext.then(|| last.to_string());
+        Ok(Json(page))
+    }
+}
+
+/// Lists the clients, oldest session first.
+#[utoipa::path(get, path = "/api/v5/clients", params(Paging, Filter), responses((status = 200, body = Page<Client>)))]
+async fn list_clients(app: AppState, paging: Query<Paging>, filter: Query<Filter>) -> Answer<Page<Value>> {
+    app.walk(move |console| filter.page(console, *paging)).await?
+}
+
+/// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
+#[utoipa::path(
+    get,
+    path = "/api/v5/clients_v2",
+    params(Paging, Filter),
+    responses((status = 200, body = Page<Client>))
+)]
+async fn scroll_clients(app: AppState, paging: Query<Paging>, filter: Query<Filter>) -> Answer<Page<Value>> {
+    list_clients(app, paging, filter).await
+}
+
+/// Returns a client.
+#[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
+async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
+    Ok(Json(Client::of(&app.console, app.console.session(&id).ok_or(SessionError::Unknown)?)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Discard {
+    /// Also ends a persistent session, with all messages.
+    discard: Option<bool>,
+}
+
+/// Disconnects a client. Unlike in EMQX, a persistent session stays by default.
+#[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
+async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Done {
+    let discards = query.discard == Some(true);
+    app.console.disconnect(&id, discards).await?;
+    if discards { app.synced().await } else { Ok(StatusCode::NO_CONTENT) }
+}
+
+/// Disconnects those of the listed clients that are at this node.
+#[utoipa::path(post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204)))]
+async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
+    check_bulk(&ids)?;
+    join_all(ids.iter().map(|id| app.console.disconnect(id, false))).await;
+    Ok((Extension(Audit::Detail(ids.join(", "))), StatusCode::NO_CONTENT))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Encoding {
+    Base64,
+    Plain,
+    None,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Peek {
+    /// `meta.position` of the page before.
+    position: Option<String>,
+    /// Encoding of payloads: Base64 by default.
+    #[param(inline)]
+    payload: Option<Encoding>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Held {
+    msgid: String,
+    topic: String,
+    qos: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct HeldMeta {
+    count: usize,
+    /// Beginning of the next page, or `end_of_data`.
+    position: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct HeldPage {
+    data: Vec<Held>,
+    meta: HeldMeta,
+}
+
+async fn held(app: &App, id: &str, is_sent: bool, paging: Paging, query: &Peek) -> Answer<HeldPage> {
+    const END: &str = "end_of_data";
+    let from = match query.position.as_deref() {
+        None | Some("none") => 0,
+        Some(END) => u64::MAX,
+        Some(text) => text.parse().map_err(|_| ApiError::bad("`position` is to be `meta.position` of an answer"))?,
+    };
+    let ((messages, next), session) = app
+        .console
+        .session_messages(id, is_sent, from, paging.limit())
+        .await
+        .zip(app.console.session(id))
+        .ok_or(SessionError::Unknown)?;
+    let row = |SessionMessage { position, qos, message }| Held {
+        msgid: position.to_string(),
+        topic: message.topic().to_owned(),
+        qos: qos as u8,
+        payload: match query.payload {
+            Some(Encoding::None) => None,
+            Some(Encoding::Plain) => Some(String::from_utf8_lossy(message.payload()).into_owned()),
+            Some(Encoding::Base64) | None => Some(BASE64_STANDARD.encode(message.payload())),
+        },
+    };
+    let meta = HeldMeta {
+        count: if is_sent { session.in_flight } else { session.waiting },
+        position: next.map_or_else(|| END.to_owned(), |next| next.to_string()),
+    };
+    Ok(Json(HeldPage { data: messages.into_iter().map(row).collect(), meta }))
+}
+
+/// Lists the unsent messages of a session.
+#[utoipa::path(
+    get,
+    path = "/api/v5/clients/{clientid}/mqueue_messages",
+    params(Paging, Peek),
+    responses((status = 200, body = HeldPage))
+)]
+async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, query: Query<Peek>) -> Answer<HeldPage> {
+    held(&app, &id, false, *paging, &query).await
+}
+
+/// Lists the unacknowledged messages of a session.
+#[utoipa::path(
+    get,
+    path = "/api/v5/clients/{clientid}/inflight_messages",
+    params(Paging, Peek),
+    responses((status = 200, body = HeldPage))
+)]
+async fn list_in_flight(
+    app: AppState,
+    id: Path<String>,
+    paging: Query<Paging>,
+    query: Query<Peek>,
+) -> Answer<HeldPage> {
+    held(&app, &id, true, *paging, &query).await
+}

@@ -1,0 +1,142 @@
+//! Health checks and metrics.
+
+use axum::{
+    Json,
+    extract::Query,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use serde_json::json;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{
+    app::AppState,
+    error::ApiError,
+    guard::Access,
+    metrics::{self, emqx, mosquitto},
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Access::Open, [routes!(livez), routes!(readyz), routes!(clusterz), routes!(status)]);
+    all.add(Access::Metrics, [routes!(prometheus), routes!(prometheus_as_emqx)]);
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Verbose {
+    /// Adds a line for each check, with any value.
+    verbose: Option<String>,
+}
+
+impl Verbose {
+    fn answer(&self, checks: &[(&str, Option<String>)], failure: &str) -> (StatusCode, String) {
+        let line = |(name, fault): &(&str, Option<String>)| {
+            fault.as_ref().map_or_else(|| format!("[+]{name} ok\n"), |why| format!("[-]{name} failed: {why}\n"))
+        };
+        let lines: String = checks.iter().filter(|_| self.verbose.is_some()).map(line).collect();
+        if checks.iter().all(|(_, fault)| fault.is_none()) {
+            (StatusCode::OK, lines + "ok\n")
+        } else {
+            (StatusCode::SERVICE_UNAVAILABLE, lines + failure + "\n")
+        }
+    }
+}
+
+/// Checks that the timers of the broker run.
+#[utoipa::path(
+    get,
+    path = "/livez",
+    params(Verbose),
+    responses((status = 200, body = String), (status = 503, body = String))
+)]
+async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
+    query.answer(&[("timers", (!app.console.is_live()).then(|| "no turn for 30 s".to_owned()))], "stuck")
+}
+
+/// Checks that the node takes clients and messages. Other nodes do not count.
+#[utoipa::path(
+    get,
+    path = "/readyz",
+    params(Verbose),
+    responses((status = 200, body = String), (status = 503, body = String))
+)]
+async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
+    query.answer(&app.console.readiness(), "unready")
+}
+
+/// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
+#[utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))]
+async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
+    match emqx::nodes(&app.console) {
+        [1, 0] => "alone\n".to_owned(),
+        [running, stopped] => {
+            query
+                .answer(
+                    &[("nodes", (stopped > 0).then(|| format!("{running} of {} answer", running + stopped)))],
+                    "degraded",
+                )
+                .1
+        }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Format {
+    /// `json`, or text by default.
+    format: Option<String>,
+}
+
+/// Says that the broker runs, in the words of EMQX.
+#[utoipa::path(
+    get,
+    path = "/api/v5/status",
+    params(Format),
+    responses((status = 200, content((String = "text/plain"), (Object = "application/json"))))
+)]
+async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
+    if !app.console.is_live() {
+        return Err(ApiError::unavailable("the broker is stuck"));
+    }
+    let (node, version) = (app.console.node_name(), env!("CARGO_PKG_VERSION"));
+    let all = json!({"node_name": node, "rel_vsn": version, "broker_status": "started", "app_status": "running"});
+    Ok(match query.format.as_deref() {
+        Some("json") => Json(all).into_response(),
+        _ => format!("Node {node} is started\nemqx is running").into_response(),
+    })
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Names {
+    Primer,
+    Mosquitto,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Naming {
+    #[param(inline)]
+    names: Option<Names>,
+}
+
+/// Returns the metrics for Prometheus.
+#[utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))]
+async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
+    match query.names {
+        Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
+            Err(ApiError::bad("these names show $SYS, which is off: set sys.interval"))
+        }
+        Some(Names::Mosquitto) => mosquitto::scrape(&app.console).respond(&headers),
+        Some(Names::Primer) | None => metrics::primer::scrape(&app).await.respond(&headers),
+    }
+}
+
+/// Returns the metrics for Prometheus under the names of EMQX.
+#[utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))]
+async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
+    emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)
+}

@@ -1,0 +1,173 @@
+//! Answers of `primer top` and `primer why`, incidents, and the store.
+
+use axum::{Extension, Json, extract::Query};
+use primer::journal::Figures;
+use primer_broker::inspect::model::{Flow, Incident, Kind, Overview, Sort, Why};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use super::{
+    page::{Page, Paging},
+    routes::Routes,
+};
+use crate::{
+    app::AppState,
+    auth::caller::Caller,
+    error::{Answer, ApiError},
+    limits::ROWS_MAX,
+    monitor::process::flash_wear,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Viewer, [routes!(get_overview), routes!(why), routes!(list_incidents), routes!(get_store)]);
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct View {
+    #[param(inline)]
+    sort: Option<Sort>,
+    /// Part of a name.
+    filter: Option<String>,
+}
+
+/// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
+#[utoipa::path(get, path = "/api/v5/overview", params(Paging, View), responses((status = 200, body = Overview)))]
+async fn get_overview(
+    app: AppState,
+    caller: Extension<Caller>,
+    paging: Query<Paging>,
+    view: Query<View>,
+) -> Answer<Overview> {
+    let all = app.console.overview().await;
+    let mut page = app
+        .walk(move |_| {
+            all.page(view.sort.unwrap_or_default(), view.filter.as_deref().unwrap_or_default(), paging.limit())
+        })
+        .await?;
+    if !caller.sees_payloads() {
+        hide_payloads(&mut page.flows);
+    }
+    Ok(Json(page))
+}
+
+pub(super) fn hide_payloads(flows: &mut [Flow]) {
+    flows.iter_mut().flat_map(|flow| &mut flow.samples).for_each(|sample| sample.text = None);
+}
+
+#[derive(Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Question {
+    client: String,
+    topic: Option<String>,
+}
+
+/// Follows a message to a client, up to the first step at which the message would stop.
+#[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
+async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> Answer<Why> {
+    let mut why = app.ask::<Why>("broker", "why", json!(*question)).await?;
+    // After these words, a step quotes the rule, which can quote a payload.
+    const LAST_WORDS: &str = "the last such message";
+    for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.sees_payloads()) {
+        if let Some(at) = step.text.find(LAST_WORDS) {
+            step.text.truncate(at + LAST_WORDS.len());
+        }
+    }
+    Ok(why)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Whose {
+    #[param(inline)]
+    kind: Option<Kind>,
+    client: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Incidents {
+    incidents: Vec<Incident>,
+}
+
+/// Lists the last 1,000 drops, refusals, endings and changes, newest first.
+#[utoipa::path(
+    get,
+    path = "/api/v5/incidents",
+    params(Paging, Whose),
+    responses((status = 200, body = Page<Incident>))
+)]
+async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose>) -> Answer<Page<Incident>> {
+    let all: Incidents = app
+        .ask("broker", "listIncidents", json!({"client": query.client, "kind": query.kind, "limit": ROWS_MAX}))
+        .await?
+        .0;
+    Ok(Json(paging.of(all.incidents, |one| one)))
+}
+
+/// Approximate size of a record beside its payload.
+const RECORD_BYTES: u64 = 32;
+
+/// Figures since the start.
+#[derive(Serialize, ToSchema)]
+struct Store {
+    directory: String,
+    written_bytes: u64,
+    written_today_bytes: u64,
+    daily_budget_bytes: u64,
+    payload_bytes: u64,
+    commits: u64,
+    commit_p50_us: u64,
+    commit_p99_us: u64,
+    live_bytes: u64,
+    file_bytes: u64,
+    limit_bytes: u64,
+    gather_ms: u64,
+    /// Estimate of `written_bytes` with `gather = "1s"`.
+    gathered_bytes: u64,
+    /// Used life of the machine's eMMC, rounded up to tens.
+    flash_wear_percent: Option<u32>,
+}
+
+/// Returns the figures of the store.
+#[utoipa::path(get, path = "/api/v5/store", responses((status = 200, body = Store)))]
+async fn get_store(app: AppState) -> Answer<Store> {
+    let (journal, data) = app
+        .console
+        .node()
+        .journal()
+        .zip(app.console.options().data.as_ref())
+        .ok_or_else(|| ApiError::missing("messages are in memory only: --data DIR stores them"))?;
+    let all = journal.store().figures();
+    let Figures {
+        written_bytes,
+        written_today_bytes,
+        payload_bytes,
+        commits,
+        commit_p50_us,
+        commit_p99_us,
+        live_bytes,
+        file_bytes,
+        ..
+    } = all;
+    let records = (payload_bytes + all.cleaned_bytes + all.messages * RECORD_BYTES).min(written_bytes);
+    let gathered_bytes = records + (written_bytes - records) / commits.max(1) * all.busy_seconds.max(1);
+    Ok(Json(Store {
+        directory: data.directory.display().to_string(),
+        written_bytes,
+        written_today_bytes,
+        daily_budget_bytes: data.store.daily_write_budget_bytes,
+        payload_bytes,
+        commits,
+        commit_p50_us,
+        commit_p99_us,
+        live_bytes,
+        file_bytes,
+        limit_bytes: all.budget_bytes,
+        gather_ms: data.store.gather.as_millis() as u64,
+        gathered_bytes,
+        flash_wear_percent: app.walk(|_| flash_wear()).await?,
+    }))
+}

@@ -1,0 +1,63 @@
+//! Handlers by resource. Each file begins with its routes and their roles.
+
+#![expect(unused_qualifications, reason = "in the code that utoipa generates")]
+
+mod bans;
+mod clients;
+mod cluster;
+mod figures;
+mod health;
+mod inspect;
+mod live;
+mod page;
+mod publish;
+mod queues;
+mod retained;
+mod routes;
+mod rules;
+mod settings;
+mod sign_in;
+mod subscriptions;
+
+use std::sync::Arc;
+
+use axum::{Extension, Router, body::Bytes, http::header::CONTENT_TYPE, middleware, routing::get};
+
+use crate::{app::App, guard, options::Role, web};
+
+pub(crate) fn router(app: &Arc<App>) -> Router {
+    let mut all = routes::Routes::new(app);
+    for add in [
+        bans::add,
+        clients::add,
+        cluster::add,
+        figures::add,
+        health::add,
+        inspect::add,
+        live::add,
+        publish::add,
+        queues::add,
+        retained::add,
+        rules::add,
+        settings::add,
+        sign_in::add,
+        subscriptions::add,
+    ] {
+        add(&mut all);
+    }
+    let (router, document) = all.finish();
+    let document = get(([(CONTENT_TYPE, "application/json")], Bytes::from(document)));
+    router
+        .route("/api-docs", document.clone())
+        .route("/api-docs/swagger.json", document)
+        .route("/login", get(sign_in::by_link))
+        .route(
+            "/mqtt",
+            get(web::mqtt)
+                .route_layer(middleware::from_fn_with_state((Arc::clone(app), Role::Operator.into()), guard::route)),
+        )
+        .fallback(web::file)
+        .layer(Extension(Arc::new(live::Frames::default())))
+        .layer(middleware::from_fn_with_state(Arc::clone(app), guard::every))
+        .with_state(Arc::clone(app))
+}

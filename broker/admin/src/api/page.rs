@@ -1,0 +1,96 @@
+//! Lists and times in the form of EMQX.
+
+use std::num::NonZeroU64;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::{error::ApiError, limits::ROWS_MAX};
+
+#[derive(Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Paging {
+    /// Number of the page, from 1.
+    #[param(value_type = Option<u32>, minimum = 1)]
+    page: Option<NonZeroU64>,
+    /// Rows of a page: 100 by default. More than 1,000 counts as 1,000.
+    #[param(value_type = Option<u32>, minimum = 1)]
+    limit: Option<NonZeroU64>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Page<T> {
+    pub(super) data: Vec<T>,
+    pub(super) meta: Meta,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Meta {
+    page: u64,
+    limit: usize,
+    /// Rows of all pages.
+    count: u64,
+    pub(super) hasnext: bool,
+    /// Beginning of the next page, for lists with a cursor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cursor: Option<String>,
+}
+
+impl Paging {
+    pub(super) fn limit(self) -> usize {
+        self.limit.map_or(100, |limit| limit.get().min(ROWS_MAX as u64) as usize)
+    }
+
+    pub(super) fn begin<T>(self) -> Page<T> {
+        Page {
+            data: Vec::new(),
+            meta: Meta {
+                page: self.page.map_or(1, NonZeroU64::get),
+                limit: self.limit(),
+                count: 0,
+                hasnext: false,
+                cursor: None,
+            },
+        }
+    }
+
+    pub(super) fn of<S, T>(self, all: impl IntoIterator<Item = S>, mut row: impl FnMut(S) -> T) -> Page<T> {
+        let mut page = self.begin();
+        all.into_iter().for_each(|one| page.offer(|| row(one)));
+        page
+    }
+}
+
+impl<T> Page<T> {
+    /// Counts a row, and makes the row only if the row is on the page.
+    pub(super) fn offer(&mut self, row: impl FnOnce() -> T) {
+        let page = self.meta.count / self.meta.limit as u64 + 1;
+        self.data.extend((page == self.meta.page).then(row));
+        self.meta.hasnext = page > self.meta.page;
+        self.meta.count += 1;
+    }
+}
+
+/// Formats a time by RFC 3339.
+pub(super) fn time(unix_ms: u64) -> String {
+    let time =
+        i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
+    time.strftime("%Y-%m-%dT%H:%M:%S%.3f+00:00").to_string()
+}
+
+/// Reads a time by RFC 3339, or as a number of units since 1970. Returns milliseconds.
+pub(super) fn read_time(field: &str, text: &str, unit_ms: u64) -> Result<u64, ApiError> {
+    let by_date = || u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok();
+    text.parse()
+        .ok()
+        .map(|units| unit_ms.saturating_mul(units))
+        .or_else(by_date)
+        .ok_or_else(|| ApiError::bad(format!("`{field}` is to be a time such as 2027-01-31T12:00:00Z")))
+}
+
+pub(super) fn check_bulk<T>(items: &[T]) -> Result<(), ApiError> {
+    (items.len() <= ROWS_MAX)
+        .then_some(())
+        .ok_or_else(|| ApiError::bad(format!("a request has at most {ROWS_MAX} items")))
+}

@@ -1,0 +1,214 @@
+//! Publishes. The answer comes when a client would get PUBACK, at any QoS.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Extension, Json,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use futures_util::future::join_all;
+use primer_broker::console::{Outgoing, PublishError};
+use primer_core::{text, topic};
+use primer_mqtt::{
+    ReasonCode,
+    codec::{
+        packet::QoS,
+        properties::{PropertiesBuf, Property},
+    },
+};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::{page::check_bulk, routes::Routes};
+use crate::{
+    app::{App, AppState},
+    auth::{caller::Caller, tokens::secret},
+    error::ApiError,
+    guard::Audit,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Publisher, [routes!(publish), routes!(publish_all)]);
+}
+
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum PayloadEncoding {
+    #[default]
+    Plain,
+    Base64,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Publish {
+    topic: String,
+    payload: String,
+    #[serde(default)]
+    payload_encoding: PayloadEncoding,
+    #[serde(default)]
+    #[schema(maximum = 2)]
+    qos: u8,
+    #[serde(default)]
+    retain: bool,
+    #[serde(default)]
+    properties: Properties,
+}
+
+#[derive(Default, Deserialize, ToSchema)]
+struct Properties {
+    #[schema(maximum = 1)]
+    payload_format_indicator: Option<u8>,
+    /// Seconds.
+    message_expiry_interval: Option<u32>,
+    response_topic: Option<String>,
+    correlation_data: Option<String>,
+    content_type: Option<String>,
+    #[serde(default)]
+    user_properties: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+enum Published {
+    Accepted {
+        /// Random identifier of the answer.
+        id: String,
+    },
+    /// 16 if nobody subscribes, or the reason of a refusal.
+    Other { reason_code: u8, message: String },
+}
+
+pub(super) fn read_qos(qos: u8) -> Result<QoS, ApiError> {
+    [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
+        .get(usize::from(qos))
+        .copied()
+        .ok_or_else(|| ApiError::bad("`qos` is 0, 1 or 2"))
+}
+
+impl Properties {
+    fn encode(&self, payload: &[u8]) -> Result<PropertiesBuf, ApiError> {
+        if self
+            .payload_format_indicator
+            .is_some_and(|format| format > 1 || format == 1 && std::str::from_utf8(payload).is_err())
+        {
+            return Err(ApiError::bad("`payload_format_indicator` is 0, or 1 for a payload in UTF-8"));
+        }
+        self.response_topic
+            .as_deref()
+            .map_or(Ok(()), topic::check_topic)
+            .map_err(|error| ApiError::bad(format!("`response_topic` {error}")))?;
+        let single = [
+            self.payload_format_indicator.map(Property::PayloadFormat),
+            self.response_topic.as_deref().map(Property::ResponseTopic),
+            self.correlation_data.as_ref().map(|data| Property::CorrelationData(data.as_bytes())),
+            self.content_type.as_deref().map(Property::ContentType),
+        ];
+        let (users, mut all) = (&self.user_properties, PropertiesBuf::new());
+        let is_valid = users.keys().chain(users.values()).chain(&self.content_type).all(|one| text::is_clean(one))
+            && single
+                .into_iter()
+                .flatten()
+                .chain(users.iter().map(|(name, value)| Property::UserProperty(name, value)))
+                .all(|one| all.push(&one));
+        is_valid
+            .then_some(all)
+            .ok_or_else(|| ApiError::bad("a property has at most 65,535 bytes, and no control characters"))
+    }
+}
+
+impl Publish {
+    fn decode(self) -> Result<Outgoing, ApiError> {
+        let payload = match self.payload_encoding {
+            PayloadEncoding::Plain => self.payload.into_bytes(),
+            PayloadEncoding::Base64 => BASE64_STANDARD
+                .decode(self.payload)
+                .map_err(|error| ApiError::bad(format!("`payload` is not Base64: {error}")))?,
+        };
+        Ok(Outgoing {
+            properties: self.properties.encode(&payload)?,
+            topic: self.topic,
+            payload,
+            qos: read_qos(self.qos)?,
+            retain: self.retain,
+            expiry_s: self.properties.message_expiry_interval,
+        })
+    }
+}
+
+impl From<PublishError> for ApiError {
+    fn from(PublishError { code, text }: PublishError) -> Self {
+        let is_passing = [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
+        let mut error = if is_passing { Self::unavailable(text) } else { Self::bad(text) };
+        error.reason_code = Some(code.0);
+        error
+    }
+}
+
+impl Published {
+    fn of(outcome: Result<bool, PublishError>) -> Self {
+        match outcome {
+            Ok(true) => Self::Accepted { id: secret()[..32].to_uppercase() },
+            Ok(false) => Self::Other { reason_code: 16, message: "no_matching_subscribers".to_owned() },
+            Err(error) => Self::Other { reason_code: error.code.0, message: error.text },
+        }
+    }
+}
+
+/// Publishes messages in order, and returns an outcome for each message.
+async fn send(
+    app: &App,
+    caller: &Caller,
+    messages: Vec<Outgoing>,
+) -> Result<Vec<Result<bool, PublishError>>, ApiError> {
+    if let Some(cluster) = app.console.node().cluster() {
+        cluster.ready().await;
+    }
+    let (console, actor) = (app.console.clone(), caller.actor.clone());
+    let begun = spawn_blocking(move || messages.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>());
+    Ok(join_all(begun.await.map_err(ApiError::internal)?.into_iter().map(|one| async { one?.await })).await)
+}
+
+/// Publishes a message.
+///
+/// 200 and 202 mean accepted; with 202 nobody subscribes. After 503, try again later.
+#[utoipa::path(
+    post,
+    path = "/api/v5/publish",
+    request_body = Publish,
+    responses((status = 200, body = Published), (status = 202, body = Published))
+)]
+async fn publish(app: AppState, caller: Extension<Caller>, Json(body): Json<Publish>) -> Result<Response, ApiError> {
+    let outcome = send(&app, &caller, vec![body.decode()?]).await?.remove(0).map_err(ApiError::from);
+    let answer = |has_reached| {
+        (if has_reached { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(Published::of(Ok(has_reached))))
+    };
+    Ok((Extension(Audit::Nothing), outcome.map(answer)).into_response())
+}
+
+/// Publishes up to 1,000 messages in order.
+///
+/// After 202, read each outcome: a `reason_code` of 128 or more is a refusal.
+#[utoipa::path(
+    post,
+    path = "/api/v5/publish/bulk",
+    request_body = Vec<Publish>,
+    responses((status = 200, body = Vec<Published>), (status = 202, body = Vec<Published>))
+)]
+async fn publish_all(
+    app: AppState,
+    caller: Extension<Caller>,
+    Json(body): Json<Vec<Publish>>,
+) -> Result<Response, ApiError> {
+    check_bulk(&body)?;
+    let decode =
+        |(at, one): (usize, Publish)| one.decode().map_err(|error| ApiError::bad(format!("[{at}]: {}", error.message)));
+    let outcomes = send(&app, &caller, body.into_iter().enumerate().map(decode).collect::<Result<_, _>>()?).await?;
+    let status = if outcomes.iter().all(|one| matches!(one, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };
+    Ok((status, Extension(Audit::Nothing), Json(outcomes.into_iter().map(Published::of).collect::<Vec<_>>()))
+        .into_response())
+}

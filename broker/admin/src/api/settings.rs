@@ -1,0 +1,98 @@
+//! Configuration, log level, users and keys.
+
+use axum::{Extension, Json, extract::Path, response::IntoResponse};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{
+    app::AppState,
+    auth::keys::{self, KeyRow},
+    error::{Answer, ApiError, Done},
+    guard::Audit,
+    options::{Role, Setting},
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(
+        Role::Administrator,
+        [
+            routes!(list_settings),
+            routes!(set_log_level),
+            routes!(list_users),
+            routes!(list_keys),
+            routes!(create_key),
+            routes!(delete_key),
+        ],
+    );
+    all.add(Role::Viewer, [routes!(get_log_level)]);
+}
+
+/// Lists the keys of the configuration with their origins, without secrets.
+#[utoipa::path(get, path = "/api/v5/config", responses((status = 200, body = Vec<Setting>)))]
+async fn list_settings(app: AppState) -> Json<Vec<Setting>> {
+    Json(app.policy.read().settings.clone())
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct LogLevel {
+    /// Level, or a filter such as `primer_broker=debug`.
+    level: String,
+    /// Time until the configured level returns: 600 by default, a day at most.
+    seconds: Option<u64>,
+}
+
+/// Returns the log level.
+#[utoipa::path(get, path = "/api/v5/log", responses((status = 200, body = LogLevel)))]
+async fn get_log_level(app: AppState) -> Answer<LogLevel> {
+    app.ask("logging", "getLevel", json!({})).await
+}
+
+/// Sets the log level for a while.
+#[utoipa::path(put, path = "/api/v5/log", request_body = LogLevel, responses((status = 200, body = LogLevel)))]
+async fn set_log_level(app: AppState, Json(new): Json<LogLevel>) -> impl IntoResponse {
+    (Extension(Audit::Detail(new.level.clone())), app.ask::<LogLevel>("logging", "setLevel", json!(new)).await)
+}
+
+#[derive(Serialize, ToSchema)]
+struct User {
+    username: String,
+    role: Role,
+}
+
+/// Lists the users with a role.
+#[utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>)))]
+async fn list_users(app: AppState) -> Json<Vec<User>> {
+    Json(app.policy.read().users.clone().into_iter().map(|(username, role)| User { username, role }).collect())
+}
+
+/// Lists the API keys.
+#[utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))]
+async fn list_keys(app: AppState) -> Json<Vec<KeyRow>> {
+    Json(keys::all(app.console.node(), &app.policy.read().keys))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewKey {
+    name: String,
+    role: Role,
+}
+
+/// Creates an API key for all nodes.
+#[utoipa::path(post, path = "/api/v5/keys", request_body = NewKey, responses((status = 200, body = KeyRow)))]
+async fn create_key(app: AppState, Json(new): Json<NewKey>) -> Result<impl IntoResponse, ApiError> {
+    let key = keys::add(app.console.node(), &app.policy.read().keys, new.name.clone(), new.role)?;
+    app.synced().await?;
+    Ok((Extension(Audit::Detail(new.name)), Json(key)))
+}
+
+/// Deletes an API key.
+#[utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204)))]
+async fn delete_key(app: AppState, name: Path<String>) -> Done {
+    keys::remove(app.console.node(), &app.policy.read().keys, &name)?;
+    app.synced().await
+}

@@ -1,0 +1,114 @@
+//! Beginning and end of a session.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    extract::Query,
+    http::{HeaderMap, Method, StatusCode},
+    response::{IntoResponse, Redirect, Response},
+};
+use primer_broker::console::Actor;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{
+    app::AppState,
+    auth::{
+        caller::{Caller, Proof, set_cookie},
+        tokens::Holder,
+    },
+    error::ApiError,
+    guard::{Access, Audit},
+    limits::HEAD_TIME,
+    options::Role,
+    peer::Peer,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Access::Open, [routes!(login)]);
+    all.add(Role::Viewer, [routes!(me), routes!(logout)]);
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Login {
+    username: String,
+    password: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SignedIn {
+    /// Token for `Authorization: Bearer`. Ends after 12 hours without use, and at a restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    username: String,
+    role: Role,
+    version: &'static str,
+}
+
+fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn> {
+    Json(SignedIn { token, username: actor.name.to_string(), role, version: env!("CARGO_PKG_VERSION") })
+}
+
+/// Signs in a user of the broker who has a role in `[http]`.
+#[utoipa::path(post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn)))]
+async fn login(
+    app: AppState,
+    peer: Extension<Arc<Peer>>,
+    headers: HeaderMap,
+    Json(login): Json<Login>,
+) -> Result<Response, ApiError> {
+    let actor = Actor { name: login.username.into(), peer: peer.address };
+    let check = timeout(HEAD_TIME, app.entrance.check_password(&actor, &login.password));
+    let is_right =
+        check.await.map_err(|_| ApiError::busy("too many wrong passwords from this address: try again later"))?;
+    let role = app.policy.read().users.get(&*actor.name).copied().filter(|_| is_right);
+    let role = role.ok_or_else(|| {
+        ApiError::new(
+            StatusCode::UNAUTHORIZED,
+            "BAD_USERNAME_OR_PWD",
+            "wrong name or password, or the user has no role in [http]",
+        )
+    })?;
+    let token = app.sessions.issue(Holder::User(Arc::clone(&actor.name)));
+    Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
+}
+
+/// Returns the caller.
+#[utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn)))]
+async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
+    signed_in(&caller.actor, caller.role, None)
+}
+
+/// Ends the session.
+#[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
+async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
+    if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
+        app.sessions.take(token);
+    }
+    (Extension(Audit::Nothing), StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize)]
+pub(super) struct Link {
+    token: Option<String>,
+}
+
+/// Trades a sign-in link for a session.
+pub(super) async fn by_link(
+    app: AppState,
+    peer: Extension<Arc<Peer>>,
+    method: Method,
+    headers: HeaderMap,
+    link: Query<Link>,
+) -> Response {
+    let Some(holder) = link.token.as_ref().filter(|_| method == Method::GET).and_then(|token| app.links.take(token))
+    else {
+        return Redirect::to("./#/?link=used").into_response();
+    };
+    tracing::info!("A sign-in link was used from {}", peer.address);
+    (set_cookie(&app, &headers, &app.sessions.issue(holder)), Redirect::to("./")).into_response()
+}

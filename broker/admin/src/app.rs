@@ -1,0 +1,105 @@
+//! State that all requests share.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use axum::{Json, extract::State, http::StatusCode};
+use parking_lot::RwLock;
+use primer_broker::console::{Console, WebEntrance};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use crate::{
+    auth::tokens::{Holder, Tokens},
+    error::{Answer, ApiError, Done},
+    limits::{CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX},
+    monitor::Monitor,
+    options::{Policy, Role},
+};
+
+pub(crate) type AppState = State<Arc<App>>;
+
+#[derive(Debug)]
+pub(crate) struct App {
+    pub(crate) console: Console,
+    pub(crate) entrance: WebEntrance,
+    pub(crate) address: SocketAddr,
+    pub(crate) host_name: String,
+    pub(crate) start_unix_ms: u64,
+    pub(crate) policy: RwLock<Policy>,
+    pub(crate) links: Tokens,
+    pub(crate) sessions: Tokens,
+    pub(crate) monitor: Monitor,
+    /// Answers by the first digit of the status, from 2 to 5.
+    pub(crate) answers: [AtomicU64; 4],
+    pub(crate) changes: Arc<Semaphore>,
+    pub(crate) views: Arc<Semaphore>,
+    walks: Arc<Semaphore>,
+}
+
+impl App {
+    pub(crate) fn new(console: Console, entrance: WebEntrance, address: SocketAddr, policy: Policy) -> Self {
+        let [changes, views, walks] =
+            [CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self {
+            start_unix_ms: console.node().clock().unix_ms(),
+            console,
+            entrance,
+            address,
+            host_name: primer_broker::cluster::host_name(),
+            policy: RwLock::new(policy),
+            links: Tokens::new(LINK_TIME),
+            sessions: Tokens::new(IDLE_TIME),
+            monitor: Monitor::default(),
+            answers: Default::default(),
+            changes,
+            views,
+            walks,
+        }
+    }
+
+    pub(crate) fn sign_in_link(&self, role: Role) -> String {
+        let ip = Some(self.address.ip()).filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let scheme = if self.entrance.tls().is_some() { "https" } else { "http" };
+        format!(
+            "{scheme}://{}/login?token={}",
+            SocketAddr::new(ip, self.address.port()),
+            self.links.issue(Holder::Link(role))
+        )
+    }
+
+    /// Carries out a command of `$CONTROL/NAME/v1`.
+    pub(crate) async fn ask<T: DeserializeOwned>(&self, name: &str, command: &str, fields: Value) -> Answer<T> {
+        crate::command::ask(self.console.node(), name, command, fields).await.map(Json)
+    }
+
+    /// Carries out a command whose answer has no news.
+    pub(crate) async fn tell(&self, name: &str, command: &str, fields: Value) -> Done {
+        self.ask::<Value>(name, command, fields).await.map(|_| StatusCode::NO_CONTENT)
+    }
+
+    /// Runs a walk over all sessions or topics beside the runtime's workers. Walks take one core at most.
+    pub(crate) async fn walk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Console) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let (permit, console) = (Arc::clone(&self.walks).acquire_owned().await, self.console.clone());
+        tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&console)
+        })
+        .await
+        .map_err(ApiError::internal)
+    }
+
+    /// Waits until all changes so far are durable.
+    pub(crate) async fn synced(&self) -> Done {
+        match self.console.node().sync().await {
+            true => Ok(StatusCode::NO_CONTENT),
+            false => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Authentication of a request.
+
+use std::net::SocketAddr;
+
+use axum::http::{
+    HeaderMap, HeaderName, StatusCode,
+    header::{AUTHORIZATION, COOKIE, HOST, SET_COOKIE},
+    uri::Authority,
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use primer_broker::console::Actor;
+
+use super::{
+    keys,
+    tokens::{Holder, digest},
+};
+use crate::{app::App, error::ApiError, options::Role};
+
+/// Authenticated sender of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    pub(crate) actor: Actor,
+    pub(crate) role: Role,
+    pub(crate) proof: Proof,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Proof {
+    Cookie(String),
+    Bearer(String),
+    /// Digest of the secret.
+    Key(String),
+}
+
+impl Caller {
+    pub(crate) async fn of(app: &App, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
+        let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, Proof::Cookie));
+        let (caller, code, message) = match given {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+                (Self::of_token(app, token, peer, Proof::Bearer), "BAD_TOKEN", "the token has ended: sign in again")
+            }
+            Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
+                Self::of_key(app, pair, peer).await,
+                "BAD_API_KEY_OR_SECRET",
+                "wrong API key or secret: `primer key add` makes a key",
+            ),
+            _ => (
+                None,
+                "AUTHORIZATION_HEADER_ERROR",
+                "sign in, or send an API key by Basic authentication: `primer key add` makes a key",
+            ),
+        };
+        // A proxy in front may use the header for a password of its own.
+        caller.or_else(by_cookie).ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, code, message))
+    }
+
+    pub(crate) fn require(&self, role: Role) -> Result<(), ApiError> {
+        let message = || {
+            format!("this needs the role {}, and {} has the role {}", role.name(), self.actor.name, self.role.name())
+        };
+        self.role
+            .includes(role)
+            .then_some(())
+            .ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "UNAUTHORIZED_ROLE", message()))
+    }
+
+    pub(crate) fn sees_payloads(&self) -> bool {
+        self.role.includes(Role::Operator)
+    }
+
+    /// Returns true while the credentials hold, with the same role.
+    pub(crate) fn is_valid(&self, app: &App) -> bool {
+        Some(self.role)
+            == match &self.proof {
+                Proof::Cookie(token) | Proof::Bearer(token) => {
+                    Self::of_token(app, token, self.actor.peer, Proof::Bearer).map(|now| now.role)
+                }
+                Proof::Key(known) => keys::find(app.console.node(), &app.policy.read().keys, &self.actor.name)
+                    .filter(|key| key.sha256 == *known)
+                    .map(|key| key.role),
+            }
+    }
+
+    fn of_token(app: &App, token: &str, peer: SocketAddr, proof: fn(String) -> Proof) -> Option<Self> {
+        let proof = proof(token.to_owned());
+        match app.sessions.touch(token)? {
+            Holder::Link(role) => Some(Self { actor: Actor { name: "sign-in link".into(), peer }, role, proof }),
+            Holder::User(name) => {
+                let role = *app.policy.read().users.get(&*name)?;
+                Some(Self { actor: Actor { name, peer }, role, proof })
+                    .filter(|caller| app.entrance.knows_user(&caller.actor))
+            }
+        }
+    }
+
+    async fn of_key(app: &App, pair: &str, peer: SocketAddr) -> Option<Self> {
+        let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
+        let (name, secret) = pair.split_once(':')?;
+        let key = keys::find(app.console.node(), &app.policy.read().keys, name)?;
+        let (actor, is_right) = (Actor { name: name.into(), peer }, digest(secret) == key.sha256);
+        if key.is_from_file {
+            app.entrance.throttled(&actor, secret, move || is_right).await;
+        }
+        is_right.then_some(Self { actor, role: key.role, proof: Proof::Key(key.sha256) })
+    }
+}
+
+/// Browsers share cookies between ports, so the name has the port that the browser uses, which may be a tunnel's.
+fn cookie_name(headers: &HeaderMap) -> String {
+    let port = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()?.port_u16());
+    format!("primer_{}=", port.unwrap_or(0))
+}
+
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let name = cookie_name(headers);
+    headers
+        .get_all(COOKIE)
+        .iter()
+        .filter_map(|line| std::str::from_utf8(line.as_bytes()).ok())
+        .flat_map(|line| line.split(';'))
+        .filter_map(move |pair| pair.trim().strip_prefix(&name))
+}
+
+pub(crate) fn set_cookie(app: &App, headers: &HeaderMap, token: &str) -> [(HeaderName, String); 1] {
+    let secure = if app.entrance.tls().is_some() { "; Secure" } else { "" };
+    [(SET_COOKIE, format!("{}{token}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(headers)))]
+}

@@ -1,0 +1,56 @@
+//! Commands of `$CONTROL/http/v1`.
+//!
+//! ```text
+//! createLink  role         returns a sign-in link
+//! createKey   name, role   returns a new API key with its secret
+//! deleteKey   name
+//! listKeys
+//! ```
+
+use std::sync::Weak;
+
+use primer::face::{Carrying, Commands, Fields};
+use serde_json::json;
+
+use super::keys;
+use crate::{app::App, options::Role};
+
+#[derive(Debug)]
+pub(crate) struct HttpCommands(pub(crate) Weak<App>);
+
+impl Commands for HttpCommands {
+    fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
+        Box::pin(async move {
+            let app = self.0.upgrade().ok_or("the broker is stopping")?;
+            let node = app.console.node();
+            let changed = match command {
+                "createLink" => {
+                    let role = Role::parse(&fields.text("role")?)?;
+                    return fields.finish().map(|()| json!({"link": app.sign_in_link(role)}));
+                }
+                "listKeys" => {
+                    return fields.finish().map(|()| json!({"keys": keys::all(node, &app.policy.read().keys)}));
+                }
+                "createKey" => {
+                    let (name, role) = (fields.text("name")?, Role::parse(&fields.text("role")?)?);
+                    fields.finish()?;
+                    keys::add(node, &app.policy.read().keys, name, role).map(|key| json!(key))
+                }
+                "deleteKey" => {
+                    let name = fields.text("name")?;
+                    fields.finish()?;
+                    keys::remove(node, &app.policy.read().keys, &name).map(|()| json!({"name": name}))
+                }
+                other => {
+                    return Err(format!(
+                        "there is no command `{other}`: use createLink, createKey, deleteKey or listKeys"
+                    ));
+                }
+            };
+            let mut data = changed.map_err(|error| error.message)?;
+            app.synced().await.map_err(|error| error.message)?;
+            data["is_kept"] = node.journal().is_some().into();
+            Ok(data)
+        })
+    }
+}

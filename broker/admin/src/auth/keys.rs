@@ -1,0 +1,112 @@
+//! API keys: from a file in the format of EMQX, or generated, and stored as SHA-256 in a shared table.
+
+use std::collections::BTreeMap;
+
+use primer::Node;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::tokens::{digest, secret};
+use crate::{error::ApiError, options::Role};
+
+const TABLE: &str = "api_keys";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) role: Role,
+    pub(crate) sha256: String,
+    /// True if a person has chosen the secret.
+    #[serde(skip)]
+    pub(crate) is_from_file: bool,
+}
+
+/// API key.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct KeyRow {
+    /// User name for Basic authentication.
+    name: String,
+    role: Role,
+    is_from_file: bool,
+    /// Password for Basic authentication. Only a new key shows the secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<String>,
+}
+
+/// Keys of a file.
+#[derive(Debug, Default)]
+pub struct KeyFile(BTreeMap<String, Key>);
+
+/// Fault in a file of keys. The text contains no secret.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {why}")]
+pub struct KeyFileError {
+    line: usize,
+    why: String,
+}
+
+impl KeyFile {
+    /// Reads lines of `KEY:SECRET[:ROLE]`. The default role is administrator. `#` begins a comment line.
+    ///
+    /// # Errors
+    /// A line has another form, or repeats a key.
+    pub fn parse(text: &str) -> Result<Self, KeyFileError> {
+        let mut keys = BTreeMap::new();
+        for (line, text) in
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, text)| !text.is_empty() && !text.starts_with('#'))
+        {
+            let (mut parts, fault) = (text.splitn(3, ':'), |why: &str| KeyFileError { line, why: why.to_owned() });
+            let (name, secret) = parts
+                .next()
+                .zip(parts.next())
+                .filter(|(name, secret)| !name.is_empty() && !secret.is_empty())
+                .ok_or_else(|| fault("write KEY:SECRET or KEY:SECRET:ROLE"))?;
+            let role = parts.next().map_or(Ok(Role::Administrator), Role::parse).map_err(|why| fault(&why))?;
+            if keys.insert(name.to_owned(), Key { role, sha256: digest(secret), is_from_file: true }).is_some() {
+                return Err(fault("an earlier line has the same key"));
+            }
+        }
+        Ok(Self(keys))
+    }
+}
+
+pub(crate) fn find(node: &Node, file: &KeyFile, name: &str) -> Option<Key> {
+    file.0.get(name).cloned().or_else(|| serde_json::from_slice(&node.find_shared_table(TABLE)?.get(name)?).ok())
+}
+
+pub(crate) fn all(node: &Node, file: &KeyFile) -> Vec<KeyRow> {
+    let stored = node
+        .find_shared_table(TABLE)
+        .into_iter()
+        .flat_map(|table| table.entries(""))
+        .filter_map(|(name, value)| Some((name, serde_json::from_slice::<Key>(&value).ok()?)));
+    stored
+        .chain(file.0.clone())
+        .map(|(name, Key { role, is_from_file, .. })| KeyRow { name, role, is_from_file, secret: None })
+        .collect()
+}
+
+pub(crate) fn add(node: &Node, file: &KeyFile, name: String, role: Role) -> Result<KeyRow, ApiError> {
+    if !(1..=64).contains(&name.len())
+        || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    {
+        return Err(ApiError::bad("the name of a key has 1 to 64 letters, digits, - and _"));
+    }
+    if find(node, file, &name).is_some() {
+        return Err(ApiError::exists(format!("the key {name} exists: remove it first")));
+    }
+    let secret = secret();
+    let value =
+        serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false }).map_err(ApiError::internal)?;
+    node.shared_table(TABLE).set(&name, Some(&value)).map_err(|error| ApiError::bad(error.to_string()))?;
+    Ok(KeyRow { name, role, is_from_file: false, secret: Some(secret) })
+}
+
+pub(crate) fn remove(node: &Node, file: &KeyFile, name: &str) -> Result<(), ApiError> {
+    match find(node, file, name) {
+        None => Err(ApiError::missing(format!("there is no key {name:?}: `primer key ls` lists the keys"))),
+        Some(key) if key.is_from_file => {
+            Err(ApiError::bad("the key is in http.keys_file: remove its line, and reload the broker"))
+        }
+        Some(_) => node.shared_table(TABLE).set(name, None).map(drop).map_err(ApiError::internal),
+    }
+}

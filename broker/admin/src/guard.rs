@@ -1,0 +1,168 @@
+//! Checks before a handler: host and origin for all requests, then the role of the route.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use axum::{
+    Extension, body,
+    extract::{Request, State},
+    http::{HeaderMap, HeaderValue, StatusCode, header, uri::Authority},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use percent_encoding::percent_decode_str;
+use tokio::time::timeout;
+
+use crate::{
+    app::{App, AppState},
+    auth::caller::{Caller, Proof},
+    error::ApiError,
+    limits::{ANSWER_TIME, HEAD_BYTES_MAX},
+    options::Role,
+    peer::Peer,
+};
+
+/// Callers of a route.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Access {
+    Open,
+    /// Viewers, or everybody with `open_metrics`.
+    Metrics,
+    Role(Role),
+}
+
+impl From<Role> for Access {
+    fn from(role: Role) -> Self {
+        Self::Role(role)
+    }
+}
+
+/// Entry of a request in the log of changes, as an extension of the response. The default is method and path.
+#[derive(Debug, Clone)]
+pub(crate) enum Audit {
+    Nothing,
+    Detail(String),
+}
+
+pub(crate) async fn every(app: AppState, request: Request, next: Next) -> Response {
+    let late = |_| ApiError::unavailable("no answer within 30 s; a change can still take effect").into_response();
+    let mut response = match check_site(&app, request.headers()) {
+        Ok(()) => as_json(timeout(ANSWER_TIME, next.run(request)).await.unwrap_or_else(late)).await,
+        Err(error) => error.into_response(),
+    };
+    app.answers[usize::from(response.status().as_u16() / 100).clamp(2, 5) - 2].fetch_add(1, Relaxed);
+    // With `Basic`, a browser would ask for a key, and send the key with forged requests.
+    let challenge = (response.status() == StatusCode::UNAUTHORIZED).then_some((header::WWW_AUTHENTICATE, "Bearer"));
+    let defaults = [
+        (header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    for (name, value) in defaults.into_iter().chain(challenge) {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Refuses pages of other sites, also after DNS rebinding. Only browsers matter, and browsers send `Host`.
+fn check_site(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
+    let [host, origin] = [header::HOST, header::ORIGIN]
+        .map(|name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).to_lowercase()));
+    if let Some(host) = host.as_deref().filter(|host| !is_own(app, host)) {
+        return Err(ApiError::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            "MISDIRECTED_REQUEST",
+            format!("the name {host:?} is unknown here: add the name to http.hosts, or use an address"),
+        ));
+    }
+    if origin.is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != host.as_deref())) {
+        return Err(foreign());
+    }
+    Ok(())
+}
+
+fn is_own(app: &App, host: &str) -> bool {
+    let name_of = |text: &str| Some(text.parse::<Authority>().ok()?.host().trim_end_matches('.').to_lowercase());
+    name_of(host).is_some_and(|name| {
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || name == "localhost"
+            || name.strip_suffix(".local").unwrap_or(&name).eq_ignore_ascii_case(&app.host_name)
+            || app.policy.read().hosts.iter().any(|known| name_of(known).as_ref() == Some(&name))
+    })
+}
+
+fn foreign() -> ApiError {
+    ApiError::new(
+        StatusCode::FORBIDDEN,
+        "FORBIDDEN",
+        "Origin has to name the same site as Host; a proxy has to pass on Host",
+    )
+}
+
+/// Gives axum's own refusals the form of all other errors.
+async fn as_json(response: Response) -> Response {
+    if !response.status().is_client_error()
+        || response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
+    {
+        return response;
+    }
+    let (head, text) = response.into_parts();
+    let text = String::from_utf8_lossy(&body::to_bytes(text, HEAD_BYTES_MAX).await.unwrap_or_default()).into_owned();
+    let error = match head.status {
+        StatusCode::METHOD_NOT_ALLOWED => {
+            ApiError::new(head.status, "METHOD_NOT_ALLOWED", "the path has other methods: see /api-docs")
+        }
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            ApiError::new(head.status, "PAYLOAD_TOO_LARGE", "the body is too large: send less at a time")
+        }
+        StatusCode::UNSUPPORTED_MEDIA_TYPE => ApiError::new(head.status, "UNSUPPORTED_MEDIA_TYPE", text),
+        _ => ApiError::bad(text),
+    };
+    error.into_response()
+}
+
+pub(crate) async fn route(
+    State((app, access)): State<(Arc<App>, Access)>,
+    peer: Extension<Arc<Peer>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let role = match access {
+        Access::Role(role) => role,
+        Access::Metrics if !app.policy.read().has_open_metrics => Role::Viewer,
+        Access::Metrics | Access::Open => return Ok(next.run(request).await),
+    };
+    let caller = Caller::of(&app, request.headers(), peer.address).await?;
+    caller.require(role)?;
+    let _hold = peer.hold();
+    request.extensions_mut().insert(caller.clone());
+    if request.method().is_safe() {
+        return Ok(next.run(request).await);
+    }
+    if matches!(caller.proof, Proof::Cookie(_)) && !request.headers().contains_key(header::ORIGIN) {
+        return Err(foreign());
+    }
+    // In a task, so that a change is completed and logged even if the caller hangs up.
+    let permit = Arc::clone(&app.changes).acquire_owned().await;
+    let change = tokio::spawn(async move {
+        let path = request.uri().to_string();
+        let what = format!(
+            "{} {}",
+            request.method(),
+            percent_decode_str(path.trim_start_matches("/api/v5")).decode_utf8_lossy()
+        );
+        let response = next.run(request).await;
+        match response.extensions().get() {
+            _ if response.status().is_client_error() => {}
+            Some(Audit::Nothing) => {}
+            Some(Audit::Detail(detail)) => app.console.note_change(&caller.actor, &format!("{what} {detail}")),
+            None => app.console.note_change(&caller.actor, &what),
+        }
+        drop(permit);
+        response
+    });
+    change.await.map_err(ApiError::internal)
+}

@@ -1,0 +1,83 @@
+//! HTTP server of a broker.
+//!
+#![doc = include_str!("../README.md")]
+//!
+//! A request passes `server` (connections), `guard` (host, origin, role), and a handler in `api` or `web`.
+
+mod api;
+mod app;
+mod auth;
+mod command;
+mod error;
+mod guard;
+mod limits;
+mod metrics;
+mod monitor;
+mod options;
+mod peer;
+mod server;
+mod web;
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use primer_broker::{
+    console::{Console, WebEntrance},
+    transport::TlsError,
+};
+use tokio::task::JoinSet;
+
+use crate::app::App;
+pub use crate::{
+    auth::keys::{KeyFile, KeyFileError},
+    options::{Options, Policy, Role, Setting},
+};
+
+/// Error of a server that did not start. Nothing keeps running.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The address cannot be bound.
+    #[error("cannot listen on {0} for HTTP")]
+    Bind(SocketAddr, #[source] io::Error),
+    /// The certificate or the key cannot be used.
+    #[error("the certificate for HTTP")]
+    Tls(#[from] TlsError),
+}
+
+/// Running HTTP server. Dropping the value stops the server.
+#[derive(Debug)]
+pub struct Admin {
+    app: Arc<App>,
+    _tasks: JoinSet<()>,
+}
+
+impl Admin {
+    /// Starts the server on the caller's runtime, and registers the commands of `$CONTROL/http/v1`.
+    ///
+    /// # Errors
+    /// The address or the certificate cannot be used.
+    pub fn start(console: Console, options: Options, policy: Policy) -> Result<Self, StartError> {
+        let entrance = WebEntrance::new(&console, options.bind, options.tls)?;
+        let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
+        let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
+        let (app, mut tasks) = (Arc::new(App::new(console, entrance, address, policy)), JoinSet::new());
+        app.console.node().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
+        tasks.spawn(server::run(Arc::clone(&app), socket));
+        let shared = Arc::clone(&app);
+        tasks.spawn(async move {
+            tokio::join!(shared.monitor.run(&shared.console), shared.entrance.watch_certificates());
+        });
+        Ok(Self { app, _tasks: tasks })
+    }
+
+    /// Returns a link that signs in as an administrator, once and within 15 minutes.
+    #[must_use]
+    pub fn sign_in_link(&self) -> String {
+        self.app.sign_in_link(Role::Administrator)
+    }
+
+    /// Replaces the policy. Open sessions and live views follow at once.
+    pub fn set_policy(&self, policy: Policy) {
+        *self.app.policy.write() = policy;
+    }
+}

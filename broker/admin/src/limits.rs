@@ -1,0 +1,32 @@
+//! Limits of the HTTP server.
+
+use std::time::Duration;
+
+/// Open connections, and running requests. A browser opens up to six connections.
+pub(crate) const CONNECTIONS_MAX: usize = 64;
+/// Time for which a connection keeps its place after its accept or its last request, although others wait.
+pub(crate) const GRACE: Duration = Duration::from_millis(250);
+/// Open streams of events.
+pub(crate) const LIVE_VIEWS_MAX: usize = 16;
+/// Size of the head of a request.
+pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Time for the TLS handshake, and for each head.
+pub(crate) const HEAD_TIME: Duration = Duration::from_secs(10);
+/// Size of a body, except for publishes, and of the messages in an answer.
+pub(crate) const BODY_BYTES_MAX: usize = 1 << 20;
+/// Size of a body from a stranger.
+pub(crate) const OPEN_BODY_BYTES_MAX: usize = 8 << 10;
+/// Time for an answer, and for a peer that does not read.
+pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(30);
+/// Rows of a page, and items of a bulk request.
+pub(crate) const ROWS_MAX: usize = 1_000;
+/// Size of an event.
+pub(crate) const FRAME_BYTES_MAX: usize = 16_000;
+/// Queues, and rules, with series of their own.
+pub(crate) const LABELS_MAX: usize = 100;
+/// Life of a sign-in link.
+pub(crate) const LINK_TIME: Duration = Duration::from_secs(15 * 60);
+/// Life of an unused session.
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(12 * 3600);
+/// Sessions of one user, and unused links. The least recently used gives way.
+pub(crate) const TOKENS_MAX: usize = 64;

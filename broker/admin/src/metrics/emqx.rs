@@ -1,0 +1,108 @@
+//! Figures under the names of EMQX 5, for its REST API and its Grafana boards.
+
+use std::collections::BTreeMap;
+
+use primer::drops::Reason;
+use primer_broker::{Snapshot, console::Console};
+
+use super::scrape::Scrape;
+
+pub(crate) type Named = BTreeMap<&'static str, u64>;
+
+/// Returns the numbers of running and of stopped nodes.
+pub(crate) fn nodes(console: &Console) -> [u64; 2] {
+    let peers = console.node().cluster().map(primer::cluster::Cluster::peers).unwrap_or_default();
+    let stopped = peers.iter().filter(|peer| !peer.is_steady()).count();
+    [(peers.len() - stopped).max(1) as u64, stopped as u64]
+}
+
+pub(super) fn connects_denied(now: &Snapshot) -> u64 {
+    ["bad_user_name_or_password", "not_authorized", "banned"]
+        .iter()
+        .filter_map(|reason| now.refusals.get(*reason))
+        .sum()
+}
+
+/// Returns the gauges. EMQX counts a session without a client as a connection.
+pub(crate) fn stats(now: &Snapshot) -> Named {
+    Named::from([
+        ("connections.count", now.sessions),
+        ("channels.count", now.sessions),
+        ("sessions.count", now.sessions),
+        ("live_connections.count", now.connected),
+        ("live_connections.max", now.connections_max),
+        ("subscriptions.count", now.subscriptions),
+        ("suboptions.count", now.subscriptions),
+        ("subscribers.count", now.subscriptions - now.shared_subscriptions),
+        ("subscriptions.shared.count", now.shared_subscriptions),
+        ("retained.count", now.retained),
+        ("delayed.count", now.delayed),
+    ])
+}
+
+/// Returns the counters.
+pub(crate) fn metrics(now: &Snapshot) -> Named {
+    let (attempts, endings) = (now.connects + now.connects_refused, now.disconnects.values().sum::<u64>());
+    let [normal, closed] = ["normal", "tcp_closed"].map(|reason| now.disconnects.get(reason).copied().unwrap_or(0));
+    let drops = |reasons: &[Reason]| reasons.iter().map(|reason| now.dropped_for(*reason)).sum();
+    Named::from([
+        ("bytes.received", now.bytes_received),
+        ("bytes.sent", now.bytes_sent),
+        ("client.connect", attempts),
+        ("client.connack", attempts),
+        ("client.authenticate", attempts),
+        ("client.authorize", now.publishes_received + now.subscribes),
+        ("client.auth.anonymous", now.connects_anonymous),
+        ("client.connected", now.connects),
+        ("client.disconnected", endings),
+        ("client.subscribe", now.subscribes),
+        ("client.unsubscribe", now.unsubscribes),
+        ("delivery.dropped.expired", drops(&[Reason::Expired])),
+        ("delivery.dropped.queue_full", drops(&[Reason::QueueOverflow, Reason::SlowConsumer])),
+        ("delivery.dropped.too_large", drops(&[Reason::TooLarge])),
+        ("messages.received", now.publishes_received),
+        ("messages.publish", now.publishes_received),
+        ("messages.sent", now.publishes_sent),
+        ("messages.delivered", now.publishes_sent),
+        ("messages.dropped", now.dropped()),
+        ("messages.qos0.received", now.received_by_qos[0]),
+        ("messages.qos1.received", now.received_by_qos[1]),
+        ("messages.qos2.received", now.received_by_qos[2]),
+        ("messages.qos0.sent", now.sent_by_qos[0]),
+        ("messages.qos1.sent", now.sent_by_qos[1]),
+        ("messages.qos2.sent", now.sent_by_qos[2]),
+        ("packets.received", now.packets_received),
+        ("packets.sent", now.packets_sent),
+        ("packets.connect.received", attempts),
+        ("packets.connack.sent", attempts),
+        ("packets.connack.error", now.connects_refused),
+        ("packets.connack.auth_error", connects_denied(now)),
+        ("packets.disconnect.received", normal),
+        ("packets.disconnect.sent", endings - normal - closed),
+        ("packets.publish.received", now.publishes_received),
+        ("packets.publish.sent", now.publishes_sent),
+        ("packets.publish.auth_error", drops(&[Reason::NotAuthorized])),
+        ("packets.publish.error", drops(&[Reason::NotAuthorized, Reason::InvalidTopic, Reason::ByRule])),
+        (
+            "packets.publish.dropped",
+            drops(&[Reason::QueueFull, Reason::DiskFull, Reason::DiskFailed, Reason::Overloaded]),
+        ),
+        ("packets.subscribe.received", now.subscribes),
+        ("packets.suback.sent", now.subscribes),
+        ("packets.subscribe.error", now.subscribes_refused),
+        ("packets.subscribe.auth_error", now.subscribes_denied),
+        ("packets.unsubscribe.received", now.unsubscribes),
+        ("packets.unsubscribe.error", 0), // Primer refuses no UNSUBSCRIBE
+        ("session.takenover", now.taken_over),
+    ])
+}
+
+pub(crate) fn scrape(console: &Console, now: &Snapshot) -> Scrape {
+    let (mut all, nodes) =
+        (Scrape::default(), std::iter::zip(["cluster.nodes.running", "cluster.nodes.stopped"], nodes(console)));
+    for (name, value) in stats(now).into_iter().chain(metrics(now)).chain(nodes) {
+        let short = if name == "packets.connect.received" { "packets.connect" } else { name };
+        all.family(&format!("emqx_{}", short.replace('.', "_")), name).add(&[], value);
+    }
+    all
+}

@@ -1,0 +1,6 @@
+//! Metrics for Prometheus, under the names of Primer, of EMQX, or of mosquitto's exporter.
+
+pub(crate) mod emqx;
+pub(crate) mod mosquitto;
+pub(crate) mod primer;
+pub(crate) mod scrape;

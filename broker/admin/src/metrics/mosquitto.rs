@@ -1,0 +1,40 @@
+//! Numbers of `$SYS/broker` under the names that mosquitto-exporter gives them.
+
+use primer_broker::console::Console;
+
+use super::scrape::{Sample, Scrape};
+
+/// Branches of `$SYS/broker` without names that users choose.
+const BRANCHES: [&str; 14] = [
+    "uptime",
+    "bytes",
+    "clients",
+    "connections",
+    "delayed",
+    "drops",
+    "heap",
+    "load",
+    "messages",
+    "publish",
+    "retained messages",
+    "shared_subscriptions",
+    "store",
+    "subscriptions",
+];
+
+pub(crate) fn scrape(console: &Console) -> Scrape {
+    let mut all = Scrape::default();
+    for branch in BRANCHES {
+        console.visit_retained(&format!("$SYS/broker/{branch}/#"), |one| {
+            let (topic, text) = (one.message.topic(), String::from_utf8_lossy(one.message.payload()));
+            if let Ok(value) = text.trim_end_matches(" seconds").parse() {
+                all.family(
+                    &topic.trim_start_matches("$SYS/").replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"),
+                    topic,
+                )
+                .add(&[], Sample::Real(value));
+            }
+        });
+    }
+    all
+}

@@ -1,0 +1,109 @@
+//! Census of sessions, queues and rules every 10 seconds, so that a scrape locks none of them. Nothing goes to a disk.
+
+pub(crate) mod history;
+pub(crate) mod process;
+pub(crate) mod series;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use primer_broker::{Snapshot, console::Console};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::{
+    sync::{Notify, watch},
+    task::spawn_blocking,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+
+use self::{
+    history::History,
+    process::Process,
+    series::{RuleStats, Series},
+};
+use crate::command;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Pause after a census as a multiple of its duration, so that greedy readers get half a percent of a core.
+const PAUSE_FACTOR: u32 = 200;
+
+/// Time that a reader waits for a new census.
+const PATIENCE: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Census {
+    /// Figures without the lists of sessions and queues.
+    pub(crate) sums: Snapshot,
+    pub(crate) queues: Series<15>,
+    pub(crate) rules: Series<9>,
+    pub(crate) process: Process,
+    /// Earliest time of the next census; `None` before the first census.
+    next: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    census: watch::Sender<Arc<Census>>,
+    wanted: Notify,
+    pub(crate) history: Mutex<History>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct RuleFigures {
+    pub(crate) stats: RuleStats,
+}
+
+#[derive(Default, Deserialize)]
+pub(crate) struct AllRules {
+    pub(crate) rules: BTreeMap<String, RuleFigures>,
+}
+
+impl Monitor {
+    /// Returns the present counters and the last census. A small broker makes a new census in time.
+    pub(crate) async fn read(&self, console: &Console) -> (Snapshot, Arc<Census>) {
+        let mut census = self.census.subscribe();
+        let next = census.borrow().next;
+        if next.is_none_or(|next| next <= Instant::now()) {
+            self.wanted.notify_one();
+            let _the_last_will_do = timeout(next.map_or(INTERVAL, |_| PATIENCE), census.changed()).await;
+        }
+        let census = Arc::clone(&census.borrow());
+        (console.recount(&census.sums), census)
+    }
+
+    pub(crate) async fn run(&self, console: &Console) {
+        let (mut before, mut due, mut next) =
+            (Snapshot::default(), Instant::now(), Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now));
+        loop {
+            let (begun, last, walker) = (Instant::now(), Arc::clone(&self.census.borrow()), console.clone());
+            let AllRules { rules } =
+                command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
+            let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
+            let walk = move || {
+                let now = walker.snapshot();
+                (
+                    last.queues
+                        .next(now.queues.iter().map(|queue| (&*queue.name, series::queue_row(now.unix_ms, queue)))),
+                    now,
+                    Process::read(),
+                )
+            };
+            let Ok((queues, mut now, process)) = spawn_blocking(walk).await else { return };
+            let (alarms, sums) = (console.alarms(&now, &before).await, console.recount(&now));
+            self.history.lock().set_alarms(now.unix_ms, alarms);
+            if begun >= due {
+                due = begun + INTERVAL;
+                self.history.lock().add(&now, rules.into_iter().map(|(id, rule)| (id, rule.stats.calls)));
+                now.queues.retain(|queue| queue.messages > 0);
+                now.queues.shrink_to_fit();
+                before = now;
+            }
+            // Quiet times leave credit for a few quick scrapes in a row.
+            next = (next.max(begun.checked_sub(INTERVAL).unwrap_or(begun)) + begun.elapsed() * PAUSE_FACTOR).min(due);
+            self.census.send_replace(Arc::new(Census { sums, queues, rules: by_rule, process, next: Some(next) }));
+            sleep_until(next).await;
+            let _due_or_wanted = timeout_at(due, self.wanted.notified()).await;
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Figures of queues and rules under a bounded number of labels.
+
+use std::collections::BTreeMap;
+
+use primer::{
+    face::unix_ms_of,
+    info::{Counts, QueueInfo},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::limits::LABELS_MAX;
+
+/// Label of the sum of all further queues or rules.
+const OTHERS: &str = "...";
+
+/// Figure, with the way in which several figures become one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Figure {
+    Sum(u64),
+    Max(u64),
+}
+
+/// Rows by label. A name keeps its label for life, so that no counter moves between two series.
+#[derive(Debug, Default)]
+pub(crate) struct Series<const N: usize>(pub(crate) BTreeMap<String, [u64; N]>);
+
+impl<const N: usize> Series<N> {
+    pub(crate) fn next<'n>(&self, rows: impl Iterator<Item = (&'n str, [Figure; N])>) -> Self {
+        let (mut next, mut free) =
+            (BTreeMap::new(), if self.0.contains_key(OTHERS) { 0 } else { LABELS_MAX - self.0.len() });
+        for (name, row) in rows {
+            let label = match free {
+                _ if self.0.contains_key(name) => name,
+                0 => OTHERS,
+                _ => {
+                    free -= 1;
+                    name
+                }
+            };
+            for (all, figure) in next.entry(label).or_insert([0; N]).iter_mut().zip(row) {
+                *all = match figure {
+                    Figure::Sum(more) => *all + more,
+                    Figure::Max(other) => other.max(*all),
+                };
+            }
+        }
+        Self(next.into_iter().map(|(label, row)| (label.to_owned(), row)).collect())
+    }
+}
+
+/// Returns the figures of a queue in the order of `metrics::primer::QUEUES`.
+pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Figure; 15] {
+    let Counts { pushed, delivered, redelivered, acked, dead, refused, expired, trimmed, evicted, lost, .. } =
+        queue.counts;
+    let (consumers, leased) = queue
+        .groups
+        .iter()
+        .fold((0, 0), |sums, group| (sums.0 + group.figures.consumers as u64, sums.1 + group.figures.leased as u64));
+    let mut row = [
+        0,
+        queue.messages as u64,
+        queue.bytes as u64,
+        consumers,
+        leased,
+        pushed,
+        delivered,
+        redelivered,
+        acked,
+        dead,
+        refused,
+        expired,
+        trimmed,
+        evicted,
+        lost,
+    ]
+    .map(Figure::Sum);
+    row[0] = Figure::Max(queue.oldest.map_or(0, |at| unix_ms.saturating_sub(unix_ms_of(at)) * 1_000));
+    row
+}
+
+/// Counters of a rule at this node.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RuleStats {
+    pub(crate) calls: u64,
+    pub(crate) ok: u64,
+    dropped: u64,
+    retried: u64,
+    dead: u64,
+    refused: u64,
+    /// Messages that went on after a failed call.
+    passed: u64,
+    pub(crate) outputs: u64,
+    pub(crate) outputs_refused: u64,
+    micros: u64,
+    operations: u64,
+    /// Failed calls by reason.
+    pub(crate) failures: BTreeMap<String, u64>,
+}
+
+impl RuleStats {
+    /// Returns the figures in the order of `metrics::primer::RULES`.
+    pub(super) fn row(&self) -> [Figure; 9] {
+        let Self { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *self;
+        [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Figure::Sum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_keeps_its_label_while_others_come_and_go() {
+        let names: Vec<String> = (0..300).map(|number| format!("{number:03}")).collect();
+        let rows = |from: usize| names[from..].iter().map(|name| (&**name, [Figure::Sum(1), Figure::Max(7)]));
+        let series = Series::default().next(rows(150)).next(rows(0));
+        assert_eq!((series.0.len(), series.0["150"], series.0[OTHERS]), (101, [1, 7], [200, 7]));
+        assert_eq!(series.next(rows(200)).next(rows(200)).0[OTHERS], [50, 7]);
+    }
+}

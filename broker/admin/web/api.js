@@ -1,0 +1,74 @@
+// Requests to the REST API. The types come from the OpenAPI document.
+
+import { useEffect, useState } from 'preact/hooks';
+import { connect, state } from './live.js';
+
+/** @typedef {import('openapi').paths} Paths */
+/** @typedef {keyof Paths extends infer K ? K extends `/api/v5${infer P}` ? P : never : never} Path */
+/**
+ * @template {Path} P
+ * @template {string} M
+ * @typedef {Paths[`/api/v5${P}`] extends Record<M, {responses: {200: {content: {'application/json': infer T}}}}>
+ *   ? T : never} Answer
+ */
+
+/** Returns a query string without the empty values. */
+export function search(values) {
+  const text = String(new URLSearchParams(Object.entries(values).filter(([, value]) => value || value === false)));
+  return text && `?${text}`;
+}
+
+/** Fills the `{names}` of a path. The other values become the query. */
+export function url(path, values = {}) {
+  const rest = Object.entries(values).filter(([name]) => !path.includes(`{${name}}`));
+  const filled = path.replace(/{(\w+)}/g, (_, name) => encodeURIComponent(values[name]));
+  return new URL(`api/v5${filled}${search(Object.fromEntries(rest))}`, location.href).href;
+}
+
+/**
+ * @template {Path} P
+ * @template {'get' | 'post' | 'put' | 'delete'} M
+ * @param {M} method
+ * @param {P} path
+ * @param {object} [body]
+ * @returns {Promise<Answer<P, M>>}
+ */
+export async function request(method, path, values = {}, body) {
+  const [headers, signal] = [{ 'content-type': 'application/json' }, AbortSignal.timeout(35_000)];
+  const response = await fetch(url(path, values), { method, headers, signal, body: JSON.stringify(body) }).catch(() => {
+    throw new Error('the broker does not answer');
+  });
+  if (response.status === 401 && state.me) connect();
+  const data = response.status === 204 ? null : await response.json();
+  if (!response.ok) throw new Error(data.message, { cause: response.status });
+  return data;
+}
+
+/**
+ * Loads a resource, and keeps it fresh while somebody looks. Without a connection, the old data stays.
+ * @template {Path} P
+ * @param {P} path
+ * @returns {{data?: Answer<P, 'get'>, error?: string}}
+ */
+export function useGet(path, values = {}, isWanted = true) {
+  const key = isWanted ? url(path, values) : '';
+  const [last, setLast] = useState({ key: '', result: {} });
+  useEffect(() => {
+    let timer;
+    let isOver = !key;
+    async function load(isFirst) {
+      if (isOver) return;
+      const begun = performance.now();
+      if (isFirst || !(document.hidden || state.paused || state.isStale)) {
+        const failed = (error) => (error.cause ? { error: error.message } : null);
+        const result = await request('get', path, values).then((data) => ({ data }), failed);
+        if (result && !isOver) setLast({ key, result });
+      }
+      // A slow answer was work for the broker, so the next request comes later.
+      timer = setTimeout(load, Math.min(2_000 + 10 * (performance.now() - begun), 8_000), false);
+    }
+    load(true);
+    return () => ((isOver = true), clearTimeout(timer));
+  }, [key, state.changes]);
+  return last.key === key ? last.result : {};
+}

@@ -1,0 +1,195 @@
+// Flows as lanes: a small tree each, from the publishers on the left to the consumers on the right.
+
+import { useRef, useState } from 'preact/hooks';
+import { url, useGet } from '../api.js';
+import { about, bytes, clock, count, cut, plural, span, sum } from '../format.js';
+import { frame, past, state, update } from '../live.js';
+import { Dialog, asCommand, code, field, hint, href, html, link, table, tank, trouble } from '../ui.js';
+
+/** @typedef {import('../live.js').Schemas} Schemas */
+/** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
+
+const LANES_MAX = 12;
+const DOTS_MAX = 40;
+const ORDER_MS = 10_000;
+const SEVERITIES = ['fine', 'warning', 'fault'];
+
+/** The broker joins similar names, as in `plc-* (40)`. */
+const isJoined = (name) => /\*.* \(\d+\)$/.test(name);
+
+const covers = (name, one) => name === one || (isJoined(name) && one.startsWith(name.split('*')[0]));
+
+function named(page, name) {
+  if (isJoined(name)) return html`<a href=${href(page, { filter: name.split('*')[0] })}>${name}</a>`;
+  return /^(\$share\/|\.\.\.$|others$)/.test(name) ? name : link(page, name);
+}
+
+const clients = (names) => names.map((name, at) => [at > 0 && ', ', named('clients', name)]);
+
+/** Returns a name that stays while the samples of a flow change. */
+const keyOf = (flow) => [flow.topic, flow.rules, flow.queues, flow.subscribers].join().replace(/ \(\d+\)/g, '');
+
+/**
+ * @param {Schemas['Flow']} flow
+ * @param {Schemas['Rule'][]} rules
+ * @returns {Branch[]}
+ */
+function branchesOf(flow, rules) {
+  /** @returns {Branch[]} */
+  const outputs = (rule) => (rules.find(({ id }) => id === rule)?.targets ?? []).slice(0, 4)
+    .map((to) => (to.startsWith('$queue/') ? { rule, queue: to.slice('$queue/'.length) } : { rule, topic: to }));
+  const all = flow.rules.flatMap(outputs);
+  const rule = flow.rules.join(', ');
+  const queued = flow.queues.flatMap((queue) => {
+    if (!queue.startsWith('rules/')) return [{ rule, queue }];
+    const id = queue.slice('rules/'.length);
+    return outputs(id).length ? outputs(id) : [{ rule: id }];
+  });
+  const isDirect = flow.subscribers.length > 0 || all.length + queued.length === 0;
+  return [...(isDirect ? [{ rule, isDirect }] : []), ...all, ...queued];
+}
+
+const weightOf = (troubles) => Math.max(0, ...troubles.map((one) => SEVERITIES.indexOf(one.severity)));
+
+const alarmsOf = (name) => frame().alarms.filter(({ queue }) => name && queue && covers(name, queue));
+
+/** @param {Schemas['Flow']} flow */
+function laneOf(flow, rules) {
+  const branches = branchesOf(flow, rules);
+  const alarms = [...flow.queues, ...branches.map(({ queue }) => queue)].flatMap(alarmsOf);
+  return { flow, branches, alarms, weight: weightOf([...flow.losses, ...alarms]), key: keyOf(flow) };
+}
+
+function lanesOf(rules) {
+  const now = frame();
+  const lanes = now.flows.map((flow) => laneOf(flow, rules));
+  // A queue in trouble has a lane even without a sample.
+  for (const alarm of now.alarms) {
+    if (!alarm.queue || lanes.some(({ alarms }) => alarms.includes(alarm))) continue;
+    const empty = { publishers: [], rules: [], subscribers: [], losses: [], samples: [], rate: 0, byte_rate: 0 };
+    lanes.push(laneOf({ ...empty, topic: '', queues: [alarm.queue], is_stored: false, is_estimate: false }, rules));
+  }
+  const isKnown = ({ flow, weight }) => weight > 0 || !flow.is_estimate || flow.rate >= now.in_rate / 100;
+  return lanes.filter(isKnown).sort((a, b) => b.weight - a.weight || b.flow.rate - a.flow.rate).slice(0, LANES_MAX);
+}
+
+/** Keeps the order of the lanes for 10 seconds, and while the pointer is over a lane. */
+function useOrder(lanes) {
+  const order = useRef({ keys: /** @type {string[]} */ ([]), at: 0 }).current;
+  const isPointedAt = matchMedia('(hover)').matches && document.querySelector('.lanes:hover');
+  if (Date.now() >= order.at + ORDER_MS && !isPointedAt) Object.assign(order, { keys: [], at: Date.now() });
+  order.keys = [...new Set([...order.keys, ...lanes.map(({ key }) => key)])];
+  return lanes.sort((a, b) => order.keys.indexOf(a.key) - order.keys.indexOf(b.key));
+}
+
+/** Returns the samples of the last frames, newest first. */
+function samplesOf(frames) {
+  const all = frames.flatMap((one) => one.flows.flatMap((flow) => flow.samples.map((sample) => {
+    return { ...sample, flow, unix_ms: one.unix_ms - one.uptime_ms + sample.at_ms, id: sample.at_ms + sample.topic };
+  })));
+  return [...new Map(all.reverse().map((one) => [one.id, one])).values()].sort((a, b) => b.at_ms - a.at_ms);
+}
+
+const stop = (label, notes, more = {}) => html`
+  <td role="cell" rowspan=${more.rows} class="${label || notes?.length ? '' : 'blank'} ${more.kind ?? ''}">
+    <div class="stop">${label && html`<span>${label}</span>`}</div>${notes}
+  </td>`;
+
+function lossNote({ severity, rate, reason, client }) {
+  const text = `${about(rate)}/s ${severity === 'warning' ? 'refused' : 'dropped'}: ${reason} (${client})`;
+  return severity === 'fine' ? html`<small>${text}</small>` : trouble(severity, text);
+}
+
+/** @param {Schemas['Finding']} alarm */
+function queueNote({ severity, name, queue, text }) {
+  const row = frame().queues.find((one) => one.name === queue);
+  const words = { queue_full: 'full', queue_fills: `full in ${span(row?.full_in_ms)}`, queue_stalls: 'stalled' };
+  return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name] ?? 'dead'}` : text);
+}
+
+function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
+  const row = frame().queues.find(({ name }) => name === queue);
+  const muted = (text) => html`<span class="muted">${text}</span>`;
+  const consumers = () => {
+    if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody at this node');
+    if (!row) return topic ? code(topic) : muted(queue ? 'its consumers' : 'as the rule decides');
+    return row.consumers ? [plural(row.consumers, 'consumer'), muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
+  };
+  const label = queue && [tank(row?.fill), named('queues', queue), row && muted(` ${about(row.in_rate)}/s`)];
+  return [
+    stop(rule && link('rules', '', rule), alarmsOf(`rules/${rule}`).map(queueNote), { kind: 'fork' }),
+    stop(label, alarmsOf(queue).map(queueNote)),
+    stop(consumers(), drops.map(lossNote)),
+  ];
+}
+
+function Lane({ lane: { flow, branches }, dots, pick }) {
+  const width = [1, 2, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
+  const losses = (isRefusal) => flow.losses.filter(({ severity }) => (severity === 'warning') === isRefusal);
+  const rate = html`<span class="muted"> ${flow.is_estimate && '~'}${about(flow.rate)}/s</span>`;
+  const dot = (one) => html`
+    <i key=${one.id} class="dot" aria-hidden="true" onClick=${() => pick(one)}
+      style=${{ animationDelay: `${one.at_ms % 997}ms` }} />`;
+  const head = [
+    stop([clients(flow.publishers), rate], dots.map(dot), { rows: branches.length }),
+    stop(flow.topic && code(flow.topic), losses(true).map(lossNote), { rows: branches.length }),
+  ];
+  const row = (branch, at) => {
+    const drops = at === 0 ? losses(false) : [];
+    const weight = weightOf([...drops, ...[branch.queue, `rules/${branch.rule}`].flatMap(alarmsOf)]);
+    return html`<tr role="row" class=${SEVERITIES[weight]}>${at === 0 && head}${branchCells(branch, flow, drops)}</tr>`;
+  };
+  return html`<tbody style=${{ '--width': `${width}px` }}>${branches.map(row)}</tbody>`;
+}
+
+const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'nobody here';
+
+function scrubber() {
+  const { frames, at } = state.paused ?? { frames: state.frames, at: state.frames.length - 1 };
+  const onInput = (event) => update({ paused: { frames, at: Number(event.target.value) } });
+  const label = `Go back, as far as ${clock(frames[0].unix_ms)}`;
+  return state.paused && field(label, 'time', { type: 'range', max: frames.length - 1, value: at, onInput });
+}
+
+export function Activity() {
+  const now = frame();
+  const lanes = useOrder(lanesOf(useGet('/rules', { limit: 1000 }).data?.data ?? []));
+  const [picked, pick] = useState(/** @type {any} */ (null));
+  const troubled = lanes.filter(({ weight }) => weight > 0).length;
+  const others = now.flow_count - lanes.filter(({ flow }) => flow.topic).length;
+  const rest = Math.max(0, now.in_rate - sum(lanes.map(({ flow }) => flow.rate)));
+  const newest = (one) => ({ ...one, flows: one.flows.map((flow) => ({ ...flow, samples: flow.samples.slice(0, 1) })) });
+  const dots = samplesOf(past().slice(-4).map(newest)).slice(0, DOTS_MAX).reverse();
+  const titles = ['Who publishes', 'Topics', 'Rules', 'Queues', 'Who gets it'];
+  return html`
+    <h1>
+      ${about(now.in_rate)} messages a second${troubled > 0 && `; ${plural(troubled, 'flow needs', 'flows need')} a look`}
+    </h1>
+    ${scrubber()}
+    ${lanes.length === 0 ? hint('Each flow of messages gets a lane here. Try:', 'primer pub -t demo -m hello') : html`
+      <table class="lanes" role="table" aria-label="Flows">
+        <thead><tr role="row">${titles.map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
+        ${lanes.map((lane) => html`
+          <${Lane} key=${lane.key} lane=${lane} pick=${pick} dots=${dots.filter((one) => keyOf(one.flow) === lane.key)} />`)}
+      </table>`}
+    <p><small>
+      ${others > 0 && `${plural(others, 'other flow')}, ~${about(rest)}/s. `}
+      ${now.flows.some((flow) => flow.is_estimate) && '~ is estimated from samples; drops and queues are counted.'}
+    </small></p>
+    <h2>Messages as they passed</h2>
+    ${table(samplesOf(past().slice(-60)).slice(0, 20), [
+      ['Time', (one) => clock(one.unix_ms), 'tight'],
+      ['From', (one) => link('clients', one.client), 'wide'],
+      ['Topic', (one) => code(one.topic)],
+      ['Payload', (one) => (one.text == null ? bytes(one.bytes) : code(cut(one.text, 40))), 'wide'],
+      ['Goes to', (one) => wayOf(one.flow), 'wide'],
+      ['', (one) => html`<button onClick=${() => pick(one)}>Show</button>`, 'right'],
+    ], { empty: 'None in the last minute.' })}
+    ${picked && html`
+      <${Dialog} title=${picked.topic} close=${() => pick(null)}>
+        <p>${picked.client} → ${wayOf(picked.flow)}</p>
+        <small>${clock(picked.unix_ms)} · QoS ${picked.qos} · ${bytes(picked.bytes)}${picked.retain && ' · retained'}</small>
+        <pre>${picked.text ?? 'Operators see payloads.'}</pre>
+      <//>`}
+    ${asCommand(['primer', 'top', '--once', '--json'], url('/live', { watch: 'flows' }))}`;
+}

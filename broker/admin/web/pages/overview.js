@@ -1,0 +1,46 @@
+// Troubles first, then six figures, the history, and the busiest clients.
+
+import { url, useGet } from '../api.js';
+import { Chart } from '../chart.js';
+import { about, bytes, count, plural, span, sum } from '../format.js';
+import { frame } from '../live.js';
+import { asCommand, figures, findings, hint, html, incidents, link, switches, table } from '../ui.js';
+
+export function Overview({ query }) {
+  const now = frame();
+  const points = useGet('/monitor', { latest: query.range ? 86_400 : 3_600 }).data ?? [];
+  const isOld = now.uptime_ms > 864e5;
+  const day = useGet('/monitor', { latest: 86_400 }, isOld).data ?? [];
+  const lately = useGet('/incidents', { limit: 5 }).data?.data;
+  const dropped = isOld ? sum(day.map((one) => one.dropped)) : now.dropped;
+  const budget = now.store?.daily_budget_bytes;
+  return html`
+    <h1>${now.alarms.length ? `${plural(now.alarms.length, 'thing needs', 'things need')} you` : 'All is well'}</h1>
+    ${findings(now.alarms)}
+    ${figures([
+      ['Clients', count(now.connected), `${count(now.away)} away`],
+      ['In', `${about(now.in_rate)}/s`],
+      ['Out', `${about(now.out_rate)}/s`],
+      ['Waiting', count(now.waiting), 'in sessions and queues'],
+      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}`],
+      now.store
+        ? ['Written today', bytes(now.store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
+        : ['Written today', '–', 'in memory only'],
+    ])}
+    <h2>Messages a second</h2>
+    ${points.length < 2 && !query.range ? html`<p class="muted">The first point comes after 10 seconds.</p>` : html`
+      <div class="row">${switches('range', { '': '1 h', day: '24 h' })}</div>
+      <${Chart} points=${points} />`}
+    <div class="columns">
+      <section>
+        <h2>Busiest clients</h2>
+        ${table(now.clients.filter((one) => one.in_rate > 0).slice(0, 7), [
+          ['Client', (one) => link('clients', one.id)],
+          ['Publishes', (one) => `${about(one.in_rate)}/s`, 'right'],
+          ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right'],
+        ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello --repeat 600 --repeat-delay 0.1') })}
+      </section>
+      <section><h2>Lately</h2>${incidents(lately)}</section>
+    </div>
+    ${asCommand(['primer', 'top'], url('/overview'))}`;
+}

@@ -1,0 +1,151 @@
+// Rules, and the editor of a script with a dry run as a difference to the active version.
+
+import { useEffect, useState } from 'preact/hooks';
+import { request, url, useGet } from '../api.js';
+import { Editor } from '../editor.js';
+import { clock, count, plural, sum } from '../format.js';
+import { may, state } from '../live.js';
+import { action, asCommand, code, field, form, go, hint, html, link, pending, table, trouble } from '../ui.js';
+
+const EXAMPLE = `rule("overheat", "plant/+/temp", |msg| {
+    if msg.json.celsius > 80 { enqueue("alarms", msg); }
+    ok
+});
+`;
+
+export const Rules = ({ query }) => html`<${query.name && may('operator') ? Script : List} name=${query.name} />`;
+
+function List() {
+  const { data, error } = useGet('/rules', { limit: 1000 });
+  const scripts = useGet('/scripts', { limit: 1000 }, may('operator')).data?.data;
+  const notes = (one) => [
+    one.is_resting && trouble('fault', 'rests: too many calls have reached a limit'),
+    one.last_failure && trouble('warning', one.last_failure),
+  ];
+  return html`
+    <h1>Rules</h1>
+    ${table(data?.data, [
+      ['Rule', (one) => [may('operator') ? link('rules', one.script, one.id) : one.id, notes(one)]],
+      ['From', (one) => code(one.source), 'wide'],
+      ['To', (one) => code(one.targets.join(', ')), 'wide'],
+      ['Waiting', (one) => count(one.waiting ?? 0), 'right wide'],
+      ['Calls', (one) => count(one.stats.calls), 'right'],
+      ['Outputs', (one) => count(one.stats.outputs), 'right'],
+      ['Failed', (one) => count(sum(Object.values(one.stats.failures))), 'right'],
+    ], { error, empty: hint('No rule is active. A rule filters, changes or routes messages:', 'primer rules apply FILE') })}
+    ${may('operator') && html`
+      <h2>Scripts</h2>
+      ${table(scripts, [
+        ['Script', (one) => [link('rules', one.name), one.error && trouble('fault', one.error.split('\n')[0])]],
+        ['Active version', (one) => one.active ?? 'none', 'right'],
+      ])}`}
+    ${may('administrator') && form('Write', go, field('New script', 'name', { required: true, placeholder: 'heat.rhai' }))}
+    ${asCommand(['primer', 'rules', 'ls'], url('/rules'))}`;
+}
+
+/** Returns the complete messages that this page has seen, for a rule without a history. */
+function sampled() {
+  const all = state.frames.flatMap((one) => one.flows.flatMap(({ samples }) => samples));
+  const whole = all.filter(({ text, bytes }) => text && new TextEncoder().encode(text).length === bytes);
+  const [{ unix_ms, uptime_ms }] = state.frames;
+  return [...new Map(whole.map((one) => [one.at_ms + one.topic, one])).values()]
+    .sort((a, b) => a.at_ms - b.at_ms)
+    .slice(-500)
+    .map(({ topic, text, qos, client, at_ms }) => ({ topic, payload: text, qos, client, time: unix_ms - uptime_ms + at_ms }));
+}
+
+/** Returns the faults of a text, shortly after the last key. */
+function useFaults(name, text) {
+  const [faults, setFaults] = useState('');
+  useEffect(() => {
+    if (text === null) return setFaults('');
+    let isCurrent = true;
+    const timer = setTimeout(async () => {
+      const check = request('put', '/scripts/{name}', { name, check: true }, { text });
+      const said = await check.then(({ warnings }) => warnings.join('\n'), (error) => error.message);
+      if (isCurrent) setFaults(said);
+    }, 400);
+    return () => ((isCurrent = false), clearTimeout(timer));
+  }, [text]);
+  return faults;
+}
+
+function Script({ name }) {
+  const active = useGet('/scripts/{name}', { name });
+  const script = useGet('/scripts/{name}/versions', { name }).data;
+  // A draft outlives a look at another page, and a new sign-in.
+  const [draft, setDraft] = useState(sessionStorage.getItem(name));
+  const [trial, setTrial] = useState(/** @type {any} */ (null));
+  const faults = useFaults(name, draft);
+  if (!active.data && !active.error) return html`<h1>${name}</h1>${pending()}`;
+  const text = draft ?? active.data?.text ?? EXAMPLE;
+  function change(next) {
+    if (next === null) sessionStorage.removeItem(name);
+    else sessionStorage.setItem(name, next);
+    setDraft(next);
+  }
+  async function dryRun() {
+    setTrial({ text, ...(await request('post', '/scripts/{name}/dry-run', { name }, { text, messages: sampled() })) });
+  }
+  const apply = () => request('put', '/scripts/{name}', { name }, { text }).then(() => (change(null), setTrial(null)));
+  const remove = () => request('delete', '/scripts/{name}', { name });
+  const rollBack = ({ version }) => {
+    const work = () => request('post', '/scripts/{name}/rollback', { name }, { version });
+    return action('administrator', 'Activate', work, `Make version ${version} of ${name} the active version?`);
+  };
+  const lines = [...faults.matchAll(/^\S+?:(\d+):/gm)].map((match) => Number(match[1]));
+  return html`
+    <h1>${name}</h1>
+    <p class="muted">${script?.active ? `version ${script.active} is active` : 'not active'}${draft && ' · edited'}</p>
+    <${Editor} text=${text} faults=${lines} change=${change} isReadOnly=${!may('administrator')} />
+    ${faults && html`<pre role="alert" class="fault">✕ ${faults}</pre>`}
+    <div class="row">
+      ${action('administrator', 'Dry run', dryRun)}
+      ${action('administrator', 'Apply', apply)}
+      ${draft !== null && action('administrator', 'Discard the edits', () => change(null), 'Discard the edits?')}
+      ${script?.active && action('administrator', 'Remove', remove, `End all rules of ${name}?`)}
+    </div>
+    ${trial?.text === text && [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')]}
+    <h2>Versions</h2>
+    ${table([...(script?.versions ?? [])].reverse(), [
+      ['Version', (one) => one.version],
+      ['Made', (one) => `${clock(one.time)}, ${one.from}`],
+      ['', (one) => (one.version === script?.active ? 'active' : rollBack(one)), 'right'],
+    ])}
+    ${asCommand(['primer', 'rules', 'test', name, '--last', '500'], url('/scripts/{name}', { name }))}`;
+}
+
+const shown = ({ payload }) => payload.hex ?? payload;
+
+const steps = (calls) => calls.flatMap((call) => [
+  ...Object.entries(call.variables ?? {}).map(([name, value]) => `${name} = ${value}`),
+  ...(call.prints ?? []),
+  ...(call.changed ? [`becomes ${call.changed.topic} ${shown(call.changed)}`] : []),
+  ...call.outputs.map(({ to, message }) => `→ ${to} ${shown(message)}`),
+  call.verdict,
+]).join('\n') || 'not called';
+
+/** @param {import('../live.js').Schemas['RuleDifference']} rule */
+function difference({ id, messages, differing, outcomes, cases }) {
+  if (!messages) return html`<h2>${id}</h2>${trouble('warning', 'No matching message has passed yet. Check the filter.')}`;
+  const sentence = ({ name, before, after }) => {
+    if (before === after) return `as many ${name}`;
+    return html`<strong>${count(Math.abs(after - before))} ${after > before ? 'more' : 'fewer'} ${name}</strong>`;
+  };
+  const example = (one) => html`
+    <details>
+      <summary>${code(`${one.message.topic} ${shown(one.message)}`)}</summary>
+      <div class="columns">
+        <div><small>Active</small><pre>${steps(one.before)}</pre></div>
+        <div><small>This text</small><pre>${steps(one.after)}</pre></div>
+      </div>
+    </details>`;
+  return html`
+    <h2>${id}: a difference for ${count(differing)} of the last ${plural(messages, 'message')}</h2>
+    ${table(outcomes, [
+      ['Messages', sentence],
+      ['Active', (one) => count(one.before), 'right'],
+      ['This text', (one) => count(one.after), 'right'],
+    ])}
+    ${cases.map(example)}`;
+}

@@ -1,0 +1,86 @@
+// Listeners, log level, bans, users, keys, and the configuration.
+
+import { request, url, useGet } from '../api.js';
+import { clock, count, span } from '../format.js';
+import { connect, frame, may, state } from '../live.js';
+import { action, asCommand, choice, code, field, form, html, prose, switches, table } from '../ui.js';
+
+const ADMIN = 'administrator';
+
+function Listeners() {
+  const ends = (at) => at && html`<small>certificate until ${clock(at)}</small>`;
+  return html`
+    <h2>Listeners</h2>
+    ${table(useGet('/listeners').data, [
+      ['Listener', (one) => [one.id, ends(one.certificate_expires_at)]],
+      ['Address', (one) => code(one.bind)],
+      ['Connections', ({ status }) => (status.running ? count(status.current_connections) : 'not open'), 'right'],
+    ])}`;
+}
+
+function Log() {
+  const log = useGet('/log').data;
+  const levels = choice('Level', 'level', ['debug', 'trace', 'info', 'warn', 'error']);
+  return html`
+    <h2>Log</h2>
+    <p>The level is ${log?.level}${log?.seconds ? ` for ${span(log.seconds * 1e3)}` : ''}.</p>
+    ${may(ADMIN) && form('Set for 10 min', (level) => request('put', '/log', {}, level), levels)}`;
+}
+
+function Bans() {
+  const lift = ({ as, who }) => action(ADMIN, 'Lift', () => request('delete', '/banned/{as}/{who}', { as, who }));
+  const ban = (values) => confirm(`Disconnect and ban ${values.who}?`) && request('post', '/banned', {}, values);
+  const fields = [choice('Kind', 'as', ['clientid', 'username', 'peerhost']), field('Who', 'who', { required: true })];
+  return html`
+    <h2>Bans</h2>
+    ${table(useGet('/banned', { limit: 1000 }).data?.data, [
+      ['Who', (one) => html`${one.who}<small>${one.as} · by ${one.by} ${one.reason}</small>`],
+      ['Until', (one) => (one.until === 'infinity' ? 'lifted' : clock(one.until))],
+      ['', lift, 'right'],
+    ], { key: (one) => one.as + one.who })}
+    ${may(ADMIN) && form('Ban', ban, fields)}`;
+}
+
+function Users() {
+  const empty = html`<p class="muted">${prose('Only links sign in. `http.administrators` gives users a role.')}</p>`;
+  return html`
+    <h2>Users</h2>
+    ${table(useGet('/users').data, [['User', (one) => one.username], ['Role', (one) => one.role]], { empty })}`;
+}
+
+function Keys() {
+  const remove = ({ name }) => action(ADMIN, 'Delete', () => request('delete', '/keys/{name}', { name }), `Delete ${name}?`);
+  async function create(values) {
+    const { name, secret } = await request('post', '/keys', {}, values);
+    return `Shown only now: \`${name}:${secret}\`${frame().store ? '' : ' The key ends with the broker: no --data.'}`;
+  }
+  const roles = choice('Role', 'role', ['viewer', 'operator', ADMIN, 'publisher']);
+  return html`
+    <h2>API keys</h2>
+    ${table(useGet('/keys').data, [
+      ['Key', (one) => one.name],
+      ['Role', (one) => one.role],
+      ['', (one) => (one.is_from_file ? 'from the file' : remove(one)), 'right'],
+    ], { key: (one) => one.name })}
+    ${form('Create', create, field('Name', 'name', { required: true }), roles)}`;
+}
+
+const Configuration = ({ query }) => html`
+  <h2>Configuration</h2>
+  <div class="row">${switches('keys', { '': 'Set', all: 'With defaults' })}</div>
+  ${table(useGet('/config').data?.filter((one) => query.keys || one.origin), [
+    ['Key and origin', (one) => html`${code(`${one.key} = ${one.value ?? '–'}`)}<small>${one.origin}</small>`],
+  ], { empty: 'All keys have their defaults.' })}`;
+
+export function Settings({ query }) {
+  const parts = [Listeners, Log, Bans, ...(may(ADMIN) ? [Users, Keys, Configuration] : [])];
+  return html`
+    <h1>Settings</h1>
+    <p class="muted">
+      Primer ${state.me?.version}, up ${span(frame().uptime_ms)} · <a href="api-docs">OpenAPI</a>
+      ${' · '}<a href="metrics">metrics</a> · <a href="lib/LICENSES.txt">licences</a>
+    </p>
+    ${form(`Sign out (${state.me?.username}, ${state.me?.role})`, () => request('post', '/logout').then(connect))}
+    <div class="columns">${parts.map((part) => html`<section><${part} query=${query} /></section>`)}</div>
+    ${asCommand(['primer', 'config', 'explain'], url('/config'))}`;
+}

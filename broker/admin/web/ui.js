@@ -1,0 +1,193 @@
+// Parts that all pages use, and the place of a page in the URL: `#/PAGE?NAME=VALUE`.
+
+import htm from 'htm';
+import { h } from 'preact';
+import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { search } from './api.js';
+import { clock, count, hex, quote } from './format.js';
+import { may, state, update } from './live.js';
+
+export const html = htm.bind(h);
+
+export function place() {
+  const [page, query] = location.hash.slice(2).split('?');
+  return { page, query: Object.fromEntries(new URLSearchParams(query)) };
+}
+
+export const href = (page, query = {}) => `#/${page}${search(query)}`;
+
+/** Returns the present place with some values changed. */
+export const here = (changed) => href(place().page, { ...place().query, ...changed });
+
+export const go = (changed) => location.assign(here(changed));
+
+export const link = (page, name, text = name) => html`<a href=${href(page, { name })}>${text}</a>`;
+
+export const code = (text) => html`<code>${text}</code>`;
+
+/** Shows the `quoted` parts of a sentence as code. */
+export const prose = (text) => text.split('`').map((part, at) => (at % 2 ? code(part) : part));
+
+const SIGNS = { fine: '✓', warning: '▲', fault: '✕' };
+
+export const trouble = (severity, text) => html`<small class=${severity}>${SIGNS[severity]} ${text}</small>`;
+
+export const problem = (text) => text && html`<p role="alert" class="fault">✕ ${prose(text)}</p>`;
+
+/** Explains an empty page with the command that fills the page. */
+export const hint = (text, command) => html`<p class="muted">${text}</p><pre>${command}</pre>`;
+
+export const pending = (error) => problem(error) || html`<p class="muted">Loading…</p>`;
+
+export const asCommand = (words, address) => html`
+  <details class="command">
+    <summary>As command</summary>
+    <pre>${words.filter(Boolean).map(quote).join(' ')}${'\n'}curl -u KEY:SECRET ${quote(address)}</pre>
+  </details>`;
+
+/** Shows pairs of a name and a value, each with an optional note. */
+export function figures(all) {
+  const one = ([name, value, note]) => html`<div><dt>${name}</dt><dd>${value}<small>${note}</small></dd></div>`;
+  return html`<dl class="figures">${all.map(one)}</dl>`;
+}
+
+const ALARM_PAGES = { store: 'store', disk: 'store', node: 'cluster', rule_rests: 'rules', certificate: 'settings' };
+
+/** @param {import('./live.js').Schemas['Finding'][]} all */
+export function findings(all, hasLinks = true) {
+  /** @param {(typeof all)[0]} finding */
+  const target = ({ name, client, queue }) => {
+    if (client || queue) return client ? link('clients', client, 'client →') : link('queues', queue, 'queue →');
+    return ALARM_PAGES[name] && link(ALARM_PAGES[name], '', `${ALARM_PAGES[name]} →`);
+  };
+  const rows = all.map((one) => html`
+    <li class=${one.severity}>
+      <span role="img" aria-label=${one.severity}>${SIGNS[one.severity]}</span>
+      <div>${one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0')}<small>${prose(one.advice)}</small></div>
+      ${hasLinks && target(one)}
+    </li>`);
+  return html`<ul class="findings">${rows}</ul>`;
+}
+
+/**
+ * The one table. A column has a title, a cell, and classes: `right`, `tight`, and `wide` to leave it out on phones.
+ * @template T
+ * @param {T[] | undefined} rows
+ * @param {[string, (row: T) => unknown, string?][]} columns
+ * @param {{empty?: unknown, error?: string, key?: (row: T) => unknown}} options
+ */
+export function table(rows, columns, { empty = 'None.', error, key } = {}) {
+  if (!rows) return pending(error);
+  if (!rows.length) return typeof empty === 'string' ? html`<p class="muted">${empty}</p>` : empty;
+  const unnamed = html`<span class="unseen">Action</span>`;
+  const cells = (row) => columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`);
+  return html`
+    <table>
+      <thead><tr>${columns.map(([title, , kind]) => html`<th class=${kind}>${title || unnamed}</th>`)}</tr></thead>
+      <tbody>${rows.map((row) => html`<tr key=${key?.(row)}>${cells(row)}</tr>`)}</tbody>
+    </table>`;
+}
+
+const KINDS = { drop: 'dropped', refusal: 'refused', ending: 'gone', change: 'change' };
+
+/** @param {import('./live.js').Schemas['Incident'][] | undefined} all */
+export const incidents = (all) => table(all, [
+  ['Time', (one) => clock(one.unix_ms), 'tight'],
+  ['Incident', (one) => html`
+    ${one.kind === 'change' ? (one.user ?? 'a local program') : link('clients', one.client, one.client || '(no name)')}
+    ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
+    <small>${one.detail}${one.from && ` · ${one.from}`}</small>`],
+], { empty: 'Nothing has happened.' });
+
+export const tank = (fill = 0) => html`<span class="tank" style=${{ '--fill': `${Math.ceil(fill * 100)}%` }} />`;
+
+export const field = (label, name, more = {}) => html`
+  <label>${label}<input name=${name} autocapitalize="off" autocomplete="off" spellcheck=${false} ...${more} /></label>`;
+
+export const choice = (label, name, options) => html`
+  <label>${label}<select name=${name}>${options.map((one) => html`<option>${one}</option>`)}</select></label>`;
+
+/** Shows buttons that set a value in the URL. */
+export const switches = (name, labels, also = {}) => Object.entries(labels).map(([value, label]) => html`
+  <button aria-pressed=${(place().query[name] ?? '') === value} onClick=${() => go({ [name]: value, ...also })}>
+    ${label}
+  </button>`);
+
+/** Shows a field that sets `filter` in the URL while the user types. */
+export const filter = (label) => field(label, 'filter', {
+  type: 'search',
+  value: place().query.filter ?? '',
+  onInput: (event) => location.replace(here({ filter: event.target.value })),
+});
+
+/** Runs work for the user. The outcome is an error, or the sentence that the work returns. */
+function useWork() {
+  const [[isBusy, outcome], set] = useState(/** @type {[boolean, unknown?]} */ ([false]));
+  async function run(work) {
+    set([true]);
+    try {
+      const said = await work();
+      set([false, typeof said === 'string' && html`<p role="status">${prose(said)}</p>`]);
+    } catch (error) {
+      set([false, problem(error.message)]);
+    }
+    update({ changes: state.changes + 1 });
+  }
+  return { isBusy, outcome, run };
+}
+
+function Action({ label, work, question }) {
+  const { isBusy, outcome, run } = useWork();
+  const click = () => (!question || confirm(question)) && run(work);
+  return html`<button disabled=${isBusy || state.isStale} onClick=${click}>${label}</button>${outcome}`;
+}
+
+/** Shows a button to callers with a role. The question says what the work ends. */
+export const action = (role, label, work, question = '') => may(role) && h(Action, { label, work, question });
+
+function Form({ label, work, fields }) {
+  const { isBusy, outcome, run } = useWork();
+  const submit = (event) => (event.preventDefault(), run(() => work(Object.fromEntries(new FormData(event.target)))));
+  return html`
+    <form class="row" onSubmit=${submit}>${fields}<button disabled=${isBusy}>${label}</button>${outcome}</form>`;
+}
+
+export const form = (label, work, ...fields) => h(Form, { label, work, fields });
+
+export function Dialog({ title, close, children }) {
+  const element = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  useLayoutEffect(() => element.current?.showModal(), []);
+  return html`
+    <dialog ref=${element} aria-label=${title} onClose=${close}>
+      <form method="dialog" class="row"><h2>${title}</h2><button>Close</button></form>
+      ${children}
+    </dialog>`;
+}
+
+/** Indents JSON without reading the numbers, which would round long integers. Returns nothing for other texts. */
+function indented(text) {
+  try {
+    JSON.parse(text);
+  } catch {
+    return;
+  }
+  let depth = 0;
+  const line = (step) => `\n${'  '.repeat(Math.min((depth += step), 20))}`;
+  return text.replace(/"(?:\\.|[^"\\])*"|[{}[\],:]|\s+/g, (token) => {
+    if ('{[,'.includes(token)) return token + line(token === ',' ? 0 : 1);
+    if ('}]'.includes(token)) return line(-1) + token;
+    return token === ':' ? ': ' : token.trim();
+  });
+}
+
+export function Payload({ data, size = data.length }) {
+  const head = data.subarray(0, 65_536);
+  const text = new TextDecoder().decode(head);
+  const views = { JSON: indented(text), Text: text, Hex: hex(head) };
+  const [view, setView] = useState(views.JSON ? 'JSON' : text.includes('\ufffd') ? 'Hex' : 'Text');
+  const button = (name) => html`<button aria-pressed=${name === view} onClick=${() => setView(name)}>${name}</button>`;
+  return html`
+    <div class="row">${Object.keys(views).filter((name) => views[name]).map(button)}</div>
+    <pre>${views[view] ?? text}</pre>
+    <small>${head.length < size && `The first ${count(head.length)} of `}${count(size)} bytes</small>`;
+}

@@ -1,0 +1,114 @@
+//! `primer dashboard` and `primer key`: credentials for the HTTP server of a running broker.
+
+use std::{
+    io::IsTerminal,
+    process::{Command, ExitCode, Stdio},
+};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::{
+    control::{self, Channel, Target, text},
+    table::{Align::Left, Table},
+};
+
+const CHANNEL: Channel = Channel { name: "http", about: "HTTP" };
+
+/// Options of `primer dashboard`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Dashboard {
+    /// Role of the person who opens the link.
+    #[arg(long, default_value = "administrator", value_parser = ["viewer", "operator", "administrator"])]
+    role: String,
+    /// Only print the link, also on a desktop.
+    #[arg(long)]
+    no_open: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Subcommands of `primer key`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Key {
+    /// Create a key, and print NAME:SECRET for `curl -u`. The broker keeps only a hash of the secret.
+    #[command(disable_help_flag = true)]
+    Add {
+        /// Name of the key.
+        name: String,
+        /// Rights of the key.
+        #[arg(long, default_value = "viewer", value_parser = ["viewer", "operator", "administrator", "publisher"])]
+        role: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List the keys.
+    #[command(disable_help_flag = true)]
+    Ls(Target),
+    /// Delete a key.
+    #[command(disable_help_flag = true)]
+    Rm {
+        /// Name of the key.
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+pub(crate) fn dashboard(options: &Dashboard) -> anyhow::Result<ExitCode> {
+    control::tell(&options.target, &CHANNEL, "createLink", &json!({"role": options.role}), |data| {
+        let link = text(&data["link"]);
+        if !options.no_open && std::io::stdout().is_terminal() && link.starts_with("http") {
+            open(link);
+        }
+        format!("{link}\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Opens a link on the desktop, if there is a desktop.
+fn open(link: &str) {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let opener = if cfg!(target_os = "macos") {
+        Some("open")
+    } else {
+        (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")).then_some("xdg-open")
+    };
+    if let Some(opener) = opener.filter(|_| !is_set("SSH_CONNECTION")) {
+        let _the_link_is_printed_anyway =
+            Command::new(opener).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    }
+}
+
+pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
+    match what {
+        Key::Add { name, role, target } => {
+            control::tell(target, &CHANNEL, "createKey", &json!({"name": name, "role": role}), |data| {
+                if data["is_kept"] == false {
+                    eprintln!("primer: without --data, the key ends with the broker; keys in http.keys_file last");
+                }
+                format!("{name}:{}\n", text(&data["secret"]))
+            })
+        }
+        Key::Rm { name, target } => control::tell(target, &CHANNEL, "deleteKey", &json!({"name": name}), |_| {
+            format!("the key {name} is deleted\n")
+        }),
+        Key::Ls(target) => control::tell(target, &CHANNEL, "listKeys", &json!({}), |data| {
+            let mut table = Table::new(&[("KEY", Left), ("ROLE", Left), ("FROM", Left)]);
+            for key in data["keys"].as_array().into_iter().flatten() {
+                table.row(
+                    [
+                        text(&key["name"]),
+                        text(&key["role"]),
+                        if key["is_from_file"] == true { "file" } else { "command" },
+                    ]
+                    .map(str::to_owned)
+                    .into(),
+                );
+            }
+            table.print(None)
+        }),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}

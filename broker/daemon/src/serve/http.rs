@@ -1,0 +1,56 @@
+//! Start of the HTTP server from the configuration.
+
+use std::path::Path;
+
+use anyhow::Context;
+use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
+use primer_broker::Broker;
+use primer_config::{Machine, Origin, Settings, Value};
+
+use crate::machine::ThisMachine;
+
+/// Starts the server, unless the server is turned off, or the default port is taken.
+pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Option<Admin>> {
+    let Some(bind) = settings.http.bind else { return Ok(None) };
+    match Admin::start(broker.console(), Options { bind, tls: settings.http.tls.clone() }, policy(settings, settings)?)
+    {
+        Ok(admin) => {
+            tracing::info!(
+                "Dashboard: {} (works once, within 15 minutes; `primer dashboard` prints another link)",
+                admin.sign_in_link()
+            );
+            Ok(Some(admin))
+        }
+        Err(StartError::Bind(_, error)) if settings.http.has_default_address => {
+            tracing::warn!(
+                "No dashboard and no metrics: cannot listen on {bind}: {error}; --http-bind sets another address"
+            );
+            Ok(None)
+        }
+        Err(error) => Err(error).context("the broker did not start: see the table [http] and --http-bind"),
+    }
+}
+
+/// Reads the keys, and returns the policy in effect. Keys that need a restart keep their values from `started`.
+pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Policy> {
+    let http = now.http.clone();
+    let read = |path: &Path| anyhow::Ok(KeyFile::parse(&ThisMachine.read(path)?)?);
+    let keys =
+        http.keys_file.map(|path| read(&path).with_context(|| format!("the file of API keys {}", path.display())));
+    let roles = http.users.into_iter().zip([Role::Viewer, Role::Operator, Role::Administrator]);
+    let settings = started.effective.entries().map(|(key, old)| {
+        let entry = now.effective.get(&key).filter(|_| old.key.is_live).unwrap_or(old);
+        Setting {
+            key,
+            value: entry.value.as_ref().map(Value::to_toml),
+            origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()),
+        }
+    });
+    Ok(Policy {
+        users: roles.flat_map(|(names, role)| names.into_iter().map(move |name| (name, role))).collect(),
+        keys: keys.transpose()?.unwrap_or_default(),
+        hosts: http.hosts,
+        has_open_metrics: http.open_metrics.unwrap_or(started.http.bind.is_some_and(|bind| bind.ip().is_loopback())),
+        settings: settings.collect(),
+    })
+}

@@ -1,0 +1,109 @@
+//! Bans of clients, users and addresses. Bans are entries of a shared table, so all nodes of a cluster know them.
+
+use primer::{Node, error::TableError};
+use primer_mqtt::ReasonCode;
+use serde::{Deserialize, Serialize};
+
+use crate::{access::Identity, heavy, hub::Hub};
+
+const TABLE: &str = "bans";
+
+/// Property of a client that a ban names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BanKind {
+    /// Client identifier.
+    ClientId,
+    /// User name.
+    Username,
+    /// IP address.
+    PeerHost,
+}
+
+/// Ban. The broker answers the CONNECT of a banned client with 0x8A, except at a socket for operators.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Ban {
+    /// Meaning of `who`.
+    pub kind: BanKind,
+    /// Identifier, name, or address in canonical form.
+    pub who: String,
+    /// Author.
+    pub by: String,
+    /// Reason, for people.
+    pub reason: String,
+    /// Beginning, in milliseconds since 1970.
+    pub at_unix_ms: u64,
+    /// End, in milliseconds since 1970.
+    pub until_unix_ms: Option<u64>,
+}
+
+fn key(kind: BanKind, who: &str) -> String {
+    let letter = match kind {
+        BanKind::ClientId => 'c',
+        BanKind::Username => 'u',
+        BanKind::PeerHost => 'a',
+    };
+    format!("{letter}/{who}")
+}
+
+fn in_force(node: &Node, value: &[u8]) -> Option<Ban> {
+    serde_json::from_slice(value)
+        .ok()
+        .filter(|ban: &Ban| ban.until_unix_ms.is_none_or(|until| node.clock().unix_ms() < until))
+}
+
+/// Returns a ban in force.
+#[must_use]
+pub fn get(node: &Node, kind: BanKind, who: &str) -> Option<Ban> {
+    in_force(node, &node.find_shared_table(TABLE)?.get(&key(kind, who))?)
+}
+
+/// Returns all bans in force.
+#[must_use]
+pub fn all(node: &Node) -> Vec<Ban> {
+    node.find_shared_table(TABLE)
+        .iter()
+        .flat_map(|table| table.entries(""))
+        .filter_map(|(_, value)| in_force(node, &value))
+        .collect()
+}
+
+pub(crate) fn is_banned(node: &Node, identity: &Identity) -> bool {
+    let is = |kind, who: &str| get(node, kind, who).is_some();
+    !identity.is_operator
+        && node.find_shared_table(TABLE).is_some()
+        && (is(BanKind::ClientId, &identity.client_id)
+            || identity.username.as_ref().is_some_and(|name| is(BanKind::Username, name))
+            || is(BanKind::PeerHost, &identity.peer.ip().to_string()))
+}
+
+/// Sets or lifts a ban, and removes the ended bans.
+pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
+    let table = hub.plane.node.shared_table(TABLE);
+    for (key, _) in table.entries("").iter().filter(|(_, value)| in_force(&hub.plane.node, value).is_none()) {
+        table.set(key, None)?;
+    }
+    table.set(&key(kind, who), ban.and_then(|ban| serde_json::to_vec(ban).ok()).as_deref())?;
+    enforce(hub);
+    Ok(())
+}
+
+/// Enforces the new bans of other nodes. `known` is the number of their changes at the last call.
+pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
+    let changes = hub.plane.node.find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
+    if std::mem::replace(known, changes) != changes {
+        heavy::run(true, || enforce(hub));
+    }
+}
+
+fn enforce(hub: &Hub) {
+    for session in hub.registry.all() {
+        let identity = session.lock().connected.clone();
+        if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
+            let mut state = session.lock();
+            state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+            state.wake();
+        }
+    }
+}

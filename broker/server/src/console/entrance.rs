@@ -1,0 +1,122 @@
+//! Parts of the broker's front that a web server shares: socket, TLS, limits on guesses, and MQTT for pages.
+
+use std::{hash::BuildHasher, io, net::SocketAddr, sync::Arc};
+
+use primer_devices::Guess;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+};
+
+use super::{Actor, CLIENT_ID, Console};
+use crate::{
+    access::{Attempt, Identity, Standing},
+    front::{
+        Front,
+        listener::{self, Listener, Origin},
+    },
+    options::{Bind, ListenerOptions, TlsOptions, WebSocketOptions},
+    sys::events,
+    transport::{Tls, TlsError, WebSocket},
+};
+
+const NAME: &str = "http";
+
+/// Listener of a web server.
+#[derive(Debug)]
+pub struct WebEntrance {
+    front: Arc<Front>,
+    listener: Arc<Listener>,
+    address: SocketAddr,
+}
+
+impl WebEntrance {
+    /// Reads the files for TLS.
+    ///
+    /// # Errors
+    /// A file cannot be used.
+    pub fn new(console: &Console, address: SocketAddr, tls: Option<TlsOptions>) -> Result<Self, TlsError> {
+        let options = ListenerOptions {
+            tls,
+            websocket: Some(WebSocketOptions::default()),
+            ..ListenerOptions::on(NAME, Bind::Tcp(address))
+        };
+        Ok(Self { front: Arc::clone(&console.front), listener: Arc::new(Listener::new(options)?), address })
+    }
+
+    /// Binds the address. `::` includes IPv4.
+    ///
+    /// # Errors
+    /// The port is taken, or the machine lacks the address.
+    pub fn bind(&self) -> io::Result<TcpListener> {
+        listener::bind_tcp(self.address)
+    }
+
+    /// Returns the TLS configuration.
+    #[must_use]
+    pub fn tls(&self) -> Option<&Tls> {
+        self.listener.tls()
+    }
+
+    /// Reloads changed certificates, and warns of their expiry. Never returns.
+    pub async fn watch_certificates(&self) {
+        listener::watch_certificates(Arc::clone(&self.front.hub), vec![Arc::clone(&self.listener)]).await;
+    }
+
+    /// Serves MQTT on a stream after a WebSocket handshake. A page never counts as a local program.
+    pub fn serve_page<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S, peer: SocketAddr) {
+        let origin = Origin { is_local: false, ..Origin::new(&self.front, peer, Arc::clone(&self.listener)) };
+        listener::admit(&self.front, WebSocket::new(stream), origin);
+    }
+
+    /// Returns true if a user of the broker has the password. Waits after wrong passwords; the caller limits the time.
+    pub async fn check_password(&self, actor: &Actor, password: &str) -> bool {
+        let (authenticator, Actor { name, peer }, given) =
+            (Arc::clone(&self.front.hub.authenticator), actor.clone(), password.to_owned());
+        let check = move || {
+            let attempt = Attempt {
+                client_id: CLIENT_ID,
+                username: Some(&name),
+                password: Some(given.as_bytes()),
+                peer,
+                listener: NAME,
+                is_certified: false,
+                allow_anonymous: Some(false),
+                is_operator: false,
+            };
+            authenticator.authenticate(&attempt) == Ok(Standing::Proven)
+        };
+        self.throttled(actor, password, check).await
+    }
+
+    /// Runs the check of a secret within the broker's limits on guesses. The caller limits the time.
+    pub async fn throttled(&self, actor: &Actor, secret: &str, check: impl FnOnce() -> bool + Send + 'static) -> bool {
+        let hub = &self.front.hub;
+        let [user, password] = [&*actor.name, secret].map(|text| hub.hasher.hash_one(text.as_bytes()));
+        let turn = self.front.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), Guess { user, password }).await;
+        let permit = turn.core().await;
+        let is_right = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            check()
+        })
+        .await
+        .unwrap_or(false);
+        if is_right {
+            turn.was_right();
+        } else {
+            turn.was_wrong();
+            events::turned_away(hub, actor.peer, true, &"wrong name or password over HTTP");
+        }
+        is_right
+    }
+
+    /// Returns true if a user still exists.
+    #[must_use]
+    pub fn knows_user(&self, actor: &Actor) -> bool {
+        self.front.hub.authenticator.may_stay(&Identity {
+            is_operator: false,
+            allow_anonymous: Some(false),
+            ..actor.identity()
+        })
+    }
+}

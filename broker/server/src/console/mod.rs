@@ -1,0 +1,166 @@
+//! Reading and changing a running broker from another face, such as HTTP. The face decides who may do what.
+//!
+//! Queues, rules, the cluster, incidents and traces have commands instead: see [`primer::Node::commands`].
+
+mod entrance;
+mod publish;
+mod retained;
+mod sessions;
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
+
+use primer::{Node, error::TableError, info::QueueInfo};
+
+use crate::{
+    Options, Snapshot,
+    access::{Identity, Standing},
+    bans::{self, Ban, BanKind},
+    front::{Front, listener::Listener},
+    hub::Hub,
+    inspect::{
+        alarms,
+        model::{Finding, ListenerRow, Overview},
+        overview::{self, Observer},
+    },
+};
+
+pub use self::{
+    entrance::WebEntrance,
+    publish::{Outgoing, PublishError},
+    retained::Branch,
+    sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
+};
+
+/// Client identifier of the console's publishes and changes, as in EMQX.
+const CLIENT_ID: &str = "http_api";
+
+/// Time without a turn of the housekeeper after which the broker counts as stuck, in milliseconds.
+const STUCK_MS: u64 = 30_000;
+
+/// Handle of a running broker. Cheap to clone. Functions that visit all sessions say "Blocks".
+#[derive(Debug, Clone)]
+pub struct Console {
+    hub: Arc<Hub>,
+    front: Arc<Front>,
+    listeners: Arc<[Arc<Listener>]>,
+    observer: Observer,
+}
+
+/// Person or program behind a change.
+#[derive(Debug, Clone)]
+pub struct Actor {
+    /// Name of the user or the key.
+    pub name: Arc<str>,
+    /// Network address.
+    pub peer: SocketAddr,
+}
+
+impl Actor {
+    fn identity(&self) -> Identity {
+        Identity {
+            client_id: CLIENT_ID.into(),
+            username: Some(Arc::clone(&self.name)),
+            peer: self.peer,
+            standing: Standing::Proven,
+            is_local: false,
+            is_certified: false,
+            allow_anonymous: None,
+            is_operator: true,
+        }
+    }
+}
+
+impl Console {
+    pub(crate) fn new(front: &Arc<Front>, listeners: &[Arc<Listener>], observer: Observer) -> Self {
+        Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), listeners: listeners.into(), observer }
+    }
+
+    /// Returns the node.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.hub.plane.node
+    }
+
+    /// Returns the name of the node.
+    #[must_use]
+    pub fn node_name(&self) -> String {
+        self.hub.node_name().into_owned()
+    }
+
+    /// Returns the options of the broker.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.hub.options
+    }
+
+    /// Returns true if timers have run within 30 seconds, or the broker is stopping.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.hub.is_stopping()
+            || self.hub.plane.clock.now_ms() < self.hub.ticked_at_ms.load(Ordering::Relaxed) + STUCK_MS
+    }
+
+    /// Returns the checks for readiness by name, each with the reason of a failure. Other nodes do not count.
+    #[must_use]
+    pub fn readiness(&self) -> [(&'static str, Option<String>); 3] {
+        [
+            (
+                "listeners",
+                self.listeners().iter().any(|one| !one.is_open).then(|| "a listener waits for its address".to_owned()),
+            ),
+            ("store", self.hub.plane.journal().and_then(|journal| journal.admits().err()).map(|why| why.to_string())),
+            ("shutdown", self.hub.is_stopping().then(|| "the broker is stopping".to_owned())),
+        ]
+    }
+
+    /// Returns the listeners.
+    #[must_use]
+    pub fn listeners(&self) -> Vec<ListenerRow> {
+        self.listeners.iter().map(|one| one.row()).collect()
+    }
+
+    /// Returns all figures. Blocks.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot::of(&self.hub)
+    }
+
+    /// Returns the present counters, with the sums over sessions from `walked`, and without lists of sessions and
+    /// queues. Locks no session and no queue.
+    #[must_use]
+    pub fn recount(&self, walked: &Snapshot) -> Snapshot {
+        Snapshot::recount(&self.hub, walked)
+    }
+
+    /// Returns the present alarms, worst first. The growth of queues comes from two snapshots.
+    pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
+        let seconds = now.uptime.saturating_sub(before.uptime).as_secs_f64().max(0.001);
+        let row = |info: &QueueInfo| {
+            let at = before.queues.binary_search_by(|known| known.name.cmp(&info.name));
+            overview::queue_row(&self.hub, info, at.map_or(info, |at| &before.queues[at]), seconds)
+        };
+        alarms::all(&self.hub, &now.queues.iter().filter(|info| info.messages > 0).map(row).collect::<Vec<_>>()).await
+    }
+
+    /// Returns the latest overview with all rows, and samples publishes for the next 10 seconds. The first call takes a
+    /// second.
+    pub async fn overview(&self) -> Arc<Overview> {
+        self.observer.overview(&self.hub).await
+    }
+
+    /// Sets or lifts a ban, and disconnects the banned clients. [`Node::sync`] waits for the disk. Blocks.
+    ///
+    /// # Errors
+    /// The ban is too long, or there are too many bans. Nothing has changed.
+    pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
+        bans::set(&self.hub, kind, who, ban)
+    }
+
+    /// Records a change in the log and as an incident.
+    pub fn note_change(&self, actor: &Actor, what: &str) {
+        self.hub.note_change(&actor.identity(), "request", what);
+    }
+}

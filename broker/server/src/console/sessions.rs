@@ -1,0 +1,338 @@
+//! Sessions with their subscriptions and messages. Each lock of a session covers a bounded slice of work.
+
+use std::{fmt::Display, sync::Arc, time::Duration};
+
+use primer::journal::Want;
+use primer_core::{
+    address::FilterAddress,
+    backlog::{Item, Left, Position},
+    message::Message,
+    topic,
+};
+use primer_mqtt::{
+    ReasonCode,
+    codec::packet::{QoS, RetainHandling, SubscribeOptions},
+};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::Console;
+use crate::{
+    access::{Identity, Reading},
+    cluster::sessions::rows::Rows,
+    limits::{LOOKS_MAX, SUBSCRIPTIONS_MAX, SWEEP_SLICE},
+    schema,
+    session::{
+        SessionState, SharedSession, end, state::replay::Replay, stored_subscription, subscribe, subscription_rights,
+    },
+};
+
+/// Time for a connection to end.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Bytes after which a page of messages ends.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Session, with its last connection to the node. Times are in milliseconds since 1970.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SessionInfo {
+    /// Number of the session. Later sessions have higher numbers.
+    pub number: u64,
+    /// Client identifier.
+    pub id: Arc<str>,
+    /// Last client.
+    pub identity: Option<Arc<Identity>>,
+    /// Name of the home, for a session of another node.
+    pub home: Option<String>,
+    /// True while the client is connected, at any node.
+    pub is_connected: bool,
+    /// True if the session is on the disk.
+    pub is_durable: bool,
+    /// Beginning of the connection.
+    pub connected_unix_ms: Option<u64>,
+    /// End of the connection.
+    pub disconnected_unix_ms: Option<u64>,
+    /// Protocol level: 3, 4 or 5.
+    pub level: Option<u8>,
+    /// Keep alive.
+    pub keep_alive_s: Option<u16>,
+    /// Clean Start flag.
+    pub clean_start: bool,
+    /// Session expiry.
+    pub expiry_s: u32,
+    /// Number of subscriptions.
+    pub subscriptions: usize,
+    /// Unsent messages.
+    pub waiting: usize,
+    /// Sent messages without an acknowledgement.
+    pub in_flight: usize,
+    /// Maximum of `in_flight`.
+    pub window: usize,
+    /// Messages from the client.
+    pub received: u64,
+    /// Messages to the client. Wraps.
+    pub sent: u32,
+    /// Dropped messages for the client. Wraps.
+    pub dropped: u32,
+}
+
+/// Subscription of a session.
+#[derive(Debug, Clone, Copy)]
+pub struct SubscriptionInfo<'s> {
+    /// Client identifier.
+    pub client: &'s str,
+    /// Filter, with a share prefix if any.
+    pub filter: &'s str,
+    /// Options.
+    pub options: SubscribeOptions,
+}
+
+/// Message in a session.
+#[derive(Debug)]
+pub struct SessionMessage {
+    /// Position in the session.
+    pub position: u64,
+    /// QoS of the delivery.
+    pub qos: QoS,
+    /// Content.
+    pub message: Message,
+}
+
+/// Error of a request about a session.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SessionError {
+    /// The session does not exist.
+    #[error("this node has no session with that client identifier")]
+    Unknown,
+    /// Only the home can change the session.
+    #[error("the session is at the node {0}: ask that node")]
+    Elsewhere(String),
+    /// The change is not possible.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Console {
+    /// Returns a session.
+    #[must_use]
+    pub fn session(&self, client: &str) -> Option<SessionInfo> {
+        Some(self.info(&*self.hub.registry.get(client)?))
+    }
+
+    /// Returns all sessions, oldest first. Blocks.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionInfo> {
+        self.in_order().into_iter().map(|session| self.info(&session))
+    }
+
+    /// Calls `visit` for each subscription of a client, or of all clients. Blocks.
+    pub fn visit_subscriptions(&self, client: Option<&str>, mut visit: impl FnMut(SubscriptionInfo<'_>)) {
+        for session in
+            client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect())
+        {
+            let mut some = session.lock().subscriptions.after("", SWEEP_SLICE);
+            while let Some(last) = some.last() {
+                for filter in &some {
+                    if let Some((options, _)) = stored_subscription::get(&self.hub, &session, filter)
+                        .and_then(|value| schema::read_subscription(&value))
+                    {
+                        visit(SubscriptionInfo { client: &session.client_id, filter, options });
+                    }
+                }
+                some = session.lock().subscriptions.after(last, SWEEP_SLICE);
+            }
+        }
+    }
+
+    /// Returns a page of the unacknowledged or of the unsent messages from a position on, and the position of the next
+    /// page. Returns `None` without a session.
+    pub async fn session_messages(
+        &self,
+        client: &str,
+        is_sent: bool,
+        from: u64,
+        limit: usize,
+    ) -> Option<(Vec<SessionMessage>, Option<u64>)> {
+        let (mut page, wants, next) = peek(&self.hub.registry.get(client)?.lock(), is_sent, from, limit);
+        if let Some(journal) = self.hub.plane.journal().filter(|_| !wants.is_empty()) {
+            let (sender, receiver) = oneshot::channel();
+            journal.store().load(wants.clone(), move |loaded| drop(sender.send(loaded)));
+            page.extend(wants.iter().zip(receiver.await.unwrap_or_default()).filter_map(|(want, loaded)| {
+                let one = loaded.message?;
+                Some(SessionMessage {
+                    position: want.position,
+                    qos: schema::read_note(&one.note)?.qos,
+                    message: schema::message(&one.content, u64::MAX)?,
+                })
+            }));
+            page.sort_by_key(|one| one.position);
+        }
+        Some((page, next))
+    }
+
+    /// Disconnects a client with 0x98. With `discards`, a persistent session ends too, with all messages.
+    ///
+    /// # Errors
+    /// The session is not at the node, or the client was back before the session could end.
+    pub async fn disconnect(&self, client: &str, discards: bool) -> Result<(), SessionError> {
+        let session = self.own_session(client)?;
+        let connection = {
+            let mut state = session.lock();
+            state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+            state.wake();
+            state.connection
+        };
+        let _ends_later =
+            timeout(CLOSE_PATIENCE, session.until(|state| state.is_free() || state.connection != connection)).await;
+        if discards && session.lock().is_free() {
+            let _the_caller_syncs = end::end_session(&self.hub, &session);
+        }
+        if discards && !session.lock().ended {
+            return Err(SessionError::Refused("the client has connected again: ban the client first".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Adds a subscription on behalf of a client, within the rights of the client; `None` removes the subscription.
+    /// [`Node::sync`](primer::Node::sync) waits for the disk.
+    ///
+    /// # Errors
+    /// The session is not at the node, or a SUBSCRIBE of the client would fail. Nothing has changed.
+    pub async fn set_subscription(
+        &self,
+        client: &str,
+        whole: &str,
+        options: Option<SubscribeOptions>,
+    ) -> Result<(), SessionError> {
+        let (hub, session) = (&*self.hub, self.own_session(client)?);
+        let refused = |why: &dyn Display| SessionError::Refused(format!("the filter {why}"));
+        topic::check_filter(whole).map_err(|error| refused(&error))?;
+        let is_shared = topic::split_shared(whole).map_err(|error| refused(&error))?.is_some();
+        if let Some(why) =
+            options.and_then(|options| self.objection(&session.lock(), whole, is_shared && options.no_local))
+        {
+            return Err(refused(&why));
+        }
+        let (value, is_new) =
+            (options.map(|options| schema::subscription(options, None)), !session.lock().subscriptions.contains(whole));
+        let confirmation = {
+            let rows = Rows::lock(hub);
+            stored_subscription::set(hub, &session, whole, value.as_deref());
+            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some() {
+                stored_subscription::set(hub, &session, whole, None);
+                return Err(refused(&"has too many levels"));
+            }
+            rows.and_then(|rows| rows.subscribe(&session, std::iter::once((whole, value))))
+        };
+        if let Some(confirmation) = confirmation.or_else(|| hub.plane.node.cluster()?.subscribe(std::iter::empty())) {
+            let _absent_nodes_learn_later = confirmation.wait().await;
+        }
+        let mut state = session.lock();
+        if state.ended {
+            // The session has ended meanwhile, perhaps without seeing the new route and charge.
+            drop((state.end(hub), state));
+            subscribe::forget(hub, &session, std::iter::once(whole.into()));
+            return Err(SessionError::Unknown);
+        }
+        if let Some(options) = options.filter(|_| !is_shared && FilterAddress::of(whole).is_none())
+            && (options.retain_handling == RetainHandling::Always
+                || is_new && options.retain_handling == RetainHandling::IfNew)
+        {
+            state.replays.add(Replay::new(whole, options.qos, None));
+        }
+        if state.connected.is_some() {
+            state.join_queues_anew(hub);
+            state.wake();
+        }
+        Ok(())
+    }
+
+    fn objection(&self, state: &SessionState, whole: &str, is_contradictory: bool) -> Option<&'static str> {
+        let (hub, address) = (&*self.hub, FilterAddress::of(whole));
+        let reading = |reader| {
+            subscription_rights::reading(
+                &*hub.decider,
+                reader,
+                (whole, address),
+                subscription_rights::is_routed(&hub.plane.node, address),
+            )
+        };
+        if is_contradictory {
+            Some("is shared, and cannot have No Local [MQTT-3.8.3-4]")
+        } else if matches!(address, Some(FilterAddress::Invalid | FilterAddress::Browse { .. })) {
+            Some("names no topics and no queue")
+        } else if state.reader().is_some_and(|reader| reading(reader) == Reading::None) {
+            Some("is denied to the client by the ACL")
+        } else if state.subscriptions.len() >= SUBSCRIPTIONS_MAX || state.has_no_memory(hub) {
+            Some("does not fit into the memory of the session")
+        } else {
+            None
+        }
+    }
+
+    fn own_session(&self, client: &str) -> Result<Arc<SharedSession>, SessionError> {
+        let session = self.hub.registry.get(client).ok_or(SessionError::Unknown)?;
+        self.info(&session).home.map_or(Ok(session), |home| Err(SessionError::Elsewhere(home)))
+    }
+
+    fn in_order(&self) -> Vec<Arc<SharedSession>> {
+        let mut all = self.hub.registry.all();
+        all.sort_by_cached_key(|session| session.key.0);
+        all
+    }
+
+    fn info(&self, session: &SharedSession) -> SessionInfo {
+        let state = session.lock();
+        let foreign = state.replica.as_ref().filter(|replica| !replica.is_home && state.connected.is_none());
+        let (visit, in_flight) = (state.visit.filter(|_| foreign.is_none()), state.machine.in_flight());
+        SessionInfo {
+            number: session.key.0,
+            id: Arc::clone(&session.client_id),
+            identity: state.reader().cloned(),
+            home: foreign.zip(self.hub.plane.node.cluster()).map(|(replica, cluster)| cluster.name_of(replica.home)),
+            is_connected: foreign.map_or(state.connected.is_some(), |replica| replica.gone_at_ms.is_none()),
+            is_durable: state.durable.is_some(),
+            connected_unix_ms: visit.map(|visit| visit.connected_at_ms),
+            disconnected_unix_ms: visit.filter(|_| state.connected.is_none()).map(|visit| visit.left_at_ms),
+            level: visit.map(|visit| visit.level),
+            keep_alive_s: visit.map(|visit| visit.keep_alive_s),
+            clean_start: visit.is_some_and(|visit| visit.clean_start),
+            expiry_s: state.session_expiry_s,
+            subscriptions: state.subscriptions.len(),
+            waiting: state.queue.len().saturating_sub(in_flight),
+            in_flight,
+            window: in_flight + state.machine.credit(),
+            received: state.traffic.received,
+            sent: state.traffic.sent,
+            dropped: state.traffic.dropped.get(),
+        }
+    }
+}
+
+/// Returns the messages of a page in memory, the others as places in the store, and the position of the next page.
+fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<SessionMessage>, Vec<Want>, Option<u64>) {
+    let floor = state.queue.floor().0;
+    let unsent = state.queue.leased().last().map_or(floor, |(position, _)| position.0 + 1);
+    let mut positions = if is_sent { from.max(floor)..unsent } else { from.max(unsent)..state.queue.next_position().0 };
+    let (mut page, mut wants, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for position in positions.by_ref().take(LOOKS_MAX) {
+        let (sequence, cost) = match state.queue.peek(Position(position)) {
+            None => continue,
+            Some(Left::Stub(stub)) => (Some(stub.reference), stub.cost),
+            Some(Left::Item(item)) => {
+                page.extend(item.message.clone().map(|message| SessionMessage { position, qos: item.qos, message }));
+                (item.stub().filter(|_| item.message.is_none()).map(|(sequence, _)| sequence), item.cost)
+            }
+        };
+        wants.extend(sequence.zip(state.durable.as_ref()).map(|(sequence, durable)| Want {
+            sequence,
+            queue: durable.queue,
+            position,
+        }));
+        bytes += cost as usize;
+        if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    (page, wants, positions.next())
+}

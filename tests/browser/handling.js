@@ -1,0 +1,128 @@
+// Signing in, changes, keys, hostile names, and a restart under two open tabs.
+
+const assert = require('node:assert/strict');
+const { Broker, DESK, Tab, play } = require('./stage.js');
+
+const CONFIG = `[access]
+users = ["alice:secret", "vera:secret"]
+allow_anonymous = true
+[http]
+administrators = ["alice"]
+viewers = ["vera"]
+`;
+const HOSTILE = `<img src=x onerror=alert(1)>'/?%&é${'x'.repeat(100)}`;
+
+let broker, tab;
+
+play({
+  async 'a user signs in'() {
+    broker = await new Broker('-c primer.toml --data data', { 'primer.toml': CONFIG }).start();
+    await fetch(broker.link);
+    tab = await Tab.open(broker.link, DESK);
+    await tab.shows(/That link was used before/);
+    await tab.submit({ User: 'alice', Password: 'wrong' });
+    await tab.shows(/wrong name or password/);
+    await tab.submit({ Password: 'secret' });
+    await tab.shows(/All is well/);
+  },
+  async 'the test client is a client, and no local program'() {
+    await tab.page.keyboard.type('gm');
+    await tab.submit({ User: 'alice', Password: 'wrong' });
+    await tab.shows(/wrong user name or password/);
+    await tab.submit({ Password: 'secret' });
+    await tab.shows(/Subscribe/);
+    for (const select of await tab.page.getByLabel('QoS').all()) await select.selectOption('2');
+    await tab.submit({ Filter: 'demo/#' });
+    await tab.shows(/Leave demo/);
+    await tab.submit({ Topic: 'demo/é', Payload: 'grüß '.repeat(20_000) });
+    await tab.shows(/accepted.*demo\/é grüß.* 2$/);
+    await tab.submit({ Topic: '$CONTROL/http/v1', Payload: '{}' });
+    await tab.shows(/✕ not authorized/);
+    await tab.audit('test client');
+  },
+  async 'a hostile name is found, traced and disconnected'() {
+    await broker.publisher(HOSTILE, 'evil/<b>', 5, () => '<script>alert(2)</script>');
+    await tab.go('activity');
+    await tab.shows(/<script>alert/);
+    await tab.page.keyboard.press('/');
+    await tab.page.keyboard.type('onerror');
+    await tab.shows(/client/, 'dialog td');
+    await tab.audit('finder');
+    await tab.page.keyboard.press('Enter');
+    await tab.press('Trace 10 min');
+    await tab.shows(/from PUBLISH evil\/<b>/);
+    assert.equal(tab.question, undefined);
+    await tab.press('Disconnect');
+    await tab.shows(/is not connected.*administrative action/);
+  },
+  async 'a pause goes back in time'() {
+    await tab.go('activity');
+    await tab.page.keyboard.press('p');
+    await tab.press('Show');
+    await tab.shows(/evil.*alert\(2\)/, 'dialog');
+    await tab.press('Close');
+    await tab.page.getByRole('slider').fill('0');
+    await tab.shows(/None in the last minute/);
+    await tab.press('Pause');
+  },
+  async 'a dead letter goes back, and is purged'() {
+    await tab.go('queues');
+    await tab.submit({ Name: 'jobs/a' });
+    await tab.shows(/jobs\/a 0/);
+    const worker = await broker.subscriber('worker', '$queue/jobs/a', 1, { customHandleAcks: (...all) => all[3](0x99) });
+    await broker.run('pub -q 1 -t $queue/jobs/a -m {"id":12345678901234567890}');
+    await tab.press('$dead/jobs/a', 'link');
+    await worker.endAsync();
+    await tab.shows(/rejected after 1 delivery/);
+    await tab.press('Show');
+    await tab.shows(/"id": 12345678901234567890/, 'dialog');
+    await tab.press('Hex');
+    await tab.shows(/7b 22 69 64/);
+    await tab.audit('message');
+    await tab.press('Close');
+    await tab.press('Back to where they came from');
+    await tab.shows(/1 went back/);
+    await tab.go('queues?name=jobs/a');
+    await tab.press('Purge');
+    assert.equal(tab.question, 'Purge 1 message of jobs/a?');
+    await tab.go('alarms');
+    await tab.shows(/alice · change POST \/queues\/jobs\/a\/purge/);
+  },
+  async 'a new rule is tried on the messages that the page has seen'() {
+    await tab.go('rules?name=new.rhai');
+    await tab.page.getByLabel('Script').fill('rule("copy", "evil/#", |msg| { enqueue("copies", msg); ok });');
+    await tab.press('Dry run');
+    await tab.shows(/more go to \$queue\/copies/);
+  },
+  async 'keys and bans are made'() {
+    await tab.go('settings');
+    await tab.submit({ Name: 'grafana' });
+    await tab.shows(/Shown only now: grafana:\w{40}/);
+    await tab.submit({ Who: 'pest' });
+    await tab.shows(/pest clientid · by alice/);
+    await assert.rejects(broker.client('pest'), /Banned/);
+  },
+  async 'a viewer sees no payload and no button'() {
+    await broker.publisher('sensor', 'secret', 5, () => 'hidden', { retain: true });
+    const viewer = await Tab.open(`http://${broker.address}/#/activity`, DESK);
+    await viewer.submit({ User: 'vera', Password: 'secret' });
+    await viewer.shows(/sensor secret 6 B/);
+    await viewer.go('topics');
+    await viewer.shows(/^(?!.*(hidden|Delete)).*by sensor/);
+  },
+  async 'two tabs outlive a frozen broker and kill -9'() {
+    const second = await Tab.open(`http://${broker.address}/#/queues`, DESK, tab);
+    await second.shows(/jobs\/a/);
+    broker.process.kill('SIGSTOP');
+    await second.shows(/No connection: as of \d\d:.*jobs\/a/);
+    broker.process.kill('SIGCONT');
+    await second.shows(/^$/, '.stale');
+    await broker.kill();
+    await tab.shows(/Settings/, '.stale');
+    await broker.start();
+    await second.submit({ User: 'alice', Password: 'secret' });
+    await second.shows(/Queues.*jobs\/a/, 'main');
+    await tab.page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
+    await tab.shows(/pest.*grafana/, 'main:not(.stale)');
+  },
+});

@@ -1,0 +1,82 @@
+// A small factory on one gateway, and its troubles.
+
+const { once } = require('node:events');
+const net = require('node:net');
+const { Broker, sleep } = require('./stage.js');
+
+const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
+    if msg.json.celsius > ${limit} { enqueue("alarms", msg); }
+    ok
+});
+`;
+
+const FILES = {
+  'primer.toml': '[access]\nacl_file = "acl"\n[storage]\ndaily_write_budget = "2G"\n',
+  acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n',
+  'heat.rhai': heat(80),
+  'lower.rhai': heat(75),
+};
+
+async function gateway(name, more = '') {
+  const probe = net.createServer().listen(0, '127.0.0.1');
+  await once(probe, 'listening');
+  const cluster = `--node ${name} --cluster-bind 127.0.0.2:${probe.address().port}${more}`; // the probe keeps the port
+  return new Broker(`-c primer.toml --data data --max-outbox 256K ${cluster}`, FILES).start();
+}
+
+async function work(broker) {
+  await broker.says('queue create alarms --max-messages 20000', /alarms/);
+  await broker.says('rules apply heat.rhai', /is active/);
+  await broker.subscriber('historian', 'plant/#');
+  await broker.subscriber('panel', ['Plant/+/temp', 'door/+'], 1, { protocolVersion: 4 });
+  await broker.subscriber('billing', 'meter/+/power', 1, { clean: false, protocolVersion: 4 });
+  const nvr = await broker.subscriber('nvr', 'cam/#');
+  const workers = [];
+  for (const at of [1, 2]) {
+    workers.push(await broker.subscriber(`worker-${at}`, '$queue/alarms', 1, { properties: { receiveMaximum: 5 } }));
+    await broker.publisher(`cam-${at}`, `cam/${at}/frame`, 20 * at, () => '/9j/4AAQSkZJRgAB'.repeat(1000));
+  }
+  for (const at of [1, 2, 3, 4]) {
+    await broker.publisher(`plc-${at}`, `plant/${at}/temp`, 4, (n) => `{"celsius":${70 + ((n * 7) % 15)}}`, { qos: 1 });
+  }
+  await broker.publisher('meter-1', 'meter/1/power', 2, (n) => `${4200 + (n % 9)}`, { qos: 1 });
+  await broker.publisher('door-3', 'door/hall', 1, (n) => (n % 2 ? 'open' : 'closed'), { retain: true });
+  await (await broker.client('lamp')).publishAsync('lamp/state', '{"on":true}', { qos: 1, retain: true });
+  return { nvr, workers };
+}
+
+function stall(client) {
+  client.stream.unpipe();
+  client.keepaliveManager.destroy();
+  setInterval(() => client.stream.write(Buffer.from([0xc0, 0])), 20_000); // PINGREQ
+}
+
+async function twins(broker) {
+  for (const turn of [0, 1, 0, 1, 0]) {
+    const options = { port: broker.port, host: '127.0.0.1', localAddress: `127.0.0.${7 + turn}` };
+    const connect = Buffer.from('\x10\x11\0\x04MQTT\x04\x02\0\0\0\x05plc-7', 'latin1');
+    const socket = net.connect(options).on('error', () => {});
+    socket.write(connect);
+    await once(socket, 'data');
+  }
+}
+
+const stuckCommand = async (broker) =>
+  (await broker.client('old-app')).publishAsync('lamp/set', 'ON', { qos: 1, retain: true });
+
+async function secondSite(broker) {
+  const { join } = JSON.parse(await broker.run('cluster create --json'));
+  const other = await gateway('gate-2', ` --join ${join}`);
+  await broker.says('cluster ready --json', /"is_ready":true/);
+  return other;
+}
+
+/** Freezes a node for long enough to count as lost. */
+async function cutOff(broker, other) {
+  other.process.kill('SIGSTOP');
+  await broker.says('cluster status', /lost/);
+  await sleep(500);
+  return () => other.process.kill('SIGCONT');
+}
+
+module.exports = { cutOff, gateway, heat, secondSite, stall, stuckCommand, twins, work };

@@ -1,0 +1,157 @@
+//! Plain HTTP/1.0 client, which sends exactly the given headers.
+
+use std::{
+    io::{BufReader, Read, Write},
+    net::{SocketAddr, TcpStream},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde_json::Value;
+
+use crate::{Broker, TIMEOUT, eventually, ran};
+
+/// Sender of requests to one broker.
+#[derive(Debug, Clone)]
+pub struct Http {
+    /// Address of the server.
+    pub address: SocketAddr,
+    headers: String,
+}
+
+/// Response.
+#[derive(Debug)]
+pub struct Reply {
+    /// Status code.
+    pub status: u16,
+    /// Status line and headers.
+    pub head: String,
+    /// Body.
+    pub body: String,
+}
+
+/// Returns a new sign-in link.
+#[must_use]
+#[track_caller]
+pub fn link(broker: &Broker) -> String {
+    let mut link = String::new();
+    // MQTT opens a moment before HTTP.
+    eventually("HTTP runs", || {
+        link = ran::against(broker, "dashboard").stdout;
+        !link.is_empty()
+    });
+    link.trim_end().to_owned()
+}
+
+impl Http {
+    /// Returns a sender without credentials.
+    #[must_use]
+    #[track_caller]
+    pub fn of(broker: &Broker) -> Self {
+        Self {
+            address: link(broker).split('/').nth(2).and_then(|text| text.parse().ok()).expect("an address"),
+            headers: String::new(),
+        }
+    }
+
+    /// Returns a sender with a new key, which has the name of its role.
+    #[must_use]
+    #[track_caller]
+    pub fn as_role(broker: &Broker, role: &str) -> Self {
+        Self::of(broker).with_key(ran::against(broker, &format!("key add {role} --role {role}")).stdout.trim_end())
+    }
+
+    /// Returns a sender with the same credentials for another broker, or after a restart.
+    #[must_use]
+    #[track_caller]
+    pub fn to(&self, broker: &Broker) -> Self {
+        Self { headers: self.headers.clone(), ..Self::of(broker) }
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with(&self, line: &str) -> Self {
+        Self { address: self.address, headers: format!("{}{line}\r\n", self.headers) }
+    }
+
+    /// Adds `KEY:SECRET`.
+    #[must_use]
+    pub fn with_key(&self, pair: &str) -> Self {
+        self.with(&format!("Authorization: Basic {}", BASE64_STANDARD.encode(pair)))
+    }
+
+    /// Sends `METHOD PATH [BODY]`, and returns the unread response. A relative path is below `/api/v5`.
+    #[must_use]
+    #[track_caller]
+    pub fn open(&self, request: &str) -> BufReader<TcpStream> {
+        let (method, rest) = request.split_once(' ').expect("a method");
+        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
+        let (root, headers, length) = (if path.starts_with('/') { "" } else { "/api/v5/" }, &self.headers, body.len());
+        let mut stream = TcpStream::connect(self.address).expect("the server listens");
+        stream.set_read_timeout(Some(4 * TIMEOUT)).expect("a socket");
+        let head = format!("{method} {root}{path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
+        let _a_refusal_can_come_early =
+            stream.write_all(format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes());
+        BufReader::new(stream)
+    }
+
+    /// Sends a request as [`open`](Self::open) does, and reads the response. The status is 0 without a response.
+    #[must_use]
+    #[track_caller]
+    pub fn send(&self, request: &str) -> Reply {
+        let mut bytes = Vec::new();
+        let _a_reset_can_follow = self.open(request).read_to_end(&mut bytes);
+        let text = String::from_utf8_lossy(&bytes);
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
+        Reply {
+            status: head.get(9..12).and_then(|code| code.parse().ok()).unwrap_or(0),
+            head: head.to_owned(),
+            body: body.to_owned(),
+        }
+    }
+
+    /// Checks the status of the response, and that the head or the body has all words.
+    #[track_caller]
+    pub fn expect(&self, request: &str, status: u16, words: &[&str]) -> Reply {
+        let reply = self.send(request);
+        let missing = words.iter().find(|word| !reply.head.contains(**word) && !reply.body.contains(**word));
+        assert!(reply.status == status && missing.is_none(), "{request:.200}: no {status} {missing:?}: {reply:?}");
+        reply
+    }
+
+    /// Returns the JSON of a successful GET.
+    #[must_use]
+    #[track_caller]
+    pub fn get(&self, path: &str) -> Value {
+        self.expect(&format!("GET {path}"), 200, &[]).json()
+    }
+
+    /// Repeats a GET until the body has all words. A census can take 10 seconds.
+    #[track_caller]
+    pub fn await_words(&self, path: &str, words: &[&str]) {
+        let request = format!("GET {path}");
+        for _ in 0..300 {
+            let body = self.send(&request).body;
+            if words.iter().all(|word| body.contains(word)) {
+                return;
+            }
+            std::thread::sleep(TIMEOUT / 100);
+        }
+        self.expect(&request, 200, words);
+    }
+}
+
+impl Reply {
+    /// Returns the body as JSON.
+    #[must_use]
+    #[track_caller]
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
+    }
+
+    /// Returns the value of a header, up to a semicolon.
+    #[must_use]
+    #[track_caller]
+    pub fn header(&self, name: &str) -> &str {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.split(';').next()).expect(name)
+    }
+}

@@ -1,0 +1,150 @@
+//! Credentials, roles, and pages of other sites.
+
+use std::io::{BufRead, Read};
+
+use primer_harness::{
+    Broker, Client,
+    certificates::write,
+    http::{Http, link},
+    ran::against,
+};
+
+use crate::fixture::{apply, configured, fill, start};
+
+const USERS: &str =
+    "[access]\nallow_anonymous = true\nusers = ['alice:a', 'device:d']\n[http]\noperators = ['alice']\n";
+
+fn login(name: &str, password: &str) -> String {
+    format!(r#"POST login {{"username":"{name}","password":"{password}"}}"#)
+}
+
+/// Returns the number of the lowest role for a route, from the words of the design and not from the document.
+fn rank(method: &str, path: &str) -> usize {
+    let has = |words: &str| words.split(' ').any(|word| path.contains(word));
+    match method {
+        _ if !has("/api/") || has("/login /status /prometheus") => 0,
+        "get" if has("/config /users /keys") => 3,
+        "get" if has("_messages }/messages /message/ /scripts /state /history /trace") => 2,
+        "get" => 1,
+        _ if has("/logout") => 1,
+        _ if has("/clients /publish /retainer /pause /resume /move /purge") => 2,
+        _ => 3,
+    }
+}
+
+#[test]
+fn every_route_is_tried_with_every_role() {
+    let broker = Broker::start();
+    let [viewer, operator, administrator, publisher] =
+        ["viewer", "operator", "administrator", "publisher"].map(|role| Http::as_role(&broker, role));
+    let (callers, mut tried) = ([Http::of(&broker), viewer, operator, administrator], 0);
+    for (path, item) in callers[0].get("/api-docs")["paths"].as_object().expect("paths") {
+        for method in item.as_object().expect("methods").keys() {
+            let (request, needed) =
+                (format!("{} {}?watch=", method.to_uppercase(), path.replace(['{', '}'], "")), rank(method, path));
+            for (role, caller) in callers.iter().enumerate() {
+                let refusal = Some(caller.send(&request).status).filter(|status| !matches!(status, 200..=400 | 404));
+                assert_eq!(
+                    refusal,
+                    (role < needed).then_some(if role == 0 { 401 } else { 403 }),
+                    "{request} as {role}"
+                );
+            }
+            assert_eq!(publisher.send(&request).status == 403, needed > 0 && !path.contains("/publish"), "{request}");
+            tried += 1;
+        }
+    }
+    assert!(tried > 80, "{tried}");
+    callers[0].expect("GET /mqtt", 401, &[]);
+    callers[1].expect("GET /mqtt", 403, &[]);
+    callers[1].expect("GET live?watch=trace:x", 403, &["UNAUTHORIZED_ROLE"]);
+}
+
+#[test]
+fn no_answer_shows_a_payload_to_a_viewer() {
+    let (broker, http) = start();
+    let (viewer, mut client) = (Http::as_role(&broker, "viewer"), fill(&broker, &http));
+    apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { throw msg.text; });"#);
+    let _sampling = http.get("overview");
+    client.publish("x", "secret", 1);
+    ["overview", "rules", "why?client=x&topic=x"].iter().for_each(|path| http.await_words(path, &["secret"]));
+    for path in http.get("/api-docs")["paths"].as_object().expect("paths").keys() {
+        let path: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
+        let reply = viewer.send(&format!("GET {}?client=x&topic=x&watch=", path.join("/")));
+        assert!(!reply.body.contains("secret") && !reply.body.contains("c2VjcmV0"), "{path:?}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_link_works_once_and_its_cookie_only_for_this_site() {
+    let broker = configured("[http]\nhosts = ['Gate.example']", &[]);
+    let stranger = Http::of(&broker).with("Host: gate.example:81");
+    let path = format!("/{}", link(&broker).rsplit('/').next().expect("a path"));
+    assert!(!stranger.send(&format!("HEAD {path}")).head.contains("set-cookie"));
+    let reply = stranger.expect(&format!("GET {path}"), 303, &["HttpOnly; SameSite=Strict"]);
+    assert!(!stranger.expect(&format!("GET {path}"), 303, &["link=used"]).head.contains("set-cookie"));
+    let page = stranger.with(&format!("Cookie: other=é; {}", reply.header("set-cookie")));
+    page.expect("POST logout", 403, &["Origin"]);
+    for origin in ["http://evil.example:81", "http://gate.example:82", "http://gate.example:81.evil.example", "null"] {
+        for request in ["POST logout", "GET /mqtt", "POST login", "OPTIONS me"] {
+            assert!(!page.with(&format!("Origin: {origin}")).expect(request, 403, &[]).head.contains("access-control"));
+        }
+    }
+    page.expect("GET me", 200, &["administrator"]);
+    page.with("Origin: http://gate.example:81").expect("POST logout", 204, &[]);
+    page.expect("GET me", 401, &[]);
+    for (host, status) in
+        [("evil.example", 421), ("127.0.0.1.evil.example", 421), ("localhost:9", 200), ("[::1]:9", 200)]
+    {
+        Http::of(&broker).with(&format!("Host: {host}")).expect("GET /", status, &["default-src 'none'"]);
+    }
+}
+
+#[test]
+fn a_user_needs_a_role_and_loses_the_session_with_a_reload() {
+    let mut broker = configured(USERS, &[]);
+    let stranger = Http::of(&broker);
+    for (name, password) in [("admin", "public"), ("device", "d"), ("alice", "")] {
+        stranger.expect(&login(name, password), 401, &["BAD_USERNAME_OR_PWD"]);
+    }
+    let token = stranger.expect(&login("alice", "a"), 200, &["operator"]).json()["token"].take();
+    let alice = stranger.with(&format!("Authorization: Bearer {}", token.as_str().expect("a token")));
+    let _client = Client::v5(broker.addr(), "x");
+    alice.expect("DELETE clients/x", 204, &[]);
+    assert!(broker.wait_for_line("DELETE /clients/x").contains("alice"));
+    let mut live = alice.open("GET live");
+    assert!(live.by_ref().lines().take(30).any(|line| line.expect("a line") == "event: figures"));
+    // The role stays, and a broker without users takes any password.
+    let _path = write(broker.dir(), "primer.toml", &USERS.replace("users =", "#"));
+    broker.hang_up_and_wait("Reloaded");
+    assert!(live.lines().take(100).count() < 100);
+    alice.expect("GET me", 401, &["BAD_TOKEN"]);
+    stranger.expect(&login("alice", "a"), 401, &[]);
+}
+
+#[test]
+fn keys_come_from_a_file_or_a_command() {
+    let mut broker = configured(
+        "[storage]\ndirectory = 'data'\n[http]\nkeys_file = 'keys'\nopen_metrics = false",
+        &[("keys", "# EMQX\nall:s1\n\nlook:s2:viewer\n")],
+    );
+    let stranger = Http::of(&broker);
+    let made = against(&broker, "key add made").text().trim_end().to_owned();
+    for request in ["GET /metrics", "GET prometheus/stats"] {
+        for (key, status) in [("look:s2", 200), ("look:s1", 401), (&made, 200), ("made:", 401)] {
+            stranger.with_key(key).expect(request, status, &[]);
+        }
+    }
+    stranger.with_key("all:s1").expect("GET config", 200, &["http.keys_file", "primer.toml:4"]);
+    against(&broker, "key add made").failed(1, &["exists"]);
+    against(&broker, "key rm all").failed(1, &["keys_file"]);
+    broker.restart();
+    let http = Http::of(&broker).with_key(&made);
+    http.expect("GET me", 200, &["viewer"]);
+    against(&broker, "key ls").printed(0, &["made", "look"]);
+    against(&broker, "key rm made").printed(0, &[]);
+    http.expect("GET me", 401, &[]);
+    let _path = write(broker.dir(), "keys", "all:s1\nlook:s2:boss");
+    broker.hang_up_and_wait("keys: line 2: the role");
+    assert!(!broker.stderr().contains(&made[5..]));
+}

@@ -1,0 +1,74 @@
+//! The dashboard in Chromium, and the OpenAPI document under other people's tools.
+
+use std::sync::Mutex;
+
+use primer_harness::{certificates::write, peers, ran::against};
+
+use crate::fixture::{fill, start, succeed};
+
+/// Each of these tests fills a core or two.
+static ALONE: Mutex<()> = Mutex::new(());
+
+fn play(script: &str) {
+    let (Some(mut node), _alone) = (peers::node_with_browser(), ALONE.lock()) else { return };
+    succeed(node.arg(format!("tests/browser/{script}.js")));
+}
+
+#[test]
+fn twelve_questions_are_answered_on_screen_and_by_command() {
+    play("questions");
+}
+
+#[test]
+fn all_screens_fit_and_are_accessible() {
+    play("screens");
+}
+
+#[test]
+fn handling_of_the_pages() {
+    play("handling");
+}
+
+#[test]
+fn the_pages_use_the_types_of_the_document() {
+    let Some((mut generator, mut checker)) = peers::tool("openapi-typescript").zip(peers::tool("tsc")) else { return };
+    let (broker, http) = start();
+    succeed(
+        generator
+            .arg(write(broker.dir(), "api.json", &http.get("/api-docs").to_string()))
+            .args(["-o", "target/interop/openapi.d.ts"]),
+    );
+    succeed(checker.args(["-p", "tests/browser/jsconfig.json"]));
+}
+
+/// `PRIMER_EXAMPLES=N` sets the number of random requests for each operation and role.
+#[test]
+fn schemathesis_gets_only_documented_answers() {
+    let (examples, _alone) = (std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "10".to_owned()), ALONE.lock());
+    let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
+    let existing = "[parameters]\nname = 'x'\nid = 'x'\nclientid = 'x'\nclient = 'x'\ntopic = 'x'\nnode = 'primer'";
+    for (role, config) in [("viewer", ""), ("operator", ""), ("administrator", ""), ("administrator", existing)] {
+        let Some(mut tool) = peers::tool("schemathesis") else { return };
+        let (broker, http) = start();
+        let _client = fill(&broker, &http);
+        let key = against(&broker, &format!("key add fuzzer --role {role}"));
+        tool.current_dir(broker.dir()).arg("--config-file").arg(write(broker.dir(), "fuzz.toml", config));
+        tool.args([
+            "run",
+            &format!("http://{}/api-docs", http.address),
+            "--auth",
+            key.text().trim_end(),
+            "--checks",
+            checks,
+            "-n",
+            &examples,
+        ]);
+        // A stream has no end, a trace waits, and guesses are slowed down on purpose.
+        tool.args(
+            "--seed 1 --phases fuzzing --suppress-health-check all --exclude-path-regex /(live|trace|login)$"
+                .split(' '),
+        );
+        succeed(tool.args((!config.is_empty()).then_some("--exclude-method=DELETE")));
+        assert!(!broker.stderr().contains("panicked"));
+    }
+}

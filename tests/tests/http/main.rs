@@ -1,0 +1,10 @@
+//! The HTTP server of the real program: health, metrics, REST, limits, and the dashboard in a browser.
+
+mod access;
+mod browser;
+mod clients;
+mod fixture;
+mod greedy;
+mod messages;
+mod metrics;
+mod starting;

@@ -1,0 +1,123 @@
+//! Publishes, retained messages, queues and rules.
+
+use primer_harness::{Broker, Client, http::Http, wire::prop};
+use serde_json::json;
+
+use crate::fixture::{apply, fill, resume, start};
+
+#[test]
+fn the_answer_to_a_publish_is_a_proof() {
+    let mut broker = Broker::with_args(&["--data", "data", "--gather", "500"]);
+    let (http, mut client) = (Http::as_role(&broker, "publisher"), resume(&broker, "c"));
+    client.subscribe("t", 2);
+    client.disconnect();
+    let properties = json!({"user_properties": {"unit": "°C"}});
+    let first =
+        json!({"topic": "t", "qos": 2, "payload": "AP8=", "payload_encoding": "base64", "properties": properties});
+    http.expect(&format!(r#"POST publish/bulk [{first},{{"topic":"t","qos":2,"payload":"2"}}]"#), 200, &["id"]);
+    broker.restart();
+    let got = resume(&broker, "c").recv_publishes(2);
+    assert_eq!(
+        (&got[0].payload[..], prop::user_properties(&got[0].props), &*got[1].text()),
+        (&[0, 255][..], vec![("unit", "°C")], "2")
+    );
+}
+
+#[test]
+fn a_refused_publish_has_its_reason() {
+    let (_broker, http) = start();
+    apply(&http, r#"rule("x", "locked", #{ stage: "ingress" }, |msg| refuse("no", 0x99));"#);
+    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    for (topic, status, word) in [
+        ("nobody", 202, r#""reason_code":16"#),
+        ("$queue/q", 200, r#""id""#),
+        ("$queue/q", 503, ":151"),
+        ("locked", 400, ":153"),
+        ("a/#", 400, ":144"),
+        ("$SYS/x", 400, ":135"),
+        ("$CONTROL/http/v1", 400, ":135"),
+        ("$delayed/1/$CONTROL/http/v1", 400, "reason_code"),
+    ] {
+        http.expect(&format!(r#"POST publish {{"topic":"{topic}","payload":"x"}}"#), status, &[word]);
+    }
+    http.expect(r#"POST publish/bulk [{"topic":"locked","payload":""}]"#, 202, &[":153"]);
+    http.expect(r#"POST publish {"topic":"t","payload":1}"#, 400, &["BAD_REQUEST", "payload"]);
+}
+
+#[test]
+fn a_retained_message_keeps_its_publisher_and_is_deleted_quietly() {
+    let (mut broker, http) = start();
+    let mut app = Client::v5(broker.addr(), "app");
+    for topic in ["a/b", "a/b/c", "a/b/d", "a/b-", "a/b0", "a//x", "b"] {
+        app.publish_retained(topic, "on", 1);
+    }
+    let before = http.get("mqtt/retainer/message/a%2Fb");
+    broker.restart();
+    let http = http.to(&broker);
+    assert!(before["from_clientid"] == "app" && before["publish_at"].is_string());
+    assert_eq!(http.get("mqtt/retainer/message/a%2Fb"), before);
+    let level = http.get("mqtt/retainer/tree?prefix=a/");
+    assert_eq!((&level["prefixes"], level["messages"].as_array().map(Vec::len)), (&json!(["a//", "a/b/"]), Some(3)));
+    let mut lamp = Client::v5(broker.addr(), "lamp");
+    lamp.subscribe("b", 1);
+    lamp.recv();
+    http.expect("DELETE mqtt/retainer/message/b", 204, &[]);
+    lamp.expect_no_publish_before_ping();
+    broker.restart();
+    assert_eq!(http.to(&broker).get("mqtt/retainer/messages")["meta"]["count"], 6);
+}
+
+#[test]
+fn queues_and_rules_are_managed() {
+    let (broker, http) = start();
+    let _client = fill(&broker, &http);
+    let dry_run = format!("POST scripts/x/dry-run {}", json!({"text": r#"rule("x", "x", |msg| drop);"#}));
+    for (request, status, word) in [
+        ("GET queues/x/messages?from=newest", 200, "secret"),
+        (r#"PUT queues/x {"messages_max":7}"#, 200, r#""messages_max":7"#),
+        (r#"PUT queues/x {"size":7}"#, 400, "no field `size`"),
+        ("POST queues/x/pause", 204, ""),
+        ("GET queues", 200, r#""is_paused":true"#),
+        ("POST queues/x/resume", 204, ""),
+        (r#"POST queues {"name":"y"}"#, 201, ""),
+        (r#"POST queues/x/move {"to":"y"}"#, 200, r#""moved":1"#),
+        ("DELETE queues/y", 200, r#""messages":1"#),
+        ("GET queues/y", 404, "NOT_FOUND"),
+        ("GET queues/rules%2Fx/groups/rule", 200, r#""consumers":1"#),
+        ("DELETE queues/x/groups/none", 404, ""),
+        ("GET rules/x/state", 200, "secret"),
+        ("DELETE rules/x/state", 204, ""),
+        ("GET rules/x/state", 200, r#""entries":{}"#),
+        ("GET rules/x/history", 200, "secret"),
+        ("GET rules/x/trace?seconds=1", 200, "calls"),
+        ("GET rules/y/history", 404, ""),
+        (&dry_run, 200, r#"{"name":"go to $queue/x","before":1,"after":0}"#),
+        (r#"PUT scripts/x?check {"text":"rule("}"#, 400, "x.rhai:1"),
+        (r#"PUT scripts/x?check {"text":""}"#, 200, ""),
+        ("GET scripts/x/versions", 200, r#""active":1"#),
+        ("DELETE scripts/x", 204, ""),
+        ("GET rules/x", 404, ""),
+        ("GET scripts/y", 404, ""),
+    ] {
+        http.expect(request, status, &[word]);
+    }
+    let changes = http.expect("GET incidents?kind=change", 200, &["DELETE /queues/y"]).body;
+    assert!(!changes.contains("check") && !changes.contains("dry-run"), "{changes}");
+}
+
+#[test]
+fn alarms_begin_and_end() {
+    let (broker, http) = start();
+    let mut client = Client::v5(broker.addr(), "c");
+    apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { loop {} });"#);
+    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    client.publish("$queue/q", "x", 1);
+    http.await_words("alarms", &["the queue q is full"]);
+    http.expect("POST queues/q/purge", 200, &[]);
+    http.await_words("alarms?activated=false", &["queue_full", "deactivate_at"]);
+    assert!((0..1_000).any(|_| {
+        client.publish("x", "", 1);
+        http.get("rules/x")["is_resting"] == true
+    }));
+    http.await_words("overview", &["rule_rests"]);
+}

@@ -1,0 +1,108 @@
+//! Metrics under three sets of names, and the files in `packaging` that use them.
+
+use std::fs::File;
+
+use primer_harness::{Client, certificates::write, peers};
+
+use crate::fixture::{fill, start, succeed};
+
+#[test]
+fn counters_are_exact() {
+    let (broker, http) = start();
+    let _client = fill(&broker, &http);
+    let mut client = Client::v5(broker.addr(), "c");
+    client.subscribe("t", 2);
+    for _ in 0..300 {
+        client.publish("t", "x", 2);
+        client.recv();
+    }
+    client.publish("$SYS/x", "", 1);
+    http.await_words(
+        "/metrics",
+        &[
+            "primer_publishes_received_total{qos=\"2\"} 300\n",
+            "primer_publishes_sent_total{qos=\"2\"} 300\n",
+            "primer_denied_total{action=\"publish\"} 1\n",
+            "primer_connections{listener=\"tcp:default\"} 2\n",
+            "primer_sessions{state=\"connected\"} 2\n",
+            "primer_queue_messages{queue=\"x\"} 1\n",
+            "primer_queue_acked_total{queue=\"rules/x\"} 1\n",
+            "primer_rule_calls_total{rule=\"x\",verdict=\"ok\"} 1\n",
+            "primer_alarm{name=\"not_authorized\"} 1\n",
+        ],
+    );
+    let text = http.expect("GET /metrics", 200, &["version=0.0.4", "ack_seconds_count{qos=\"2\"}"]).body;
+    assert!(!text.contains("ack_seconds_count{qos=\"2\"} 0"));
+    http.with("Accept: application/openmetrics-text").expect("GET /metrics", 200, &["# EOF"]);
+    http.await_words(
+        "/metrics?names=mosquitto",
+        &[
+            "\nbroker_clients_connected 2",
+            "\nbroker_clients_total 2",
+            "\nbroker_uptime ",
+            "\nbroker_retained_messages_count ",
+            "\nbroker_load_bytes_sent_1min ",
+        ],
+    );
+    http.expect(
+        "GET prometheus/stats",
+        200,
+        &["\nemqx_messages_qos2_received 300\n", "\nemqx_live_connections_count 2\n"],
+    );
+    assert_eq!(http.get("metrics?aggregate=true")["messages.qos2.sent"], 300);
+    assert_eq!(http.get("stats")[0]["subscriptions.count"], 2);
+    assert_eq!(http.get("nodes/primer/stats")["sessions.count"], 2);
+}
+
+#[test]
+fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
+    let (broker, http) = start();
+    let _client = fill(&broker, &http);
+    http.await_words("/metrics", &["queue=\"x\""]);
+    let (text, board) = (http.send("GET /metrics").body, include_str!("../../../packaging/grafana/primer.json"));
+    let files = [board, include_str!("../../../packaging/prometheus/alerts.yml")].concat();
+    for name in files
+        .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')
+        .filter(|word| word.starts_with("primer_") || word.starts_with("process_"))
+    {
+        assert!(text.lines().any(|line| line.split([' ', '{']).next() == Some(name)), "{name}");
+    }
+    let queries = board.lines().filter_map(|line| line.trim().trim_end_matches(',').strip_prefix("\"expr\": "));
+    let rules: Vec<_> = queries
+        .enumerate()
+        .map(|(at, query)| format!("{{record: r{at}, expr: {query}}}").replace("$__rate_interval", "1m"))
+        .collect();
+    assert!(rules.len() > 20);
+    let rules = write(broker.dir(), "board.yml", &format!("groups: [{{name: board, rules: [{}]}}]", rules.join(",")));
+    let Some((mut of_metrics, mut of_rules)) = peers::tool("promtool").zip(peers::tool("promtool")) else { return };
+    succeed(
+        of_metrics.args(["check", "metrics"]).stdin(File::open(write(broker.dir(), "metrics", &text)).expect("a file")),
+    );
+    succeed(of_rules.args(["check", "rules", "packaging/prometheus/alerts.yml"]).arg(rules));
+}
+
+/// The exporter is written in Go, which refuses a fraction in place of an integer.
+#[test]
+fn the_calls_of_emqx_exporter_are_answered() {
+    let (broker, http) = start();
+    let _client = fill(&broker, &http);
+    http.expect("GET /api/v4/nodes", 404, &[]);
+    http.expect("GET nodes", 200, &[r#""node_status":"running""#, "Opensource"]);
+    http.expect("GET rules", 200, &[r#""id":"x","name":"x","enable":true"#]);
+    for (path, field) in [
+        ("nodes", "/0/uptime"),
+        ("nodes", "/0/max_fds"),
+        ("nodes", "/0/connections"),
+        ("monitor_current", "/sent_msg_rate"),
+        ("monitor_current", "/received_msg_rate"),
+        ("rules/x/metrics", "/node_metrics/0/metrics/matched"),
+        ("rules/x/metrics", "/node_metrics/0/metrics/actions.success"),
+    ] {
+        assert!(http.get(path).pointer(field).is_some_and(serde_json::Value::is_u64), "{path} {field}");
+    }
+    assert!(
+        http.get("bridges").is_array()
+            && http.get("authentication").is_array()
+            && http.get("authorization/sources")["sources"].is_array()
+    );
+}
