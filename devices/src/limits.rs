@@ -64,3 +64,6 @@ pub const LANES_MAX: usize = 65_536;
 
 /// Maximum number of remembered logins, one per user name and password, about 8 MiB. The oldest login is evicted.
 pub const USERS_MAX: usize = 65_536;
+
+/// Changes of the password for one user after which an address counts as guessing.
+pub const CHANGES_FREE: u32 = 16;

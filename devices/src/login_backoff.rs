@@ -8,13 +8,16 @@
 //! not slow it down. This matters when many devices share a user name and one of them has an old password. Correct
 //! passwords are recognised by 16 bits of a hash. These bits reveal too little to find the password, and grant no
 //! access: one wrong password in 65,536 matches by chance, and is then checked like any other, only earlier.
+//!
+//! A quick answer shows that a password is correct, also to a guesser who waits for no other answer. So an address that
+//! keeps changing the password loses that lane, unless the password was correct from the same address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
 };
 
-use crate::limits::{FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX, WAIT_MS_MAX, WAIT_MS_MIN};
+use crate::limits::{CHANGES_FREE, FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX, WAIT_MS_MAX, WAIT_MS_MIN};
 
 /// Network address of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,6 +77,8 @@ impl Lane {
 #[derive(Debug, Clone, Copy)]
 struct Known {
     failures: u32,
+    /// Bits of the last password.
+    password: u16,
     last_ms: u64,
 }
 
@@ -83,14 +88,32 @@ pub struct Guesses {
     failing: Table<Lane>,
     /// Successful logins, by [`Guess::mark`], with the time of the last login.
     welcome: Table<u64>,
+    /// Addresses of successful logins, with the mark.
+    homes: Table<(Source, u64)>,
+    /// Number of changes of the password, by address and user.
+    changes: Table<(Source, u64)>,
 }
 
 impl Guesses {
-    /// Returns the lane of an attempt.
-    #[must_use]
-    pub fn lane(&self, ip: IpAddr, guess: Guess) -> Lane {
+    /// Records the arrival of an attempt, and returns the lane.
+    pub fn begin(&mut self, ip: IpAddr, guess: Guess, now_ms: u64) -> Lane {
+        self.changes.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
+        let (lane, key, password) = (self.lane(ip, guess), (Source::of(ip), guess.user), guess.password as u16);
+        let last = self.changes.entries.get(&key);
+        if !lane.is_known() && last.is_none_or(|last| last.password != password) {
+            let failures = last.map_or(0, |last| last.failures.saturating_add(1));
+            self.changes.put(key, Known { failures, password, last_ms: now_ms }, LANES_MAX);
+        }
+        lane
+    }
+
+    fn lane(&self, ip: IpAddr, guess: Guess) -> Lane {
         let mark = guess.mark();
-        if self.welcome.entries.contains_key(&mark) {
+        let is_guessing =
+            self.changes.entries.get(&(Source::of(ip), guess.user)).is_some_and(|all| all.failures >= CHANGES_FREE);
+        if self.welcome.entries.contains_key(&mark)
+            && (!is_guessing || self.homes.entries.contains_key(&(Source::of(ip), mark)))
+        {
             Lane::Known(mark)
         } else {
             Lane::Unknown(Source::of(ip), guess.user)
@@ -116,15 +139,16 @@ impl Guesses {
     pub fn failed(&mut self, lane: Lane, now_ms: u64) {
         self.failing.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
         let failures = self.failures(lane, now_ms).saturating_add(1);
-        self.failing.put(lane, Known { failures, last_ms: now_ms }, LANES_MAX);
+        self.failing.put(lane, Known { failures, last_ms: now_ms, password: 0 }, LANES_MAX);
     }
 
     /// Records a correct password, which has its own lane from now on. Failures with other passwords stay counted;
     /// otherwise a device with the correct password would help an attacker.
-    pub fn succeeded(&mut self, guess: Guess, now_ms: u64) {
+    pub fn succeeded(&mut self, ip: IpAddr, guess: Guess, now_ms: u64) {
         let mark = guess.mark();
         self.failing.take(Lane::Known(mark));
-        self.welcome.put(mark, Known { failures: 0, last_ms: now_ms }, USERS_MAX);
+        self.homes.put((Source::of(ip), mark), Known { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
+        self.welcome.put(mark, Known { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
     }
 
     fn failures(&self, lane: Lane, now_ms: u64) -> u32 {
@@ -255,7 +279,7 @@ mod tests {
         let mut guesses = Guesses::default();
         let (here, there) = (ip("192.0.2.1"), ip("192.0.2.2"));
         let (right, wrong) = (guess(1, 7), guess(1, 8));
-        guesses.succeeded(right, 0);
+        guesses.succeeded(here, right, 0);
         fail(&mut guesses, here, 9, 1);
         let (known, unknown) = (guesses.lane(here, right), guesses.lane(here, wrong));
         assert!(known.is_known() && !unknown.is_known());
@@ -265,8 +289,24 @@ mod tests {
         // The password file has changed, so this password is now wrong.
         (0..9).for_each(|_| guesses.failed(known, 2));
         assert_eq!(guesses.wait_ms(known, 2), 8000, "its own failures count");
-        guesses.succeeded(right, 3);
+        guesses.succeeded(here, right, 3);
         assert_eq!(guesses.wait_ms(guesses.lane(here, right), 3), 0);
+    }
+
+    /// Regression: a guesser who hung up after 100 ms tried 2,000 passwords in 4 s, because only the right one was
+    /// quick.
+    #[test]
+    fn a_guesser_cannot_tell_the_right_password_by_its_lane() {
+        let (mut guesses, right) = (Guesses::default(), guess(1, 7));
+        let [home, guesser, stale] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(ip);
+        guesses.succeeded(home, right, 0);
+        for wrong in 100..200 {
+            guesses.begin(home, guess(1, wrong), 0);
+            guesses.begin(guesser, guess(1, wrong), 0);
+            guesses.begin(stale, guess(1, 8), 0);
+        }
+        assert_eq!([home, guesser, stale].map(|from| guesses.begin(from, right, 0).is_known()), [true, false, true]);
+        assert!(guesses.begin(guesser, right, QUIET_MS).is_known());
     }
 
     /// A successful login does not reset the failures with other passwords.
@@ -276,7 +316,7 @@ mod tests {
         let here = ip("192.0.2.1");
         for round in 0..3 {
             fail(&mut guesses, here, 4, round);
-            guesses.succeeded(guess(1, 7), round);
+            guesses.succeeded(here, guess(1, 7), round);
         }
         assert!(guesses.is_slowed(guesses.lane(here, guess(1, 0)), 3));
     }
@@ -298,7 +338,7 @@ mod tests {
         assert_eq!((guesses.failing.entries.len(), guesses.failing.by_age.len()), (LANES_MAX, LANES_MAX));
         assert_eq!(wait(&guesses, first, 70_000), 0, "it was the oldest");
         for n in 0..USERS_MAX + 10 {
-            guesses.succeeded(guess(n as u64, 0), n as u64);
+            guesses.succeeded(first, guess(n as u64, 0), n as u64);
         }
         assert_eq!((guesses.welcome.entries.len(), guesses.welcome.by_age.len()), (USERS_MAX, USERS_MAX));
         assert!(!guesses.lane(first, guess(0, 0)).is_known());

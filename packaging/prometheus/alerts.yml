@@ -1,9 +1,10 @@
-# Alerts for Primer. Name this file under `rule_files` in prometheus.yml.
+# Alerts for Primer. Name this file under `rule_files` in prometheus.yml, and call the job `primer`.
+# PrimerAlarm covers the alarms of the dashboard, such as full queues, dead letters and certificates.
 groups:
   - name: primer
     rules:
       - alert: PrimerDown
-        expr: up == 0 and on (job, instance) last_over_time(primer_build_info[1d])
+        expr: up{job=~".*primer.*"} == 0
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -45,7 +45,7 @@ play({
     await tab.go('activity');
     await tab.shows(/<script>alert/);
     await tab.page.keyboard.press('/');
-    await tab.page.keyboard.type('onerror');
+    await tab.page.keyboard.type('OnError');
     await tab.shows(/client/, 'dialog td');
     await tab.audit('finder');
     await tab.page.keyboard.press('Enter');
@@ -69,7 +69,8 @@ play({
     await tab.go('queues');
     await tab.submit({ Name: 'jobs/a' });
     await tab.shows(/jobs\/a 0/);
-    const worker = await broker.subscriber('worker', '$queue/jobs/a', 1, { customHandleAcks: (...all) => all[3](0x99) });
+    const customHandleAcks = (_topic, _payload, _packet, answer) => answer(0x99);
+    const worker = await broker.subscriber('worker', '$queue/jobs/a', 1, { customHandleAcks });
     await broker.run('pub -q 1 -t $queue/jobs/a -m {"id":12345678901234567890}');
     await tab.press('$dead/jobs/a', 'link');
     await worker.endAsync();
@@ -83,6 +84,8 @@ play({
     await tab.press('Back to where they came from');
     await tab.shows(/1 went back/);
     await tab.go('queues?name=jobs/a');
+    await tab.submit({ 'Maximum messages': '77' });
+    await tab.shows(/Messages 1 of 77/);
     await tab.press('Purge');
     assert.equal(tab.question, 'Purge 1 message of jobs/a?');
     await tab.go('alarms');
@@ -107,6 +110,8 @@ play({
     const viewer = await Tab.open(`http://${broker.address}/#/activity`, DESK);
     await viewer.submit({ User: 'vera', Password: 'secret' });
     await viewer.shows(/sensor secret 6 B/);
+    await broker.run('pub -i rare -t once/a -m x');
+    await viewer.shows(/rare \d+ s ago once\/a/, '.lanes');
     await viewer.go('topics');
     await viewer.shows(/^(?!.*(hidden|Delete)).*by sensor/);
   },

@@ -59,9 +59,10 @@ play({
     await broker.says('why nvr', /dropped so far: \d+ slow_consumer/);
     await tab.go('activity');
     await tab.shows(/cam-\* \(2\).*cam\/\+\/frame nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
-    await tab.shows(/^overheat alarms.*full in/, 'tr.warning');
+    await tab.shows(/^overheat alarms.*full in.*at the limit: worker-\* \(2\)/, 'tr.warning');
     await tab.picture('lost', 580);
     await tab.page.setViewportSize({ width: 1280, height: 900 });
+    await tab.shows(/acknowledged after/);
     await tab.page.waitForTimeout(4_000);
     await tab.page.locator('.dot:visible').first().waitFor();
     await tab.picture('activity', 600);

@@ -4,8 +4,8 @@ const plant = require('./plant.js');
 const { DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
-  '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms', 'topics?prefix=lamp/',
-  'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
+  '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
+  'topics?prefix=lamp/', 'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
 ];
 
 let broker, tab, devices, other;

@@ -2,7 +2,10 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use axum::{Json, extract::State, http::StatusCode};
@@ -15,7 +18,7 @@ use tokio::sync::Semaphore;
 use crate::{
     auth::tokens::{Holder, Tokens},
     error::{Answer, ApiError, Done},
-    limits::{CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX},
+    limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX, PUBLISHES_MAX},
     monitor::Monitor,
     options::{Policy, Role},
 };
@@ -35,6 +38,10 @@ pub(crate) struct App {
     pub(crate) monitor: Monitor,
     /// Answers by the first digit of the status, from 2 to 5.
     pub(crate) answers: [AtomicU64; 4],
+    pub(crate) is_crowded: AtomicBool,
+    pub(crate) publishes: Arc<Semaphore>,
+    /// Bytes for the large bodies of publishes.
+    pub(crate) bodies: Arc<Semaphore>,
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) views: Arc<Semaphore>,
     walks: Arc<Semaphore>,
@@ -42,8 +49,9 @@ pub(crate) struct App {
 
 impl App {
     pub(crate) fn new(console: Console, entrance: WebEntrance, address: SocketAddr, policy: Policy) -> Self {
-        let [changes, views, walks] =
-            [CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        let [publishes, bodies, changes, views, walks] =
+            [PUBLISHES_MAX, publish_bytes_max(&console), CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1]
+                .map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             start_unix_ms: console.node().clock().unix_ms(),
             console,
@@ -55,6 +63,9 @@ impl App {
             sessions: Tokens::new(IDLE_TIME),
             monitor: Monitor::default(),
             answers: Default::default(),
+            is_crowded: false.into(),
+            publishes,
+            bodies,
             changes,
             views,
             walks,
@@ -92,7 +103,7 @@ impl App {
             work(&console)
         })
         .await
-        .map_err(ApiError::internal)
+        .map_err(ApiError::from)
     }
 
     /// Waits until all changes so far are durable.
@@ -102,4 +113,9 @@ impl App {
             false => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
         }
     }
+}
+
+/// Returns the maximum size of the body of a publish, whose payload may be in Base64.
+pub(crate) fn publish_bytes_max(console: &Console) -> usize {
+    console.options().protocol.packet_bytes_max as usize / 3 * 4 + BODY_BYTES_MAX
 }

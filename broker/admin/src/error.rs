@@ -7,6 +7,7 @@ use axum::{
 };
 use primer_broker::console::SessionError;
 use serde::Serialize;
+use tokio::task::JoinError;
 use utoipa::ToSchema;
 
 pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
@@ -49,6 +50,10 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "SERVICE_UNAVAILABLE", message)
     }
 
+    pub(crate) fn too_large() -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "PAYLOAD_TOO_LARGE", "the body is too large: send less at a time")
+    }
+
     pub(crate) fn busy(message: impl Into<String>) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_REQUESTS", message)
     }
@@ -77,6 +82,12 @@ impl From<SessionError> for ApiError {
             SessionError::Unknown => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error.to_string()),
             _ => Self::bad(error.to_string()),
         }
+    }
+}
+
+impl From<JoinError> for ApiError {
+    fn from(error: JoinError) -> Self {
+        if error.is_cancelled() { Self::unavailable("the broker is stopping") } else { Self::internal(error) }
     }
 }
 

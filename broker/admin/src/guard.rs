@@ -61,7 +61,11 @@ pub(crate) async fn every(app: AppState, request: Request, next: Next) -> Respon
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    for (name, value) in defaults.into_iter().chain(challenge) {
+    for (name, value) in defaults
+        .into_iter()
+        .chain(challenge)
+        .chain(app.is_crowded.load(Relaxed).then_some((header::CONNECTION, "close")))
+    {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
@@ -115,9 +119,7 @@ async fn as_json(response: Response) -> Response {
         StatusCode::METHOD_NOT_ALLOWED => {
             ApiError::new(head.status, "METHOD_NOT_ALLOWED", "the path has other methods: see /api-docs")
         }
-        StatusCode::PAYLOAD_TOO_LARGE => {
-            ApiError::new(head.status, "PAYLOAD_TOO_LARGE", "the body is too large: send less at a time")
-        }
+        StatusCode::PAYLOAD_TOO_LARGE => ApiError::too_large(),
         StatusCode::UNSUPPORTED_MEDIA_TYPE => ApiError::new(head.status, "UNSUPPORTED_MEDIA_TYPE", text),
         _ => ApiError::bad(text),
     };
@@ -137,7 +139,7 @@ pub(crate) async fn route(
     };
     let caller = Caller::of(&app, request.headers(), peer.address).await?;
     caller.require(role)?;
-    let _hold = peer.hold();
+    peer.is_known.store(true, Relaxed);
     request.extensions_mut().insert(caller.clone());
     if request.method().is_safe() {
         return Ok(next.run(request).await);
@@ -145,10 +147,13 @@ pub(crate) async fn route(
     if matches!(caller.proof, Proof::Cookie(_)) && !request.headers().contains_key(header::ORIGIN) {
         return Err(foreign());
     }
+    if role == Role::Publisher {
+        return Ok(next.run(request).await);
+    }
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     let change = tokio::spawn(async move {
-        let path = request.uri().to_string();
+        let path = request.uri().path();
         let what = format!(
             "{} {}",
             request.method(),
@@ -164,5 +169,5 @@ pub(crate) async fn route(
         drop(permit);
         response
     });
-    change.await.map_err(ApiError::internal)
+    Ok(change.await?)
 }

@@ -78,6 +78,7 @@ impl Admin {
 
     /// Replaces the policy. Open sessions and live views follow at once.
     pub fn set_policy(&self, policy: Policy) {
+        self.app.sessions.retain_users(|name| policy.users.contains_key(name));
         *self.app.policy.write() = policy;
     }
 }

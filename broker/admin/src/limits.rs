@@ -4,8 +4,16 @@ use std::time::Duration;
 
 /// Open connections, and running requests. A browser opens up to six connections.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
-/// Time for which a connection keeps its place after its accept or its last request, although others wait.
-pub(crate) const GRACE: Duration = Duration::from_millis(250);
+/// Open connections from which on an answer closes its connection, so that idle connections leave room.
+pub(crate) const KEPT_ALIVE_MAX: usize = 32;
+/// Running publishes. Publishes can wait for long, and have to leave connections for other requests.
+pub(crate) const PUBLISHES_MAX: usize = 40;
+/// Time for which a stranger keeps a connection, and a publish waits for its turn, although others wait.
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
+/// Time for a stranger during a flood.
+pub(crate) const GRACE_MIN: Duration = Duration::from_millis(10);
+/// Size of a name or a topic in a list. Clients choose names of up to 64 KiB.
+pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 /// Open streams of events.
 pub(crate) const LIVE_VIEWS_MAX: usize = 16;
 /// Size of the head of a request.

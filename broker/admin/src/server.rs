@@ -1,6 +1,10 @@
-//! Connections. At the limit an idle connection gives way, so that slow strangers cannot lock out a health check.
+//! Connections. At the limit a stranger gives way, so that slow heads cannot lock out a health check.
 
-use std::sync::Arc;
+use std::{
+    cmp::Reverse,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
 
 use axum::Router;
 use hyper::{
@@ -22,31 +26,58 @@ use tokio::{
 use crate::{
     api,
     app::App,
-    limits::{CONNECTIONS_MAX, GRACE, HEAD_BYTES_MAX, HEAD_TIME},
+    limits::{CONNECTIONS_MAX, GRACE, GRACE_MIN, HEAD_BYTES_MAX, HEAD_TIME, KEPT_ALIVE_MAX},
     peer::Peer,
 };
 
+struct Connections {
+    tasks: JoinSet<()>,
+    open: Vec<(Arc<Peer>, AbortHandle)>,
+    /// Time of the last eviction, and the grace since then. Each eviction halves the grace.
+    pressure: (Instant, Duration),
+}
+
+impl Connections {
+    async fn make_room(&mut self) {
+        loop {
+            while self.tasks.try_join_next().is_some() {}
+            self.open.retain(|(_, task)| !task.is_finished());
+            if self.open.len() < CONNECTIONS_MAX {
+                return;
+            }
+            let grace = if self.pressure.0.elapsed() < GRACE { self.pressure.1 } else { GRACE };
+            match self.victim().filter(|at| self.open[*at].0.since.elapsed() >= grace) {
+                Some(at) => {
+                    self.open.swap_remove(at).1.abort();
+                    self.pressure = (Instant::now(), GRACE_MIN.max(grace / 2));
+                }
+                None => drop(timeout(GRACE_MIN, self.tasks.join_next()).await),
+            }
+        }
+    }
+
+    /// Returns the oldest stranger of the address with the most strangers.
+    fn victim(&self) -> Option<usize> {
+        let strangers =
+            || self.open.iter().map(|(peer, _)| peer).enumerate().filter(|(_, peer)| !peer.is_known.load(Relaxed));
+        let crowd = |peer: &Peer| strangers().filter(|(_, other)| other.address.ip() == peer.address.ip()).count();
+        strangers().min_by_key(|(_, peer)| (Reverse(crowd(peer)), peer.since)).map(|(at, _)| at)
+    }
+}
+
 pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
-    let (mut tasks, mut open, mut router) = (JoinSet::new(), Vec::<(Arc<Peer>, AbortHandle)>::new(), None);
+    let (mut all, mut router) =
+        (Connections { tasks: JoinSet::new(), open: Vec::new(), pressure: (Instant::now(), GRACE) }, None);
     loop {
         let Ok((stream, address)) = socket.accept().await else {
             sleep(GRACE).await; // out of file descriptors
             continue;
         };
-        loop {
-            while tasks.try_join_next().is_some() {}
-            open.retain(|(_, task)| !task.is_finished());
-            if open.len() < CONNECTIONS_MAX {
-                break;
-            }
-            match open.iter().enumerate().filter_map(|(at, (peer, _))| Some((peer.rank()?, at))).min() {
-                Some((_, at)) => open.swap_remove(at).1.abort(),
-                None => drop(timeout(GRACE / 10, tasks.join_next()).await),
-            }
-        }
+        all.make_room().await;
+        app.is_crowded.store(all.open.len() >= KEPT_ALIVE_MAX, Relaxed);
         // Built late, so that a broker without visitors has no memory for routes.
-        let (router, peer) = (router.get_or_insert_with(|| api::router(&app)).clone(), Peer::new(address));
-        open.push((Arc::clone(&peer), tasks.spawn(connect(Arc::clone(&app), router, stream, peer))));
+        let (router, peer) = (router.get_or_insert_with(|| api::router(&app)).clone(), Arc::new(Peer::new(address)));
+        all.open.push((Arc::clone(&peer), all.tasks.spawn(connect(Arc::clone(&app), router, stream, peer))));
     }
 }
 

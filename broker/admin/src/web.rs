@@ -1,9 +1,6 @@
 //! Files of the dashboard, and the WebSocket of its test client.
 
-use std::{
-    io::Read,
-    sync::{Arc, OnceLock},
-};
+use std::{io::Read, sync::OnceLock, time::Duration};
 
 use axum::{
     Extension,
@@ -14,9 +11,18 @@ use axum::{
 };
 use flate2::{Compression, read::GzEncoder};
 use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{copy, duplex, split},
+    time::sleep,
+};
 use tungstenite::handshake::server::create_response_with_body;
 
-use crate::{app::AppState, auth::tokens::digest, error::ApiError, peer::Peer};
+use crate::{
+    app::AppState,
+    auth::{caller::Caller, tokens::digest},
+    error::ApiError,
+    limits::HEAD_BYTES_MAX,
+};
 
 macro_rules! files { ($($name:literal),*) => { &[$(($name, include_str!(concat!("../web/", $name)))),*] }; }
 
@@ -120,13 +126,25 @@ pub(crate) async fn file(request: Request) -> Result<Response, ApiError> {
 }
 
 /// Hands a WebSocket to the broker, where the page is a client like any other, with a password and rights of its own.
-pub(crate) async fn mqtt(app: AppState, peer: Extension<Arc<Peer>>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Request) -> Result<Response, ApiError> {
     let mut response =
         create_response_with_body(&request, Body::empty).map_err(|error| ApiError::bad(error.to_string()))?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
     tokio::spawn(async move {
-        if let Ok(stream) = hyper::upgrade::on(request).await {
-            app.entrance.serve_page(TokioIo::new(stream), peer.address);
+        let Ok(stream) = hyper::upgrade::on(request).await else { return };
+        let (near, far) = duplex(HEAD_BYTES_MAX);
+        app.entrance.serve_page(far, caller.actor.peer);
+        let signed_out = async {
+            while caller.is_valid(&app) {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let ((mut from_page, mut to_page), (mut from_broker, mut to_broker)) =
+            (split(TokioIo::new(stream)), split(near));
+        tokio::select! {
+            _ = copy(&mut from_page, &mut to_broker) => {}
+            _ = copy(&mut from_broker, &mut to_page) => {}
+            () = signed_out => {}
         }
     });
     Ok(response)

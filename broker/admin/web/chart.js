@@ -45,7 +45,6 @@ export function Chart({ points }) {
     const rates = (name) => points.map((one) => (one[name] * 1e3) / Math.max(one.interval_ms, 1e3));
     const dropped = rates('dropped').map((rate, at, all) => (rate || all[at - 1] || all[at + 1] ? rate : null));
     plot.current?.setData([points.map((one) => one.time_stamp / 1e3), rates('received'), rates('sent'), dropped]);
-    plot.current?.setLegend({ idx: points.length - 1 });
   }, [points]);
   return html`<div class="chart" ref=${element} role="img" aria-label="Messages in and out over time" />`;
 }

@@ -6,7 +6,7 @@ export const plural = (number, one, many = `${one}s`) => `${count(number)} ${Mat
 
 export const sum = (numbers) => numbers.reduce((all, one) => all + one, 0);
 
-const short = (number) => (number < 10 ? String(Number(number.toFixed(1))) : count(number));
+const short = (number) => (number < 10 ? String(Number(number.toFixed(number < 0.1 ? 2 : 1))) : count(number));
 
 export function about(number) {
   if (number >= 1e6) return `${short(number / 1e6)}\u00a0M`;

@@ -39,10 +39,17 @@ export const hint = (text, command) => html`<p class="muted">${text}</p><pre>${c
 
 export const pending = (error) => problem(error) || html`<p class="muted">Loading…</p>`;
 
+/** Keeps a `--` only before a name that looks like an option. */
+function commandLine(words) {
+  const isNeeded = (word, at) => word !== '--' || words.slice(at + 1).some((name) => name.startsWith('-'));
+  return words.filter(isNeeded).map(quote).join(' ');
+}
+
 export const asCommand = (words, address) => html`
   <details class="command">
     <summary>As command</summary>
-    <pre>${words.filter(Boolean).map(quote).join(' ')}${'\n'}curl -u KEY:SECRET ${quote(address)}</pre>
+    <pre>${commandLine(words.filter(Boolean))}${'\n'}curl -u KEY:SECRET ${quote(address)}</pre>
+    <small>Add <code>-p PORT</code> and <code>-u USER -P PASSWORD</code> to <code>primer</code> where needed.</small>
   </details>`;
 
 /** Shows pairs of a name and a value, each with an optional note. */
@@ -88,18 +95,28 @@ export function table(rows, columns, { empty = 'None.', error, key } = {}) {
     </table>`;
 }
 
+/** Adds repetitions to the newest incident, so that one lasting trouble does not fill a list. */
+function merged(all) {
+  const first = new Map();
+  for (const one of all) {
+    const key = [one.kind, one.client, one.user, one.detail, one.from].join();
+    first.set(key, { ...(first.get(key) ?? one), count: (first.get(key)?.count ?? 0) + one.count });
+  }
+  return [...first.values()];
+}
+
 const KINDS = { drop: 'dropped', refusal: 'refused', ending: 'gone', change: 'change' };
 
 /** @param {import('./live.js').Schemas['Incident'][] | undefined} all */
-export const incidents = (all) => table(all, [
+export const incidents = (all, rowsMax = Infinity) => table(all && merged(all).slice(0, rowsMax), [
   ['Time', (one) => clock(one.unix_ms), 'tight'],
   ['Incident', (one) => html`
-    ${one.kind === 'change' ? (one.user ?? 'a local program') : link('clients', one.client, one.client || '(no name)')}
+    ${one.kind === 'change' ? (one.user ?? 'anonymous') : link('clients', one.client, one.client || '(no name)')}
     ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
-    <small>${one.detail}${one.from && ` · ${one.from}`}</small>`],
+    <small>${one.detail}${one.from && ` · ${one.from}`}${one.kind === 'refusal' && one.user && ` · ${one.user}`}</small>`],
 ], { empty: 'Nothing has happened.' });
 
-export const tank = (fill = 0) => html`<span class="tank" style=${{ '--fill': `${Math.ceil(fill * 100)}%` }} />`;
+export const tank = (fill = 0) => html`<span class="tank" style=${{ '--fill': `${fill && 10 + fill * 90}%` }} />`;
 
 export const field = (label, name, more = {}) => html`
   <label>${label}<input name=${name} autocapitalize="off" autocomplete="off" spellcheck=${false} ...${more} /></label>`;

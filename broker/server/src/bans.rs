@@ -8,6 +8,9 @@ use crate::{access::Identity, heavy, hub::Hub};
 
 const TABLE: &str = "bans";
 
+/// Number of leading bytes by which a ban knows a name.
+const WHO_BYTES_MAX: usize = 1_000;
+
 /// Property of a client that a ban names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -44,7 +47,7 @@ fn key(kind: BanKind, who: &str) -> String {
         BanKind::Username => 'u',
         BanKind::PeerHost => 'a',
     };
-    format!("{letter}/{who}")
+    format!("{letter}/{}", &who[..who.floor_char_boundary(WHO_BYTES_MAX)])
 }
 
 fn in_force(node: &Node, value: &[u8]) -> Option<Ban> {

@@ -148,3 +148,18 @@ fn keys_come_from_a_file_or_a_command() {
     broker.hang_up_and_wait("keys: line 2: the role");
     assert!(!broker.stderr().contains(&made[5..]));
 }
+
+/// Regression: the answer to a command showed in a trace if it had a response topic of its own.
+#[test]
+fn a_trace_shows_no_new_secret() {
+    let (broker, http) = start();
+    let mut lines = http.open("GET live?watch=trace:c").lines().map_while(Result::ok).take(100);
+    lines.next();
+    let command = r#"{"commands":[{"command":"createKey","name":"k","role":"viewer"}]}"#;
+    let mut client = Client::v5(broker.addr(), "c");
+    client.publish_with("$CONTROL/http/v1", command, 1, &[primer_harness::wire::prop::response_topic("reply")]);
+    assert!(
+        client.recv().text().contains("secret")
+            && !lines.find(|line| line.contains("PUBLISH reply")).expect("the answer").contains("secret")
+    );
+}

@@ -87,3 +87,48 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
     assert!(http.get("mqtt/retainer/tree?prefix=t/")["next"].is_string());
     assert!(live.lines().take(28).all(|line| line.expect("a line").len() < 16_384));
 }
+
+/// Regression: 64 busy connections kept their places for ever, and idle ones were cut under their next request.
+#[test]
+fn two_hundred_persistent_connections_are_all_served() {
+    let broker = Broker::start();
+    let address = Http::of(&broker).address;
+    let ask = || {
+        let mut kept = None;
+        for _ in 0..5 {
+            let mut stream =
+                kept.take().unwrap_or_else(|| TcpStream::connect(address).expect("a place in the backlog"));
+            stream.write_all(b"HEAD /livez HTTP/1.1\r\n\r\n").expect("an open connection");
+            let head: Vec<_> = std::io::BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            assert!(head[0].contains("200"));
+            kept = head.iter().all(|line| line != "connection: close").then_some(stream);
+        }
+    };
+    std::thread::scope(|scope| (0..200).for_each(|_| drop(scope.spawn(ask))));
+}
+
+/// Regression: waiting publishes took all connections, and all turns for changes.
+#[test]
+fn unfinished_publishes_leave_room_for_other_requests() {
+    let broker = Broker::start();
+    let http = Http::as_role(&broker, "administrator");
+    let _stuck: Vec<_> = (0..70).map(|_| http.with("Content-Length: 9999\r\n").open("POST publish")).collect();
+    eventually("publishes are refused", || http.send("POST publish {}").status == 429);
+    http.expect(r#"PUT log {"level":"warn"}"#, 200, &[]);
+}
+
+/// Regression: a page had 130 MB, and the client could not be banned.
+#[test]
+fn a_huge_name_is_cut_and_can_be_banned() {
+    let broker = Broker::start();
+    let (http, mut client) = (Http::as_role(&broker, "administrator"), Client::v5(broker.addr(), &"x".repeat(65_000)));
+    client.subscribe(&"y".repeat(65_000), 0);
+    let page = http.get("subscriptions");
+    assert!(page.to_string().len() < 3_000);
+    http.expect(&format!(r#"POST banned {{"as":"clientid","who":{}}}"#, page["data"][0]["clientid"]), 200, &[]);
+    client.expect_closed();
+}

@@ -121,3 +121,29 @@ fn alarms_begin_and_end() {
     }));
     http.await_words("overview", &["rule_rests"]);
 }
+
+#[test]
+fn a_sample_has_the_answer_that_its_publisher_got() {
+    let (broker, http) = start();
+    let mut client = Client::v5(broker.addr(), "c");
+    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    let _sampling = http.get("overview");
+    assert_eq!(["first", "second"].map(|text| client.publish("$queue/q", text, 1)), [0, 0x97]);
+    http.await_words("overview", &[r#""refusal":"queue_full""#, r#""refusal":null"#]);
+}
+
+/// Regression: a scrape just after a census saw no growth, and ended the alarm.
+#[test]
+fn the_alarm_of_a_slowly_growing_queue_stays() {
+    let (broker, http) = start();
+    let mut client = Client::v5(broker.addr(), "c");
+    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":100}}"#, 201, &[]);
+    for turn in 0..110 {
+        if turn % 7 == 0 {
+            client.publish("$queue/q", "x", 1);
+        }
+        assert_eq!(http.get("alarms?activated=false")["data"], json!([]));
+        std::thread::sleep(primer_harness::SILENCE);
+    }
+    http.await_words("alarms", &["queue_fills"]);
+}

@@ -17,12 +17,12 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
-    page::{Page, Paging, check_bulk, read_time, time},
+    page::{Page, Paging, check_bulk, cut, read_time, time},
     routes::Routes,
 };
 use crate::{
     app::{App, AppState},
-    error::{Answer, ApiError, Done},
+    error::{Answer, ApiError},
     guard::Audit,
     options::Role,
 };
@@ -68,8 +68,8 @@ impl Client {
     fn of(console: &Console, one: SessionInfo) -> Self {
         let peer = one.identity.as_ref().map(|identity| identity.peer);
         Self {
-            clientid: one.id.to_string(),
-            username: one.identity.and_then(|identity| identity.username.as_deref().map(str::to_owned)),
+            clientid: cut(&one.id),
+            username: one.identity.and_then(|identity| identity.username.as_deref().map(cut)),
             node: one.home.unwrap_or_else(|| console.node_name()),
             connected: one.is_connected,
             connected_at: one.connected_unix_ms.map(time),
@@ -197,10 +197,13 @@ struct Discard {
 
 /// Disconnects a client. Unlike in EMQX, a persistent session stays by default.
 #[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
-async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Done {
+async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     app.console.disconnect(&id, discards).await?;
-    if discards { app.synced().await } else { Ok(StatusCode::NO_CONTENT) }
+    if discards {
+        app.synced().await?;
+    }
+    Ok((discards.then(|| Extension(Audit::Detail("with its session".to_owned()))), StatusCode::NO_CONTENT))
 }
 
 /// Disconnects those of the listed clients that are at this node.

@@ -85,7 +85,7 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Format {
+pub(super) struct Format {
     /// `json`, or text by default.
     format: Option<String>,
 }
@@ -97,7 +97,7 @@ struct Format {
     params(Format),
     responses((status = 200, content((String = "text/plain"), (Object = "application/json"))))
 )]
-async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
+pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
     if !app.console.is_live() {
         return Err(ApiError::unavailable("the broker is stuck"));
     }

@@ -30,7 +30,6 @@ use crate::{
     error::{Answer, ApiError},
     limits::{FRAME_BYTES_MAX, LIVE_VIEWS_MAX},
     options::Role,
-    peer::{Hold, Peer},
 };
 
 pub(super) fn add(all: &mut Routes<'_>) {
@@ -114,7 +113,7 @@ struct View {
     trace: Option<(String, u64)>,
     sent_ms: u64,
     pause: Duration,
-    _places: (OwnedSemaphorePermit, Hold),
+    _permit: OwnedSemaphorePermit,
 }
 
 impl View {
@@ -160,7 +159,7 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
 async fn live(
     app: AppState,
     frames: Extension<Arc<Frames>>,
-    peer: Extension<Arc<Peer>>,
+
     caller: Extension<Caller>,
     query: Query<Watch>,
 ) -> Result<Response, ApiError> {
@@ -181,7 +180,7 @@ async fn live(
         trace: None,
         sent_ms: 0,
         pause: Duration::ZERO,
-        _places: (permit, peer.hold()),
+        _permit: permit,
     };
     if let Some(client) = client {
         view.caller.require(Role::Operator)?;

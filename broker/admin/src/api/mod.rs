@@ -50,6 +50,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
     router
         .route("/api-docs", document.clone())
         .route("/api-docs/swagger.json", document)
+        .route("/status", get(health::status))
         .route("/login", get(sign_in::by_link))
         .route(
             "/mqtt",

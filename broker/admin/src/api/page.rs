@@ -6,7 +6,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{error::ApiError, limits::ROWS_MAX};
+use crate::{
+    error::ApiError,
+    limits::{NAME_BYTES_MAX, ROWS_MAX},
+};
 
 #[derive(Clone, Copy, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -93,4 +96,9 @@ pub(super) fn check_bulk<T>(items: &[T]) -> Result<(), ApiError> {
     (items.len() <= ROWS_MAX)
         .then_some(())
         .ok_or_else(|| ApiError::bad(format!("a request has at most {ROWS_MAX} items")))
+}
+
+/// Cuts a name that a client has chosen.
+pub(super) fn cut(name: &str) -> String {
+    name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }

@@ -1,14 +1,15 @@
 //! Publishes. The answer comes when a client would get PUBACK, at any QoS.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Extension, Json,
+    body::Body,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all};
 use primer_broker::console::{Outgoing, PublishError};
 use primer_core::{text, topic};
 use primer_mqtt::{
@@ -18,17 +19,23 @@ use primer_mqtt::{
         properties::{PropertiesBuf, Property},
     },
 };
-use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use tokio::{sync::OwnedSemaphorePermit, task::spawn_blocking, time::timeout};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::{page::check_bulk, routes::Routes};
+use super::{
+    page::{check_bulk, cut},
+    routes::Routes,
+};
 use crate::{
-    app::{App, AppState},
+    app::{App, AppState, publish_bytes_max},
     auth::{caller::Caller, tokens::secret},
     error::ApiError,
-    guard::Audit,
+    limits::GRACE,
     options::Role,
 };
 
@@ -159,18 +166,54 @@ impl Published {
     }
 }
 
-/// Publishes messages in order, and returns an outcome for each message.
+/// Size of a body that needs no part of the shared budget.
+const FREE_BYTES_MAX: usize = 64 << 10;
+
+/// Reads a body within the limits that all publishes share. Returns the bytes with their permits.
+async fn receive(app: &App, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
+    let busy = || ApiError::busy("too many publishes are under way: try again later, or use /publish/bulk");
+    let turn =
+        timeout(GRACE, Arc::clone(&app.publishes).acquire_owned()).await.ok().and_then(Result::ok).ok_or_else(busy)?;
+    let (mut chunks, mut bytes, mut permits) = (body.into_data_stream(), Vec::new(), vec![turn]);
+    while let Some(chunk) = chunks.next().await {
+        bytes.extend_from_slice(&chunk.map_err(|error| ApiError::bad(error.to_string()))?);
+        if bytes.len() > publish_bytes_max(&app.console) {
+            return Err(ApiError::too_large());
+        }
+        while bytes.len() > permits.len() * FREE_BYTES_MAX {
+            permits.push(Arc::clone(&app.bodies).try_acquire_many_owned(FREE_BYTES_MAX as u32).map_err(|_| busy())?);
+        }
+    }
+    Ok((bytes, permits))
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    Json::from_bytes(bytes).map(|json| json.0).map_err(|error| ApiError::bad(cut(&error.body_text())))
+}
+
+fn decode_all(bytes: &[u8]) -> Result<Vec<Outgoing>, ApiError> {
+    check_bulk(&parse::<Vec<IgnoredAny>>(bytes)?)?; // before the items take memory
+    let decode =
+        |(at, one): (usize, Publish)| one.decode().map_err(|error| ApiError::bad(format!("[{at}]: {}", error.message)));
+    parse::<Vec<Publish>>(bytes)?.into_iter().enumerate().map(decode).collect()
+}
+
+/// Publishes the messages of a body in order, and returns an outcome for each message.
 async fn send(
     app: &App,
     caller: &Caller,
-    messages: Vec<Outgoing>,
+    body: Body,
+    decode: fn(&[u8]) -> Result<Vec<Outgoing>, ApiError>,
 ) -> Result<Vec<Result<bool, PublishError>>, ApiError> {
     if let Some(cluster) = app.console.node().cluster() {
         cluster.ready().await;
     }
-    let (console, actor) = (app.console.clone(), caller.actor.clone());
-    let begun = spawn_blocking(move || messages.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>());
-    Ok(join_all(begun.await.map_err(ApiError::internal)?.into_iter().map(|one| async { one?.await })).await)
+    let ((bytes, permits), console, actor) = (receive(app, body).await?, app.console.clone(), caller.actor.clone());
+    let begin = move || {
+        decode(&bytes).map(|all| (all.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>(), permits))
+    };
+    let (begun, _permits) = spawn_blocking(begin).await??;
+    Ok(join_all(begun.into_iter().map(|one| async { one?.await })).await)
 }
 
 /// Publishes a message.
@@ -182,12 +225,10 @@ async fn send(
     request_body = Publish,
     responses((status = 200, body = Published), (status = 202, body = Published))
 )]
-async fn publish(app: AppState, caller: Extension<Caller>, Json(body): Json<Publish>) -> Result<Response, ApiError> {
-    let outcome = send(&app, &caller, vec![body.decode()?]).await?.remove(0).map_err(ApiError::from);
-    let answer = |has_reached| {
-        (if has_reached { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(Published::of(Ok(has_reached))))
-    };
-    Ok((Extension(Audit::Nothing), outcome.map(answer)).into_response())
+async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result<impl IntoResponse, ApiError> {
+    let has_reached =
+        send(&app, &caller, body, |bytes| Ok(vec![parse::<Publish>(bytes)?.decode()?])).await?.remove(0)?;
+    Ok((if has_reached { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(Published::of(Ok(has_reached)))))
 }
 
 /// Publishes up to 1,000 messages in order.
@@ -199,16 +240,8 @@ async fn publish(app: AppState, caller: Extension<Caller>, Json(body): Json<Publ
     request_body = Vec<Publish>,
     responses((status = 200, body = Vec<Published>), (status = 202, body = Vec<Published>))
 )]
-async fn publish_all(
-    app: AppState,
-    caller: Extension<Caller>,
-    Json(body): Json<Vec<Publish>>,
-) -> Result<Response, ApiError> {
-    check_bulk(&body)?;
-    let decode =
-        |(at, one): (usize, Publish)| one.decode().map_err(|error| ApiError::bad(format!("[{at}]: {}", error.message)));
-    let outcomes = send(&app, &caller, body.into_iter().enumerate().map(decode).collect::<Result<_, _>>()?).await?;
+async fn publish_all(app: AppState, caller: Extension<Caller>, body: Body) -> Result<Response, ApiError> {
+    let outcomes = send(&app, &caller, body, decode_all).await?;
     let status = if outcomes.iter().all(|one| matches!(one, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };
-    Ok((status, Extension(Audit::Nothing), Json(outcomes.into_iter().map(Published::of).collect::<Vec<_>>()))
-        .into_response())
+    Ok((status, Json(outcomes.into_iter().map(Published::of).collect::<Vec<_>>())).into_response())
 }

@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
-    page::{Page, Paging, time},
+    page::{Page, Paging, cut, time},
     routes::Routes,
 };
 use crate::{
@@ -49,7 +49,7 @@ impl Retained {
     fn of(one: &RetainedMessage, bytes_max: Option<usize>) -> Self {
         let payload = one.message.payload();
         Self {
-            topic: one.message.topic().to_owned(),
+            topic: cut(one.message.topic()),
             qos: one.qos,
             bytes: payload.len(),
             publish_at: (one.unix_s > 0).then(|| time(u64::from(one.unix_s) * 1_000)),
@@ -64,7 +64,7 @@ impl Retained {
 struct Filter {
     /// Topic filter: `#` by default.
     topic: Option<String>,
-    /// Part of the topic.
+    /// Part of the topic, in any case. Operators then get the first 256 bytes of each payload.
     like_topic: Option<String>,
 }
 
@@ -75,14 +75,21 @@ struct Filter {
     params(Paging, Filter),
     responses((status = 200, body = Page<Retained>))
 )]
-async fn list_retained(app: AppState, paging: Query<Paging>, Query(query): Query<Filter>) -> Answer<Page<Retained>> {
-    let (filter, part) = (query.topic.unwrap_or_else(|| "#".to_owned()), query.like_topic.unwrap_or_default());
+async fn list_retained(
+    app: AppState,
+    caller: Extension<Caller>,
+    paging: Query<Paging>,
+    Query(query): Query<Filter>,
+) -> Answer<Page<Retained>> {
+    let (filter, part) =
+        (query.topic.unwrap_or_else(|| "#".to_owned()), query.like_topic.unwrap_or_default().to_lowercase());
+    let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(HEAD_BYTES_MAX);
     check_filter(&filter).map_err(|error| ApiError::bad(format!("`topic` {error}")))?;
     app.walk(move |console| {
         let mut page = paging.begin();
         console.visit_retained(&filter, |one| {
-            if one.message.topic().contains(&part) {
-                page.offer(|| Retained::of(one, None));
+            if part.is_empty() || one.message.topic().to_lowercase().contains(&part) {
+                page.offer(|| Retained::of(one, bytes_max));
             }
         });
         Json(page)
@@ -133,7 +140,7 @@ async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>
     );
     for branch in all.by_ref().take(100) {
         match branch {
-            Branch::Prefix(prefix) => level.prefixes.push(prefix),
+            Branch::Prefix(prefix) => level.prefixes.push(cut(&prefix)),
             Branch::Leaf(one) => {
                 level.messages.push(Retained::of(&one, caller.sees_payloads().then_some(HEAD_BYTES_MAX)));
             }

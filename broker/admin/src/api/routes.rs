@@ -12,7 +12,6 @@ use crate::{
     error::ApiError,
     guard::{self, Access},
     limits::{BODY_BYTES_MAX, OPEN_BODY_BYTES_MAX},
-    options::Role,
 };
 
 #[derive(OpenApi)]
@@ -64,9 +63,7 @@ impl<'a> Routes<'a> {
             Access::Metrics => "metrics".to_owned(),
             Access::Role(role) => role.name(),
         };
-        let packet_bytes_max = self.app.console.options().protocol.packet_bytes_max as usize;
         let bytes_max = match access {
-            Access::Role(Role::Publisher) => packet_bytes_max / 3 * 4 + BODY_BYTES_MAX, // in Base64
             Access::Role(_) => BODY_BYTES_MAX,
             _ => OPEN_BODY_BYTES_MAX,
         };

@@ -19,7 +19,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
-    page::{Page, Paging},
+    page::{Page, Paging, cut},
     publish::read_qos,
     routes::Routes,
 };
@@ -57,8 +57,8 @@ impl Subscription {
     fn of(console: &Console, SubscriptionInfo { client, filter, options }: SubscriptionInfo<'_>) -> Self {
         Self {
             node: home(console, client),
-            clientid: client.to_owned(),
-            topic: filter.to_owned(),
+            clientid: cut(client),
+            topic: cut(filter),
             qos: options.qos as u8,
             nl: options.no_local.into(),
             rap: options.retain_as_published.into(),
@@ -213,7 +213,7 @@ fn routes_of(console: &Console, paging: Paging, exact: Option<&str>) -> Page<Rou
     let (mut page, mut seen, hasher) = (paging.begin(), HashSet::new(), RandomState::new());
     console.visit_subscriptions(None, |one| {
         if exact.is_none_or(|exact| exact == one.filter) && seen.insert(hasher.hash_one(one.filter)) {
-            page.offer(|| Route { topic: one.filter.to_owned(), node: home(console, one.client) });
+            page.offer(|| Route { topic: cut(one.filter), node: home(console, one.client) });
         }
     });
     page

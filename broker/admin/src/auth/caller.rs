@@ -100,7 +100,7 @@ impl Caller {
         let key = keys::find(app.console.node(), &app.policy.read().keys, name)?;
         let (actor, is_right) = (Actor { name: name.into(), peer }, digest(secret) == key.sha256);
         if key.is_from_file {
-            app.entrance.throttled(&actor, secret, move || is_right).await;
+            app.entrance.throttle(&actor, secret, is_right).await;
         }
         is_right.then_some(Self { actor, role: key.role, proof: Proof::Key(key.sha256) })
     }

@@ -45,6 +45,10 @@ impl Tokens {
         token
     }
 
+    pub(crate) fn retain_users(&self, stays: impl Fn(&str) -> bool) {
+        self.all.lock().retain(|_, (holder, _)| !matches!(holder, Holder::User(name) if !stays(name)));
+    }
+
     /// Returns the holder of a valid token, and prolongs the token.
     pub(crate) fn touch(&self, token: &str) -> Option<Holder> {
         let mut all = self.all.lock();

@@ -73,8 +73,9 @@ impl Monitor {
     }
 
     pub(crate) async fn run(&self, console: &Console) {
-        let (mut before, mut due, mut next) =
-            (Snapshot::default(), Instant::now(), Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now));
+        // The growth of queues is measured from the older snapshot, and so over 10 to 20 seconds.
+        let (mut older, mut newer) = (Snapshot::default(), Snapshot::default());
+        let (mut due, mut next) = (Instant::now(), Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now));
         loop {
             let (begun, last, walker) = (Instant::now(), Arc::clone(&self.census.borrow()), console.clone());
             let AllRules { rules } =
@@ -90,14 +91,14 @@ impl Monitor {
                 )
             };
             let Ok((queues, mut now, process)) = spawn_blocking(walk).await else { return };
-            let (alarms, sums) = (console.alarms(&now, &before).await, console.recount(&now));
+            let (alarms, sums) = (console.alarms(&now, &older).await, console.recount(&now));
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if begun >= due {
                 due = begun + INTERVAL;
                 self.history.lock().add(&now, rules.into_iter().map(|(id, rule)| (id, rule.stats.calls)));
                 now.queues.retain(|queue| queue.messages > 0);
                 now.queues.shrink_to_fit();
-                before = now;
+                older = std::mem::replace(&mut newer, now);
             }
             // Quiet times leave credit for a few quick scrapes in a row.
             next = (next.max(begun.checked_sub(INTERVAL).unwrap_or(begun)) + begun.elapsed() * PAUSE_FACTOR).min(due);

@@ -30,6 +30,8 @@ impl<const N: usize> Series<N> {
         let (mut next, mut free) =
             (BTreeMap::new(), if self.0.contains_key(OTHERS) { 0 } else { LABELS_MAX - self.0.len() });
         for (name, row) in rows {
+            let name = if name == OTHERS { "...#" } else { name }; // no queue has a `#`
+
             let label = match free {
                 _ if self.0.contains_key(name) => name,
                 0 => OTHERS,
@@ -109,6 +111,18 @@ impl RuleStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_queue_with_the_name_of_the_sum_takes_one_label() {
+        let row = |name| (name, [Figure::Sum(1)]);
+        assert!(
+            Series::default()
+                .next([row("...")].into_iter())
+                .next([row("..."), row("a")].into_iter())
+                .0
+                .contains_key("a")
+        );
+    }
 
     #[test]
     fn a_name_keeps_its_label_while_others_come_and_go() {

@@ -10,6 +10,7 @@ import { Dialog, asCommand, code, field, hint, href, html, link, table, tank, tr
 /** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
 
 const LANES_MAX = 12;
+const QUIET_FRAMES_MAX = 300;
 const DOTS_MAX = 40;
 const ORDER_MS = 10_000;
 const SEVERITIES = ['fine', 'warning', 'fault'];
@@ -27,7 +28,11 @@ function named(page, name) {
 const clients = (names) => names.map((name, at) => [at > 0 && ', ', named('clients', name)]);
 
 /** Returns a name that stays while the samples of a flow change. */
-const keyOf = (flow) => [flow.topic, flow.rules, flow.queues, flow.subscribers].join().replace(/ \(\d+\)/g, '');
+function keyOf({ topic, rules, queues, subscribers, is_stored }) {
+  const levels = topic.split('/');
+  const ways = [rules, queues, subscribers].join(';').replace(/ \(\d+\)/g, '');
+  return [levels[0], levels.length, is_stored, ways].join();
+}
 
 /**
  * @param {Schemas['Flow']} flow
@@ -60,9 +65,27 @@ function laneOf(flow, rules) {
   return { flow, branches, alarms, weight: weightOf([...flow.losses, ...alarms]), key: keyOf(flow) };
 }
 
+/** Returns the present flows, and the slow flows of the last minutes, whose lanes would otherwise come and go. */
+function recentFlows() {
+  const all = new Map();
+  for (const one of past().slice(-QUIET_FRAMES_MAX)) {
+    for (const flow of one.flows.filter(({ rate }) => one === frame() || (rate > 0 && rate < 1))) {
+      const known = all.get(keyOf(flow)) ?? flow;
+      const levels = known.topic.split('/');
+      const topic = flow.topic.split('/').map((level, at) => (level === levels[at] ? level : '+')).join('/');
+      const quiet = one === frame() ? {} : { rate: 0, losses: [] };
+      all.set(keyOf(flow), { ...flow, ...quiet, topic });
+    }
+  }
+  // A flow whose subscribers have changed has a newer lane.
+  const isReplaced = (old) =>
+    !old.rate && frame().flows.some((one) => one.topic === old.topic && keyOf(one) !== keyOf(old));
+  return [...all.values()].filter((flow) => flow.losses.length > 0 || !isReplaced(flow));
+}
+
 function lanesOf(rules) {
   const now = frame();
-  const lanes = now.flows.map((flow) => laneOf(flow, rules));
+  const lanes = recentFlows().map((flow) => laneOf(flow, rules));
   // A queue in trouble has a lane even without a sample.
   for (const alarm of now.alarms) {
     if (!alarm.queue || lanes.some(({ alarms }) => alarms.includes(alarm))) continue;
@@ -87,7 +110,7 @@ function samplesOf(frames) {
   const all = frames.flatMap((one) => one.flows.flatMap((flow) => flow.samples.map((sample) => {
     return { ...sample, flow, unix_ms: one.unix_ms - one.uptime_ms + sample.at_ms, id: sample.at_ms + sample.topic };
   })));
-  return [...new Map(all.reverse().map((one) => [one.id, one])).values()].sort((a, b) => b.at_ms - a.at_ms);
+  return [...new Map(all.map((one) => [one.id, one])).values()].sort((a, b) => b.at_ms - a.at_ms);
 }
 
 const stop = (label, notes, more = {}) => html`
@@ -104,7 +127,8 @@ function lossNote({ severity, rate, reason, client }) {
 function queueNote({ severity, name, queue, text }) {
   const row = frame().queues.find((one) => one.name === queue);
   const words = { queue_full: 'full', queue_fills: `full in ${span(row?.full_in_ms)}`, queue_stalls: 'stalled' };
-  return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name] ?? 'dead'}` : text);
+  if (row && name === 'dead_letters') return trouble(severity, plural(row.messages, 'dead letter'));
+  return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name]}` : text);
 }
 
 function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
@@ -113,20 +137,24 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
   const consumers = () => {
     if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody at this node');
     if (!row) return topic ? code(topic) : muted(queue ? 'its consumers' : 'as the rule decides');
-    return row.consumers ? [plural(row.consumers, 'consumer'), muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
+    const who = row.clients.length ? clients(row.clients) : plural(row.consumers, 'consumer');
+    return row.consumers ? [who, muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
   };
+  const limits = row?.at_limit.map((name) => trouble('warning', `at the limit: ${name}`)) ?? [];
   const label = queue && [tank(row?.fill), named('queues', queue), row && muted(` ${about(row.in_rate)}/s`)];
   return [
     stop(rule && link('rules', '', rule), alarmsOf(`rules/${rule}`).map(queueNote), { kind: 'fork' }),
     stop(label, alarmsOf(queue).map(queueNote)),
-    stop(consumers(), drops.map(lossNote)),
+    stop(consumers(), [...drops.map(lossNote), ...(alarmsOf(queue).length ? limits : [])]),
   ];
 }
 
 function Lane({ lane: { flow, branches }, dots, pick }) {
   const width = [1, 2, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
   const losses = (isRefusal) => flow.losses.filter(({ severity }) => (severity === 'warning') === isRefusal);
-  const rate = html`<span class="muted"> ${flow.is_estimate && '~'}${about(flow.rate)}/s</span>`;
+  const last = flow.samples[0] ? `${span(frame().uptime_ms - flow.samples[0].at_ms)} ago` : 'no recent publish';
+  const pace = flow.rate ? [flow.is_estimate && '~', about(flow.rate), '/s'] : last;
+  const rate = html`<span class="muted"> ${pace}</span>`;
   const dot = (one) => html`
     <i key=${one.id} class="dot" aria-hidden="true" onClick=${() => pick(one)}
       style=${{ animationDelay: `${one.at_ms % 997}ms` }} />`;
@@ -144,6 +172,11 @@ function Lane({ lane: { flow, branches }, dots, pick }) {
 
 const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'nobody here';
 
+function outcomeOf({ refusal, ack_us, qos }) {
+  if (refusal) return trouble('warning', `refused: ${refusal}`);
+  return html`<small>${ack_us == null ? `QoS ${qos}` : `acknowledged after ${about(ack_us / 1e3)} ms`}</small>`;
+}
+
 function scrubber() {
   const { frames, at } = state.paused ?? { frames: state.frames, at: state.frames.length - 1 };
   const onInput = (event) => update({ paused: { frames, at: Number(event.target.value) } });
@@ -156,21 +189,24 @@ export function Activity() {
   const lanes = useOrder(lanesOf(useGet('/rules', { limit: 1000 }).data?.data ?? []));
   const [picked, pick] = useState(/** @type {any} */ (null));
   const troubled = lanes.filter(({ weight }) => weight > 0).length;
-  const others = now.flow_count - lanes.filter(({ flow }) => flow.topic).length;
+  const others = now.flow_count - lanes.filter(({ flow }) => flow.rate || flow.losses.length).length;
   const rest = Math.max(0, now.in_rate - sum(lanes.map(({ flow }) => flow.rate)));
-  const newest = (one) => ({ ...one, flows: one.flows.map((flow) => ({ ...flow, samples: flow.samples.slice(0, 1) })) });
+  const newest = (one) =>
+    ({ ...one, flows: one.flows.map((flow) => ({ ...flow, samples: flow.samples.slice(0, 1) })) });
   const dots = samplesOf(past().slice(-4).map(newest)).slice(0, DOTS_MAX).reverse();
   const titles = ['Who publishes', 'Topics', 'Rules', 'Queues', 'Who gets it'];
   return html`
     <h1>
-      ${about(now.in_rate)} messages a second${troubled > 0 && `; ${plural(troubled, 'flow needs', 'flows need')} a look`}
+      ${about(now.in_rate)} messages a second${
+        troubled > 0 && `; ${plural(troubled, 'flow needs', 'flows need')} a look`}
     </h1>
     ${scrubber()}
     ${lanes.length === 0 ? hint('Each flow of messages gets a lane here. Try:', 'primer pub -t demo -m hello') : html`
       <table class="lanes" role="table" aria-label="Flows">
         <thead><tr role="row">${titles.map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
         ${lanes.map((lane) => html`
-          <${Lane} key=${lane.key} lane=${lane} pick=${pick} dots=${dots.filter((one) => keyOf(one.flow) === lane.key)} />`)}
+          <${Lane} key=${lane.key} lane=${lane} pick=${pick}
+            dots=${dots.filter((one) => keyOf(one.flow) === lane.key)} />`)}
       </table>`}
     <p><small>
       ${others > 0 && `${plural(others, 'other flow')}, ~${about(rest)}/s. `}
@@ -183,13 +219,16 @@ export function Activity() {
       ['Topic', (one) => code(one.topic)],
       ['Payload', (one) => (one.text == null ? bytes(one.bytes) : code(cut(one.text, 40))), 'wide'],
       ['Goes to', (one) => wayOf(one.flow), 'wide'],
+      ['Outcome', outcomeOf, 'wide'],
       ['', (one) => html`<button onClick=${() => pick(one)}>Show</button>`, 'right'],
     ], { empty: 'None in the last minute.' })}
     ${picked && html`
       <${Dialog} title=${picked.topic} close=${() => pick(null)}>
         <p>${picked.client} → ${wayOf(picked.flow)}</p>
-        <small>${clock(picked.unix_ms)} · QoS ${picked.qos} · ${bytes(picked.bytes)}${picked.retain && ' · retained'}</small>
+        <small>${clock(picked.unix_ms)} · QoS ${picked.qos} · ${bytes(picked.bytes)}
+          ${picked.retain && ' · retained'}</small>
+        ${picked.ack_us != null && outcomeOf(picked)}
         <pre>${picked.text ?? 'Operators see payloads.'}</pre>
       <//>`}
-    ${asCommand(['primer', 'top', '--once', '--json'], url('/live', { watch: 'flows' }))}`;
+    ${asCommand(['primer', 'top', 'flows'], url('/live', { watch: 'flows' }))}`;
 }

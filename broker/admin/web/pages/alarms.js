@@ -10,7 +10,7 @@ const KINDS = { '': 'All', drop: 'Drops', refusal: 'Refusals', ending: 'Endings'
 export function Alarms({ query: { kind, page } }) {
   const { alarms } = frame();
   const ended = useGet('/alarms', { activated: false, limit: 20 }).data?.data;
-  const lately = useGet('/incidents', { kind, page, limit: 20 }).data;
+  const lately = useGet('/incidents', { kind, page }).data;
   return html`
     <h1>${alarms.length ? plural(alarms.length, 'alarm') : 'No alarm'}</h1>
     ${findings(alarms)}

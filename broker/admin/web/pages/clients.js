@@ -20,6 +20,7 @@ function List({ query }) {
     : hint('No client is here. Connect one:', "primer sub -i panel -t 'demo/#'");
   return html`
     <h1>${plural(frame().connected, 'client')} connected${frame().away > 0 && `, ${count(frame().away)}\u00a0away`}</h1>
+    ${findings(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
     <div class="row">${filter('Name contains')}</div>
     <div class="row" role="group" aria-label="Order">${switches('sort', SORTS)}</div>
     ${table(data?.clients, [
@@ -60,7 +61,7 @@ function Client({ query: { name: clientid, topic } }) {
   const question = field('Why does it not get', 'topic', { defaultValue: topic, placeholder: 'plant/7/temp' });
   return html`
     <h1>${clientid}</h1>
-    <p class="muted">${client ? facts(client) : error}</p>
+    <p class="muted">${client ? facts(client) : error && 'no session'}</p>
     ${form('Ask', go, question)}
     ${why.data ? findings(why.data.steps, false) : pending(why.error)}
     ${topic && why.data?.arrives && html`<p>A message to ${code(topic)} would arrive now.</p>`}

@@ -3,15 +3,25 @@
 import { url, useGet } from '../api.js';
 import { Chart } from '../chart.js';
 import { about, bytes, count, plural, span, sum } from '../format.js';
-import { frame } from '../live.js';
+import { frame, past } from '../live.js';
 import { asCommand, figures, findings, hint, html, incidents, link, switches, table } from '../ui.js';
+
+/** Averages over some frames, because most devices publish less often than once a second. */
+function busiest(frames) {
+  const rows = frames.flatMap(({ clients }) => clients.filter((one) => one.in_rate > 0));
+  const mean = (id, name) => sum(rows.filter((one) => one.id === id).map((one) => one[name])) / frames.length;
+  return [...new Set(rows.map(({ id }) => id))]
+    .map((id) => ({ id, in_rate: mean(id, 'in_rate'), byte_rate: mean(id, 'byte_rate') }))
+    .sort((a, b) => b.in_rate - a.in_rate)
+    .slice(0, 7);
+}
 
 export function Overview({ query }) {
   const now = frame();
   const points = useGet('/monitor', { latest: query.range ? 86_400 : 3_600 }).data ?? [];
   const isOld = now.uptime_ms > 864e5;
   const day = useGet('/monitor', { latest: 86_400 }, isOld).data ?? [];
-  const lately = useGet('/incidents', { limit: 5 }).data?.data;
+  const lately = useGet('/incidents', { limit: 50 }).data?.data;
   const dropped = isOld ? sum(day.map((one) => one.dropped)) : now.dropped;
   const budget = now.store?.daily_budget_bytes;
   return html`
@@ -34,13 +44,13 @@ export function Overview({ query }) {
     <div class="columns">
       <section>
         <h2>Busiest clients</h2>
-        ${table(now.clients.filter((one) => one.in_rate > 0).slice(0, 7), [
+        ${table(busiest(past().slice(-30)), [
           ['Client', (one) => link('clients', one.id)],
           ['Publishes', (one) => `${about(one.in_rate)}/s`, 'right'],
           ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right'],
-        ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello --repeat 600 --repeat-delay 0.1') })}
+        ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello ') })}
       </section>
-      <section><h2>Lately</h2>${incidents(lately)}</section>
+      <section><h2>Lately</h2>${incidents(lately, 5)}</section>
     </div>
     ${asCommand(['primer', 'top'], url('/overview'))}`;
 }

@@ -21,14 +21,14 @@ function outlook({ full_in_ms, empty_in_ms, messages, leased }) {
 function List({ query }) {
   const { data, error } = useGet('/overview', { filter: query.filter });
   const create = ({ name, bind }) => request('post', '/queues', {}, { name, definition: { bind: bind ? [bind] : [] } });
-  const empty = query.filter ? 'No such queue.' : hint('There is no queue. Try:', "primer pub -t '$queue/jobs' -m hello");
+  const empty = query.filter ? 'No such queue.' : hint('No queue yet. Try:', "primer pub -t '$queue/jobs' -m hello");
   return html`
     <h1>Queues</h1>
     ${findings(frame().alarms.filter((one) => one.queue))}
     <div class="row">${filter('Name contains')}</div>
     ${table(data?.queues, [
-      ['Queue', (one) => [tank(one.fill), link('queues', one.name), one.is_paused && ' (paused)']],
-      ['Messages', (one) => count(one.messages), 'right'],
+      ['Queue', (one) => [link('queues', one.name), one.is_paused && ' (paused)']],
+      ['Messages', (one) => [count(one.messages), ' ', tank(one.fill)], 'right'],
       ['Oldest', (one) => span(one.oldest_ms), 'right'],
       ['In/s', (one) => about(one.in_rate), 'right wide'],
       ['Out/s', (one) => about(one.out_rate), 'right wide'],
@@ -66,6 +66,8 @@ function Queue({ query }) {
   const { data: queue, error } = useGet('/queues/{name}', { name });
   const row = useGet('/overview', { filter: name }).data?.queues.find((one) => one.name === name);
   if (!queue) return html`<h1>${name}</h1>${pending(error)}`;
+  const limit = ({ max }) => confirm(`Limit ${name} to ${plural(Number(max), 'message')}?`) &&
+    request('put', '/queues/{name}', { name }, { messages_max: Number(max) });
   const isHome = !queue.home || queue.home === frame().node;
   const pace = ({ consumers, pending, leased, waiting, by_key }) => {
     if (!consumers) return 'no consumer';
@@ -96,9 +98,12 @@ function Queue({ query }) {
       ['At consumers', (one) => (isHome ? count(one.leased) : '–'), 'right wide'],
       ['Delayed', (one) => count(one.waiting), 'right wide'],
     ], { empty: 'Nobody has consumed from this queue.' })}
+    ${row?.clients[0] && html`<p>Consumers at this node: ${row.clients.join(', ')}</p>`}
+    ${row?.at_limit[0] && html`<p>At their limit of unacknowledged messages: ${row.at_limit.join(', ')}</p>`}
     <h2>Messages</h2>
     ${may('operator') ? html`<${Messages} query=${query} />` : html`<p class="muted">Operators see the messages.</p>`}
     <details><summary>Definition</summary><pre>${JSON.stringify(queue.definition, null, 2)}</pre></details>
+    ${may('administrator') && form('Change', limit, field('Maximum messages', 'max', { type: 'number', min: 1 }))}
     ${asCommand(['primer', 'queue', 'browse', '--', name], url('/queues/{name}/messages', { name }))}`;
 }
 
@@ -110,7 +115,9 @@ function Messages({ query: { name, from, topic } }) {
     pick(page.data.find(({ position }) => position === one.position) ?? one);
   };
   const death = (dead) => dead && `${dead.reason} after ${plural(dead.deliveries, 'delivery', 'deliveries')}`;
-  const facts = ({ payload, text, topic, bytes, ...rest }) => Object.entries(rest);
+  const readable = ([key, value]) => (key.endsWith('_unix_ms') ? [key.split('_')[0], clock(value)] : [key, value]);
+  const facts = ({ payload, text, topic, bytes, headers = [], dead, ...rest }) =>
+    [...Object.entries({ ...rest, ...dead }).map(readable), ...headers];
   return html`
     ${form('Filter', (values) => go({ ...values, from: '' }), field('Topic filter', 'topic', { defaultValue: topic }))}
     <div class="row">${switches('from', { '': 'Oldest first', newest: 'Newest first' })}</div>
@@ -125,6 +132,6 @@ function Messages({ query: { name, from, topic } }) {
     ${picked && html`
       <${Dialog} title=${picked.topic} close=${() => pick(null)}>
         <${Payload} data=${fromBase64(picked.payload)} size=${picked.bytes} />
-        ${table(facts(picked), [['Field', ([key]) => key, 'tight'], ['Value', ([, one]) => code(JSON.stringify(one))]])}
+        ${table(facts(picked), [['Field', ([key]) => key], ['Value', ([, one]) => code(one)]])}
       <//>`}`;
 }

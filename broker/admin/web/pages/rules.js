@@ -32,14 +32,15 @@ function List() {
       ['Calls', (one) => count(one.stats.calls), 'right'],
       ['Outputs', (one) => count(one.stats.outputs), 'right'],
       ['Failed', (one) => count(sum(Object.values(one.stats.failures))), 'right'],
-    ], { error, empty: hint('No rule is active. A rule filters, changes or routes messages:', 'primer rules apply FILE') })}
+    ], { error, empty: hint('No rule is active. Rules filter, change and route:', 'primer rules apply FILE') })}
     ${may('operator') && html`
       <h2>Scripts</h2>
       ${table(scripts, [
         ['Script', (one) => [link('rules', one.name), one.error && trouble('fault', one.error.split('\n')[0])]],
         ['Active version', (one) => one.active ?? 'none', 'right'],
       ])}`}
-    ${may('administrator') && form('Write', go, field('New script', 'name', { required: true, placeholder: 'heat.rhai' }))}
+    ${may('administrator') &&
+      form('Write', go, field('New script', 'name', { required: true, placeholder: 'heat.rhai' }))}
     ${asCommand(['primer', 'rules', 'ls'], url('/rules'))}`;
 }
 
@@ -51,7 +52,8 @@ function sampled() {
   return [...new Map(whole.map((one) => [one.at_ms + one.topic, one])).values()]
     .sort((a, b) => a.at_ms - b.at_ms)
     .slice(-500)
-    .map(({ topic, text, qos, client, at_ms }) => ({ topic, payload: text, qos, client, time: unix_ms - uptime_ms + at_ms }));
+    .map(({ topic, text, qos, client, at_ms }) =>
+      ({ topic, payload: text, qos, client, time: unix_ms - uptime_ms + at_ms }));
 }
 
 /** Returns the faults of a text, shortly after the last key. */
@@ -93,26 +95,30 @@ function Script({ name }) {
     const work = () => request('post', '/scripts/{name}/rollback', { name }, { version });
     return action('administrator', 'Activate', work, `Make version ${version} of ${name} the active version?`);
   };
+  const hasFile = script?.versions.some(({ from }) => from === 'file');
+  const ofFile = hasFile ? ' Changes here override its file, also after a restart, until the file changes.' : '';
   const lines = [...faults.matchAll(/^\S+?:(\d+):/gm)].map((match) => Number(match[1]));
   return html`
     <h1>${name}</h1>
     <p class="muted">${script?.active ? `version ${script.active} is active` : 'not active'}${draft && ' · edited'}</p>
+    <small>${ofFile}</small>
     <${Editor} text=${text} faults=${lines} change=${change} isReadOnly=${!may('administrator')} />
     ${faults && html`<pre role="alert" class="fault">✕ ${faults}</pre>`}
     <div class="row">
       ${action('administrator', 'Dry run', dryRun)}
       ${action('administrator', 'Apply', apply)}
       ${draft !== null && action('administrator', 'Discard the edits', () => change(null), 'Discard the edits?')}
-      ${script?.active && action('administrator', 'Remove', remove, `End all rules of ${name}?`)}
+      ${script?.active && action('administrator', 'Remove', remove, `End all rules of ${name}?${ofFile}`)}
     </div>
-    ${trial?.text === text && [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')]}
+    ${trial?.text === text &&
+      [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')]}
     <h2>Versions</h2>
     ${table([...(script?.versions ?? [])].reverse(), [
       ['Version', (one) => one.version],
       ['Made', (one) => `${clock(one.time)}, ${one.from}`],
       ['', (one) => (one.version === script?.active ? 'active' : rollBack(one)), 'right'],
     ])}
-    ${asCommand(['primer', 'rules', 'test', name, '--last', '500'], url('/scripts/{name}', { name }))}`;
+    ${asCommand(['primer', 'rules', 'test', 'FILE', '--last', '500'], url('/scripts/{name}', { name }))}`;
 }
 
 const shown = ({ payload }) => payload.hex ?? payload;
@@ -127,7 +133,7 @@ const steps = (calls) => calls.flatMap((call) => [
 
 /** @param {import('../live.js').Schemas['RuleDifference']} rule */
 function difference({ id, messages, differing, outcomes, cases }) {
-  if (!messages) return html`<h2>${id}</h2>${trouble('warning', 'No matching message has passed yet. Check the filter.')}`;
+  if (!messages) return html`<h2>${id}</h2>${trouble('warning', 'No message has matched its filter yet.')}`;
   const sentence = ({ name, before, after }) => {
     if (before === after) return `as many ${name}`;
     return html`<strong>${count(Math.abs(after - before))} ${after > before ? 'more' : 'fewer'} ${name}</strong>`;

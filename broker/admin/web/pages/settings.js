@@ -35,7 +35,7 @@ function Bans() {
     <h2>Bans</h2>
     ${table(useGet('/banned', { limit: 1000 }).data?.data, [
       ['Who', (one) => html`${one.who}<small>${one.as} · by ${one.by} ${one.reason}</small>`],
-      ['Until', (one) => (one.until === 'infinity' ? 'lifted' : clock(one.until))],
+      ['Until', (one) => (one.until === 'infinity' ? 'no end' : clock(one.until))],
       ['', lift, 'right'],
     ], { key: (one) => one.as + one.who })}
     ${may(ADMIN) && form('Ban', ban, fields)}`;
@@ -49,7 +49,8 @@ function Users() {
 }
 
 function Keys() {
-  const remove = ({ name }) => action(ADMIN, 'Delete', () => request('delete', '/keys/{name}', { name }), `Delete ${name}?`);
+  const remove = ({ name }) =>
+    action(ADMIN, 'Delete', () => request('delete', '/keys/{name}', { name }), `Delete ${name}?`);
   async function create(values) {
     const { name, secret } = await request('post', '/keys', {}, values);
     return `Shown only now: \`${name}:${secret}\`${frame().store ? '' : ' The key ends with the broker: no --data.'}`;
@@ -82,5 +83,5 @@ export function Settings({ query }) {
     </p>
     ${form(`Sign out (${state.me?.username}, ${state.me?.role})`, () => request('post', '/logout').then(connect))}
     <div class="columns">${parts.map((part) => html`<section><${part} query=${query} /></section>`)}</div>
-    ${asCommand(['primer', 'config', 'explain'], url('/config'))}`;
+    ${asCommand(['primer', 'config', 'explain', '-c', 'FILE'], url('/config'))}`;
 }

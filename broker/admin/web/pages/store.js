@@ -20,6 +20,9 @@ function shares(frames) {
   return [...all.values()].filter(({ rate }) => rate > 0).sort((a, b) => b.rate - a.rate).slice(0, 20);
 }
 
+const isWorthGathering = ({ gather_ms, commits, gathered_bytes, written_bytes }) =>
+  gather_ms < 1_000 && commits > 20 && gathered_bytes < 0.8 * written_bytes;
+
 export function Store() {
   const [{ store: now, alarms, uptime_ms }, frames] = [frame(), past()];
   const store = useGet('/store', {}, Boolean(now)).data;
@@ -33,7 +36,7 @@ export function Store() {
     <h1>${bytes(now.written_today_bytes)} written today${budget}</h1>
     ${findings(alarms.filter(({ name }) => name === 'store' || name === 'disk'), false)}
     ${budget && rate * 86_400 > now.daily_budget_bytes &&
-      html`<p class="warning">▲ At this pace, a day's budget lasts ${span((1e3 * now.daily_budget_bytes) / rate)}.</p>`}
+      html`<p class="warning">▲ At this pace, the budget lasts ${span((1e3 * now.daily_budget_bytes) / rate)}.</p>`}
     ${figures([
       ['Writing', `${bytes(rate)}/s`, `${bytes(rate * 86_400)} a day`],
       ['Commits', `${about(now.commit_rate)}/s`, store && `99 % within ${about(store.commit_p99_us / 1e3)} ms`],
@@ -41,9 +44,10 @@ export function Store() {
       ['Files', bytes(now.file_bytes), `of ${bytes(now.limit_bytes)}`],
       ...(store?.flash_wear_percent ? [['Life of the eMMC', `${store.flash_wear_percent} %`, 'used, at most']] : []),
     ])}
-    ${store && store.gather_ms < 1_000 && store.commits > 20 && store.gathered_bytes < 0.8 * store.written_bytes && html`
+    ${store && isWorthGathering(store) && html`
       <p>
-        ${code('gather = "1s"')} would have written about ${bytes(store.gathered_bytes)} of ${bytes(store.written_bytes)}.
+        ${code('gather = "1s"')} would have
+        written about ${bytes(store.gathered_bytes)} of ${bytes(store.written_bytes)}.
         <small>Publishers would then wait up to a second for each acknowledgement.</small>
       </p>`}
     <h2>For whose messages</h2>
@@ -54,5 +58,5 @@ export function Store() {
       ['Share', (one) => `${count((100 * one.rate) / rate)} %`, 'right'],
       ['A day', (one) => bytes(one.rate * 86_400), 'right'],
     ], { empty: 'No message has gone to the disk.' })}
-    ${asCommand(['primer', 'top', '--once', '--json'], url('/store'))}`;
+    ${asCommand(['primer', 'top', 'store'], url('/store'))}`;
 }

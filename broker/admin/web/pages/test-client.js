@@ -59,8 +59,8 @@ export function TestClient() {
     <p>${action('operator', 'Disconnect', () => client.close())}</p>
     ${form('Subscribe', subscribe, field('Filter', 'filter', { required: true, placeholder: 'plant/#' }), qos())}
     <div class="row">${[...filters].map((one) => action('operator', `Leave ${one}`, unsubscribe(one)))}</div>
-    ${form('Publish', publish, field('Topic', 'topic', { required: true, pattern: '[^#+]+' }), field('Payload', 'payload'),
-      qos(), choice('Retain', 'retain', ['no', 'yes']))}`;
+    ${form('Publish', publish, field('Topic', 'topic', { required: true, pattern: '[^#+]+' }),
+      field('Payload', 'payload'), qos(), choice('Retain', 'retain', ['no', 'yes']))}`;
   return html`
     <h1>Test client</h1>
     ${problem(ending)}

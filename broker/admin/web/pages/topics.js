@@ -3,7 +3,9 @@
 import { request, url, useGet } from '../api.js';
 import { bytes, fromBase64, preview, span } from '../format.js';
 import { frame, may } from '../live.js';
-import { Payload, action, asCommand, code, filter, here, hint, href, html, link, pending, table, trouble } from '../ui.js';
+import {
+  Payload, action, asCommand, code, filter, here, hint, href, html, link, pending, table, trouble,
+} from '../ui.js';
 
 /** Topics of commands. A device carries out a retained command again at each connect. */
 const COMMAND = /(^|\/)(cmnd|cmd|command|set)(\/|$)/;
@@ -29,7 +31,9 @@ function Message({ topic }) {
   const { data, error } = useGet('/mqtt/retainer/message/{topic}', { topic });
   return html`
     <h1>${topic}</h1>
-    ${data ? html`${origin(data)}<${Payload} data=${fromBase64(data.payload)} /><p>${remove(data)}</p>` : pending(error)}`;
+    ${data
+      ? html`${origin(data)}<${Payload} data=${fromBase64(data.payload)} /><p>${remove(data)}</p>`
+      : pending(error)}`;
 }
 
 function Tree({ prefix = '', from, part }) {
@@ -38,7 +42,7 @@ function Tree({ prefix = '', from, part }) {
   const levels = prefix.split('/').slice(0, -1);
   const path = levels.map((name, at) => [' ', level(`${levels.slice(0, at + 1).join('/')}/`, `${name}/`)]);
   const hasLevels = tree?.prefixes.some((one) => one !== '$SYS/');
-  const none = part || prefix ? 'None.' : hint('No client has retained a message. Try:', 'primer pub -r -t demo/lamp -m on');
+  const none = part || prefix ? 'None.' : hint('Nothing is retained. Try:', 'primer pub -r -t demo/lamp -m on');
   return html`
     <h1>Retained messages</h1>
     <div class="row">${filter('Topic contains')}</div>
@@ -50,7 +54,8 @@ function Tree({ prefix = '', from, part }) {
     ], { empty: hasLevels ? null : none, key: (one) => one.topic })}
     ${tree?.next && html`<p><a href=${here({ from: tree.next })}>Next page →</a></p>`}
     ${found?.meta.hasnext && html`<p class="muted">These are the first 100.</p>`}
-    ${asCommand(['primer', 'sub', '-v', '--retained-only', '-t', `${prefix}#`], url('/mqtt/retainer/tree', { prefix }))}`;
+    ${asCommand(['primer', 'sub', '-v', '--retained-only', '-t', `${prefix}#`],
+      part ? url('/mqtt/retainer/messages', { like_topic: part }) : url('/mqtt/retainer/tree', { prefix }))}`;
 }
 
 export function Topics({ query }) {

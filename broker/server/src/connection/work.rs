@@ -94,7 +94,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let parsed = self.parse(bytes.get(used..).unwrap_or_default(), &mut steps, &mut tally, batch.now_ms);
             if hub.watch.is_on() {
                 let read = (bytes.get(used..used + parsed.used).unwrap_or_default(), &self.rules);
-                hub.watch.read(batch.now_ms, &self.identity.client_id, read, &steps);
+                if let Some((at, answer)) = hub.watch.read(batch.now_ms, &self.identity.client_id, read, &steps)
+                    && let timer = &mut self.session.lock().ack_timer
+                    && !timer.as_deref().is_some_and(AckTimer::has_sample)
+                {
+                    *timer = AckTimer::of(&steps, at, self.acks.len(), Some(answer));
+                }
             }
             used += parsed.used;
             let mut result = self.carry_out(&mut batch, &steps);

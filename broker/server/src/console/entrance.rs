@@ -14,6 +14,7 @@ use crate::{
     front::{
         Front,
         listener::{self, Listener, Origin},
+        login_throttle::LoginAttempt,
     },
     options::{Bind, ListenerOptions, TlsOptions, WebSocketOptions},
     sys::events,
@@ -86,14 +87,7 @@ impl WebEntrance {
             };
             authenticator.authenticate(&attempt) == Ok(Standing::Proven)
         };
-        self.throttled(actor, password, check).await
-    }
-
-    /// Runs the check of a secret within the broker's limits on guesses. The caller limits the time.
-    pub async fn throttled(&self, actor: &Actor, secret: &str, check: impl FnOnce() -> bool + Send + 'static) -> bool {
-        let hub = &self.front.hub;
-        let [user, password] = [&*actor.name, secret].map(|text| hub.hasher.hash_one(text.as_bytes()));
-        let turn = self.front.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), Guess { user, password }).await;
+        let turn = self.turn(actor, password).await;
         let permit = turn.core().await;
         let is_right = tokio::task::spawn_blocking(move || {
             let _permit = permit;
@@ -101,13 +95,13 @@ impl WebEntrance {
         })
         .await
         .unwrap_or(false);
-        if is_right {
-            turn.was_right();
-        } else {
-            turn.was_wrong();
-            events::turned_away(hub, actor.peer, true, &"wrong name or password over HTTP");
-        }
+        self.end_turn(turn, actor, is_right);
         is_right
+    }
+
+    /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.
+    pub async fn throttle(&self, actor: &Actor, secret: &str, is_right: bool) {
+        self.end_turn(self.turn(actor, secret).await, actor, is_right);
     }
 
     /// Returns true if a user still exists.
@@ -118,5 +112,19 @@ impl WebEntrance {
             allow_anonymous: Some(false),
             ..actor.identity()
         })
+    }
+
+    async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {
+        let hub = &self.front.hub;
+        let [user, password] = [&*actor.name, secret].map(|text| hub.hasher.hash_one(text.as_bytes()));
+        self.front.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), Guess { user, password }).await
+    }
+
+    fn end_turn(&self, turn: LoginAttempt<'_>, actor: &Actor, is_right: bool) {
+        if is_right {
+            return turn.was_right();
+        }
+        turn.was_wrong();
+        events::turned_away(&self.front.hub, actor.peer, true, &"wrong name or password over HTTP");
     }
 }

@@ -218,7 +218,7 @@ impl Console {
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());
-            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some() {
+            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some() && !session.lock().ended {
                 stored_subscription::set(hub, &session, whole, None);
                 return Err(refused(&"has too many levels"));
             }

@@ -6,7 +6,14 @@
 //! A check takes CPU time. Passwords that were correct before do not wait for other passwords. Of the others, the
 //! newest attempt is checked first, so that a flood of guesses does not lock out any client.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -29,6 +36,7 @@ pub(crate) struct LoginThrottle {
     known: Arc<NewestFirst>,
     unknown: Arc<NewestFirst>,
     guesses: Mutex<Guesses>,
+    told_at_s: AtomicU64,
     /// Semaphore of each lane that has waiting attempts.
     gates: Mutex<HashMap<Lane, Arc<Semaphore>>>,
 }
@@ -48,14 +56,20 @@ pub(crate) struct LoginAttempt<'h> {
 impl Default for LoginThrottle {
     fn default() -> Self {
         let checks = || NewestFirst::new(PASSWORD_CHECKS_MAX);
-        Self { known: checks(), unknown: checks(), guesses: Mutex::default(), gates: Mutex::default() }
+        Self {
+            known: checks(),
+            unknown: checks(),
+            guesses: Mutex::default(),
+            gates: Mutex::default(),
+            told_at_s: u64::MAX.into(),
+        }
     }
 }
 
 impl LoginThrottle {
     /// Waits until the password may be checked. The caller limits the time.
     pub(crate) async fn wait<'h>(&'h self, clock: &'h Clock, ip: IpAddr, guess: Guess) -> LoginAttempt<'h> {
-        let lane = self.guesses.lock().lane(ip, guess);
+        let lane = self.guesses.lock().begin(ip, guess, clock.now_ms());
         // Created before the first wait, so that a cancelled attempt removes its gate when it is dropped.
         let mut turn = LoginAttempt { throttle: self, clock, lane, ip, guess, permit: None };
         if lane.is_known() && !self.guesses.lock().is_slowed(lane, clock.now_ms()) {
@@ -77,7 +91,10 @@ impl LoginThrottle {
                 guesses.wait_ms(lane, now_ms)
             };
             if wait_ms > 0 {
-                tracing::info!("Client connection from {ip} waits {wait_ms} ms: wrong passwords before");
+                // An attempt that is given up passes the same wait on to the next attempt, so the lines need a limit.
+                if self.told_at_s.swap(clock.now_ms() / 1_000, Relaxed) != clock.now_ms() / 1_000 {
+                    tracing::info!("Client connection from {ip} waits {wait_ms} ms: wrong passwords before");
+                }
                 sleep(Duration::from_millis(wait_ms)).await;
             }
             return turn;
@@ -94,7 +111,7 @@ impl LoginAttempt<'_> {
 
     /// Records a correct password.
     pub(crate) fn was_right(self) {
-        self.throttle.guesses.lock().succeeded(self.guess, self.clock.now_ms());
+        self.throttle.guesses.lock().succeeded(self.ip, self.guess, self.clock.now_ms());
     }
 
     /// Records a wrong password.

@@ -7,7 +7,7 @@ use primer_core::readable::span;
 use serde_json::Map;
 
 use super::{
-    incidents::{Entry, TAKEN_OVER},
+    incidents::{CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
     model::{
         Finding, Kind, QueueRow,
         Severity::{Fault, Warning},
@@ -124,9 +124,14 @@ fn of_queue(queue: &QueueRow) -> Option<Finding> {
     };
     let (severity, kind, state) = match queue.full_in_ms {
         Some(0) => (Fault, "queue_full", "is full".to_owned()),
-        Some(left_ms @ ..FULL_SOON_MS) if messages > leased => {
-            (Warning, "queue_fills", format!("is full in {}", span(left_ms)))
-        }
+        Some(left_ms @ ..FULL_SOON_MS) if messages > leased => (
+            Warning,
+            "queue_fills",
+            format!(
+                "is full in {}",
+                span(if left_ms > 120_000 { (left_ms + 30_000) / 60_000 * 60_000 } else { left_ms })
+            ),
+        ),
         _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {
             (Warning, "queue_stalls", "stalls".to_owned())
         }
@@ -151,10 +156,21 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
         );
         Finding {
             client: clients.first().map(|one| (*one).to_owned()),
-            ..Finding::new(severity, reason, text, "see `primer why CLIENT`")
+            ..Finding::new(severity, reason, text, remedy(reason))
         }
     };
     reasons.into_iter().map(alarm).collect()
+}
+
+fn remedy(reason: &str) -> &'static str {
+    match reason {
+        "slow_consumer" => "the client or its network is too slow: subscribe to less, or use QoS 1",
+        "queue_overflow" => "the session is full: let the client fetch its messages, or raise --max-queued-messages",
+        "queue_full" => "add consumers, or raise the limit of the queue",
+        MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the line of the ACL file",
+        CONNECT_REFUSED => "`primer why CLIENT` names the user and the address",
+        _ => "see `primer why CLIENT`",
+    }
 }
 
 /// Returns an alarm if the recent incidents of one client identifier point to two devices.

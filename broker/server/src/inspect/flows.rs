@@ -13,10 +13,7 @@ use super::{
     model::{Flow, Incident, Kind, Loss, Passed, cut},
     watch::Sample,
 };
-use crate::{
-    hub::Hub,
-    limits::{LOOKS_MAX, SAMPLE_WINDOW_MS},
-};
+use crate::{hub::Hub, limits::LOOKS_MAX};
 
 /// Maximum number of names in a column of a flow.
 const NAMES_MAX: usize = 8;
@@ -29,6 +26,9 @@ struct Way {
     subscribers: BTreeSet<String>,
     is_stored: bool,
 }
+
+/// Time over which losses are averaged. A full session loses messages in batches, with pauses between.
+const LOSS_WINDOW_MS: u64 = 15_000;
 
 /// Maximum number of samples in a flow.
 const SAMPLES_MAX: usize = 3;
@@ -48,7 +48,7 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let (samples, window_ms) = hub.watch.samples(now_ms);
     let is_loss =
         |one: &Incident| one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE].contains(&&*one.reason);
-    let losses = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + SAMPLE_WINDOW_MS && is_loss(&one.incident));
+    let losses = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + LOSS_WINDOW_MS && is_loss(&one.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
         losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
     let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();
@@ -94,7 +94,7 @@ fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
         let new =
             || Loss { client: one.client.clone(), reason: one.reason.clone(), severity: one.severity(), rate: 0.0 };
         all.entry((one.kind, &one.reason)).or_insert_with(new).rate +=
-            one.count as f64 * 1_000.0 / SAMPLE_WINDOW_MS as f64;
+            one.count as f64 * 1_000.0 / LOSS_WINDOW_MS as f64;
     }
     all.into_values().collect()
 }
@@ -103,8 +103,11 @@ fn passed(sample: &&Sample) -> Passed {
     let Sample { at_ms, retain, bytes, .. } = **sample;
     let text = String::from_utf8_lossy(&sample.head)
         .replace(|letter: char| letter.is_control() && !letter.is_whitespace(), ".");
+    let answer = sample.answer.as_ref().and_then(|answer| answer.get());
     Passed {
         at_ms,
+        ack_us: answer.map(|(took, _)| took.as_micros() as u64),
+        refusal: answer.and_then(|(_, reason)| Some((*reason)?.name().to_owned())),
         client: sample.client.clone(),
         topic: sample.topic.clone(),
         qos: sample.qos as u8,
@@ -193,7 +196,7 @@ fn kind(name: &str) -> String {
 }
 
 /// Joins names of the same kind.
-fn joined(names: &BTreeSet<String>) -> Vec<String> {
+pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
     let mut kinds: BTreeMap<String, (&str, usize)> = BTreeMap::new();
     names.iter().for_each(|name| kinds.entry(kind(name)).or_insert((name, 0)).1 += 1);
     let more = (kinds.len() > NAMES_MAX).then(|| "...".to_owned());

@@ -129,6 +129,10 @@ pub struct Passed {
     pub bytes: u64,
     /// Beginning of the payload; missing without the right to see payloads.
     pub text: Option<String>,
+    /// Time until the acknowledgement in microseconds. A connection measures one publish at a time.
+    pub ack_us: Option<u64>,
+    /// Reason, if the measured acknowledgement was a refusal.
+    pub refusal: Option<String>,
 }
 
 /// Listener.
@@ -172,6 +176,10 @@ pub struct QueueRow {
     pub is_paused: bool,
     /// Share of the high watermark in use, from 0 to 1.
     pub fill: f64,
+    /// Consuming clients at the node. Similar identifiers are joined.
+    pub clients: Vec<String>,
+    /// Consuming clients that have reached their limit of unacknowledged messages.
+    pub at_limit: Vec<String>,
     /// Time until the queue is empty at the present rates.
     pub empty_in_ms: Option<u64>,
 }

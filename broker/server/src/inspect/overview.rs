@@ -1,7 +1,7 @@
 //! Overview of a broker: rates from two walks over sessions and queues, computed once for all viewers.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,6 +11,7 @@ use primer::{
     info::QueueInfo,
     journal::Figures,
 };
+use primer_core::address::FilterAddress;
 use tokio::{sync::Mutex, task::yield_now, time::sleep};
 
 use super::{
@@ -39,6 +40,7 @@ pub(crate) struct Observer(Arc<Mutex<Option<Walk>>>);
 struct Walk {
     at_ms: u64,
     next_ms: u64,
+    took: Duration,
     publishes: [u64; 2],
     sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
     /// Two earlier states of the queues, older first.
@@ -99,7 +101,7 @@ impl Walk {
             dropped: hub.plane.drops.total(),
             ..Overview::default()
         };
-        let mut idle = Duration::ZERO;
+        let (mut idle, mut consumers) = (Duration::ZERO, Consumers::new());
         for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
             for session in sessions {
                 let (row, traffic) = client_row(
@@ -110,6 +112,7 @@ impl Walk {
                 );
                 walk.sessions.insert(session.key, traffic);
                 all.clients.push(row);
+                note_consumer(&mut consumers, session);
             }
             idle += let_others_run().await;
         }
@@ -119,7 +122,9 @@ impl Walk {
                 let known =
                     [older, newer].into_iter().find_map(|one| Some((one.queues.get(&info.name)?, at_ms - one.at_ms)));
                 let (then, ago_ms) = known.unwrap_or((&info, 1));
-                all.queues.push(queue_row(hub, &info, then, ago_ms as f64 / 1_000.0));
+                let [clients, at_limit] =
+                    consumers.remove(&*info.name).unwrap_or_default().map(|names| flows::joined(&names));
+                all.queues.push(QueueRow { clients, at_limit, ..queue_row(hub, &info, then, ago_ms as f64 / 1_000.0) });
                 now.queues.insert(Arc::clone(&info.name), info);
             }
             idle += let_others_run().await;
@@ -132,8 +137,25 @@ impl Walk {
         all.flows = flows::all(hub).await;
         all.alarms = alarms::all(hub, &all.queues).await;
         all.flow_count = all.flows.len() as u64;
-        let pause = (begun.elapsed().saturating_sub(idle) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        walk.took = begun.elapsed().saturating_sub(idle);
+        // A single walk can be slow because the system has interrupted the thread.
+        let pause = (walk.took.min(before.took) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
+    }
+}
+
+/// Consuming clients by queue: all, and those without credit.
+type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
+
+fn note_consumer(all: &mut Consumers, session: &SharedSession) {
+    let state = session.lock();
+    for whole in state.consuming.iter().filter(|_| state.connected.is_some()).flat_map(|consuming| consuming.filters())
+    {
+        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole) {
+            let ([clients, at_limit], id) = (all.entry(name.to_owned()).or_default(), cut(&session.client_id));
+            clients.insert(id.to_owned());
+            at_limit.extend((state.machine.credit() == 0).then(|| id.to_owned()));
+        }
     }
 }
 
@@ -184,6 +206,8 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
         out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
         full_in_ms: limits.into_iter().filter_map(time_left).chain(is_over.then_some(0)).min(),
         is_paused: now.is_paused,
+        clients: Vec::new(),
+        at_limit: Vec::new(),
         fill: limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0),
         empty_in_ms: (1..before.messages)
             .contains(&now.messages)
@@ -206,7 +230,7 @@ fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreR
 }
 
 impl Overview {
-    /// Returns the overview with the first rows whose names contain `filter`.
+    /// Returns the overview with the first rows whose names contain `filter`, in any case.
     #[must_use]
     pub fn page(&self, sort: Sort, filter: &str, limit: usize) -> Self {
         let figure = |row: &ClientRow| match sort {
@@ -217,12 +241,11 @@ impl Overview {
             Sort::Drops => row.drop_rate,
             Sort::Name => 0.0,
         };
-        let clients = self.clients.iter().filter(|row| row.id.contains(filter));
-        let flows = self
-            .flows
-            .iter()
-            .filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(|name| name.contains(filter)));
-        let queues = self.queues.iter().filter(|row| row.name.contains(filter));
+        let filter = filter.to_lowercase();
+        let is_wanted = |name: &String| filter.is_empty() || name.to_lowercase().contains(&filter);
+        let clients = self.clients.iter().filter(|row| is_wanted(&row.id));
+        let flows = self.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(is_wanted));
+        let queues = self.queues.iter().filter(|row| is_wanted(&row.name));
         Self {
             clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
             flows: flows.take(limit).cloned().collect(),

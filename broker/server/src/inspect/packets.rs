@@ -78,7 +78,12 @@ fn of_publish(publish: &Publish<'_>) -> String {
 pub(super) fn payload(topic: &str, payload: &[u8]) -> String {
     let (len, head) = (payload.len(), payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload));
     match std::str::from_utf8(head) {
-        _ if len == 0 || topic.starts_with(primer_core::address::CONTROL) => format!("{len} bytes"),
+        _ if len == 0
+            || payload.starts_with(br#"{"responses":"#)
+            || topic.starts_with(primer_core::address::CONTROL) =>
+        {
+            format!("{len} bytes")
+        }
         Err(error) if error.error_len().is_some() || len == head.len() => {
             format!("{len} bytes: {:02x?}", head.get(..32).unwrap_or(head))
         }

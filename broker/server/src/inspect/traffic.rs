@@ -1,7 +1,12 @@
 //! Counters of one session, which change under the session's lock.
 
-use std::{cell::Cell, time::Instant};
+use std::{
+    cell::Cell,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
 
+use primer::drops::Reason;
 use primer_mqtt::{
     codec::packet::QoS,
     session::{Step, Terms},
@@ -77,6 +82,9 @@ impl Visit {
     }
 }
 
+/// Time until the acknowledgement of a sampled publish, and the reason of a refusal.
+pub(crate) type Answer = Arc<OnceLock<(Duration, Option<Reason>)>>;
+
 /// Measurement of the time from the read of a publish to the acknowledgement.
 #[derive(Debug)]
 pub(crate) struct AckTimer {
@@ -84,6 +92,9 @@ pub(crate) struct AckTimer {
     qos: QoS,
     /// Number of acknowledgements ahead.
     ahead: usize,
+    refusal: Option<Reason>,
+    /// Place for the result, if the publish is a sample.
+    answer: Option<Answer>,
 }
 
 impl AckTimer {
@@ -93,12 +104,24 @@ impl AckTimer {
         if CALLS.replace((CALLS.get() + 1) % 64) != 0 {
             return None;
         }
-        steps.iter().find_map(|step| match step {
-            Step::Publish { incoming, token: Some(_) } => {
-                Some(Box::new(Self { begun: Instant::now(), qos: incoming.qos, ahead }))
-            }
-            _ => None,
-        })
+        Self::of(steps, steps.iter().position(|step| acknowledged(step).is_some())?, ahead, None)
+    }
+
+    /// Begins a measurement for the step `at`. `ahead` counts the open acknowledgements before all steps.
+    pub(crate) fn of(steps: &[Step<'_>], at: usize, ahead: usize, answer: Option<Answer>) -> Option<Box<Self>> {
+        let (qos, ahead) = (acknowledged(steps.get(at)?)?, ahead + steps[..at].iter().filter_map(acknowledged).count());
+        Some(Box::new(Self { begun: Instant::now(), qos, ahead, refusal: None, answer }))
+    }
+
+    pub(crate) const fn has_sample(&self) -> bool {
+        self.answer.is_some()
+    }
+
+    /// Notes that the last of the written acknowledgements is a refusal.
+    pub(crate) const fn refuse(&mut self, written: usize, reason: Reason) {
+        if written == self.ahead + 1 {
+            self.refusal = Some(reason);
+        }
     }
 
     /// Counts written acknowledgements. Returns true at the end of the measurement.
@@ -108,7 +131,17 @@ impl AckTimer {
             return false;
         }
         counters.ack_times.lock()[usize::from(self.qos == QoS::ExactlyOnce)].add(self.begun.elapsed());
+        if let Some(answer) = &self.answer {
+            answer.get_or_init(|| (self.begun.elapsed(), self.refusal));
+        }
         true
+    }
+}
+
+const fn acknowledged(step: &Step<'_>) -> Option<QoS> {
+    match step {
+        Step::Publish { incoming, token: Some(_) } => Some(incoming.qos),
+        _ => None,
     }
 }
 

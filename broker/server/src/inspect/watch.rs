@@ -22,6 +22,7 @@ use super::{
     incidents::Event,
     model::{Kind, cut},
     packets,
+    traffic::Answer,
 };
 use crate::limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS};
 
@@ -49,6 +50,7 @@ pub(super) struct Sample {
     pub(super) weight: u64,
     /// Beginning of the payload.
     pub(super) head: Box<[u8]>,
+    pub(super) answer: Option<Answer>,
 }
 
 #[derive(Debug, Default)]
@@ -96,8 +98,16 @@ impl Watch {
     }
 
     /// Looks at the input of a client, as bytes and as the steps that the bytes have caused.
+    /// Returns the last sampled step with an acknowledgement, and the place for the answer.
     #[inline(never)]
-    pub(crate) fn read(&self, now_ms: u64, client: &str, (bytes, rules): (&[u8], &Rules), steps: &[Step<'_>]) {
+    pub(crate) fn read(
+        &self,
+        now_ms: u64,
+        client: &str,
+        (bytes, rules): (&[u8], &Rules),
+        steps: &[Step<'_>],
+    ) -> Option<(usize, Answer)> {
+        let mut last = None;
         if self.is_tracing() {
             self.trace_publishes(now_ms, client, steps);
             self.trace(now_ms, client, bytes, rules);
@@ -110,13 +120,17 @@ impl Watch {
             // Other threads find the gap below 0 meanwhile. Their share of samples comes from this read.
             let (mut sampler, mut at) = (self.sampler.lock(), gap);
             loop {
-                let next = sampler.take(now_ms, client, &steps[(at % count) as usize]);
+                let index = (at % count) as usize;
+                let answer = matches!(steps[index], Step::Publish { token: Some(_), .. }).then(Answer::default);
+                let next = sampler.take(now_ms, client, &steps[index], answer.clone());
+                last = answer.map(|answer| (index, answer)).or(last);
                 at += next;
                 if self.gap.fetch_add(next, Relaxed) + next >= 0 {
                     break;
                 }
             }
         }
+        last
     }
 
     /// Adds packets to the traces of a client. The role in `rules` is that of the receiver.
@@ -230,7 +244,7 @@ impl Watch {
 
 impl Sampler {
     /// Takes a sample. Returns the distance to the next sample, which is random, so that no period of a device matches.
-    fn take(&mut self, now_ms: u64, client: &str, step: &Step<'_>) -> i64 {
+    fn take(&mut self, now_ms: u64, client: &str, step: &Step<'_>, answer: Option<Answer>) -> i64 {
         let weight = self.one_in.max(1);
         self.forget_old(now_ms);
         if let Step::Publish { incoming, .. } = step
@@ -245,6 +259,7 @@ impl Sampler {
                 retain: incoming.retain,
                 bytes: incoming.payload.len() as u64,
                 head: incoming.payload.get(..SHOWN_BYTES_MAX).unwrap_or(incoming.payload).into(),
+                answer,
                 weight,
             }));
         }

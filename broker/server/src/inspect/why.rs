@@ -157,7 +157,13 @@ impl Inquiry<'_> {
 
     fn no_session(&mut self) -> Option<()> {
         if let Some(last) = self.last_contact() {
-            let advice = "connect the client; only a persistent session keeps messages while its client is away";
+            let advice = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
+                Some(Incident { user, from: Some(from), .. }) => {
+                    &format!("the attempt came from {}, as {}", from.ip(), user.as_deref().unwrap_or("no user"))
+                }
+                Some(_) => "",
+                None => "connect the client; only a persistent session keeps messages while its client is away",
+            };
             return self.add(Fault, "connection", format!("is not connected{last}"), advice);
         }
         let all = self.hub.registry.all();

@@ -463,6 +463,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
         match outcome {
             Outcome::Committed(proof) => state.machine.acknowledge(proof, &mut state.outbox),
             Outcome::Refused { token, why } => {
+                state.ack_timer.iter_mut().for_each(|timer| timer.refuse(before - acks.len(), reason_of(why)));
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }

@@ -65,7 +65,10 @@ pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
         Some((reason, _)) => reason.name(),
     };
     hub.counters.disconnects.add(reason);
-    hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
+    // Nobody asks for a client without a name that has said goodbye, as each command does.
+    if reason != "normal" || !client_id.starts_with("auto-") {
+        hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
+    }
     let event = json!({
         "clientid": &**client_id,
         "username": username.as_deref(),

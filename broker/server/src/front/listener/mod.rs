@@ -6,12 +6,7 @@ mod late;
 mod origin;
 mod proxy;
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite},
@@ -41,7 +36,7 @@ const DAY_S: u64 = 24 * 3600;
 
 /// Accepts connections until the broker stops.
 pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<Listener>) {
-    listener.is_open.store(true, Ordering::Relaxed);
+    listener.place.get_or_init(|| listening.place());
     let hub = &front.hub;
     while !hub.is_stopping() {
         let accepted = tokio::select! {

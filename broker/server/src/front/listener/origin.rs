@@ -3,8 +3,8 @@
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -41,8 +41,8 @@ pub(crate) struct Listener {
     options: ListenerOptions,
     tls: Option<Tls>,
     connections: AtomicUsize,
-    /// False while the machine lacks the address.
-    pub(crate) is_open: AtomicBool,
+    /// Bound address or path; unset while the machine lacks the address.
+    pub(crate) place: OnceLock<String>,
 }
 
 impl Listener {
@@ -50,21 +50,21 @@ impl Listener {
     pub(crate) fn new(options: ListenerOptions) -> Result<Self, TlsError> {
         let alpn = if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
         let tls = options.tls.as_ref().map(|tls| Tls::load(tls, alpn)).transpose()?;
-        Ok(Self { options, tls, connections: AtomicUsize::new(0), is_open: AtomicBool::new(false) })
+        Ok(Self { options, tls, connections: AtomicUsize::new(0), place: OnceLock::new() })
     }
 
     /// Returns the listener for byte streams from the host program.
     pub(crate) fn of_the_program() -> Self {
         let options = ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into()));
-        Self { options, tls: None, connections: AtomicUsize::new(0), is_open: AtomicBool::new(false) }
+        Self { options, tls: None, connections: AtomicUsize::new(0), place: OnceLock::new() }
     }
 
     pub(crate) fn row(&self) -> ListenerRow {
         let ListenerOptions { name, bind, connections_max, .. } = &self.options;
         ListenerRow {
             name: name.clone(),
-            bind: bind.to_string(),
-            is_open: self.is_open.load(Ordering::Relaxed),
+            bind: self.place.get().cloned().unwrap_or_else(|| bind.to_string()),
+            is_open: self.place.get().is_some(),
             connections: self.connections.load(Ordering::Relaxed) as u64,
             connections_max: *connections_max as u64,
             certificate_ends_unix_s: self.tls().map(Tls::expires_at_s),
