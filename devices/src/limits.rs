@@ -59,10 +59,10 @@ pub const WAIT_MS_MAX: u64 = 8_000;
 /// Milliseconds without a failure after which the failures of an address are deleted.
 pub const QUIET_MS: u64 = 10 * 60 * 1_000;
 
-/// Maximum number of lanes with failures, about 8 MiB. The lane with the oldest failure is evicted.
+/// Maximum number of lanes with failures, about 16 MiB. The lane with the oldest failure is evicted.
 pub const LANES_MAX: usize = 65_536;
 
-/// Maximum number of remembered logins, one per user name and password, about 8 MiB. The oldest login is evicted.
+/// Maximum number of remembered logins, one per user name and password, about 16 MiB. The oldest login is evicted.
 pub const USERS_MAX: usize = 65_536;
 
 /// Changes of the password for one user after which an address counts as guessing.

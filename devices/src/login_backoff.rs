@@ -73,11 +73,11 @@ impl Lane {
     }
 }
 
-/// Failure count of a lane, with the time of the last change.
+/// Number of failures, or of changes of the password, with the time of the last change.
 #[derive(Debug, Clone, Copy)]
 struct Known {
     failures: u32,
-    /// Bits of the last password.
+    /// Bits of the last password, in the table of changes.
     password: u16,
     last_ms: u64,
 }

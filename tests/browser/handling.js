@@ -65,10 +65,19 @@ play({
     await tab.shows(/None in the last minute/);
     await tab.press('Pause');
   },
-  async 'a dead letter goes back, and is purged'() {
+  async 'a form keeps its text when the list above arrives'() {
+    let release;
+    const typed = new Promise((resolve) => (release = resolve));
+    await tab.page.route(/\/overview/, (route) => typed.then(() => route.continue()));
     await tab.go('queues');
-    await tab.submit({ Name: 'jobs/a' });
+    await tab.page.getByLabel('Name', { exact: true }).fill('jobs/a');
+    release();
+    await tab.shows(/No queue yet/);
+    await tab.page.keyboard.press('Enter');
     await tab.shows(/jobs\/a 0/);
+    await tab.page.unrouteAll({ behavior: 'wait' });
+  },
+  async 'a dead letter goes back, and is purged'() {
     const customHandleAcks = (_topic, _payload, _packet, answer) => answer(0x99);
     const worker = await broker.subscriber('worker', '$queue/jobs/a', 1, { customHandleAcks });
     await broker.run('pub -q 1 -t $queue/jobs/a -m {"id":12345678901234567890}');

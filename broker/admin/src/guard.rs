@@ -19,7 +19,7 @@ use crate::{
     app::{App, AppState},
     auth::caller::{Caller, Proof},
     error::ApiError,
-    limits::{ANSWER_TIME, HEAD_BYTES_MAX},
+    limits::{ANSWER_TIME, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIME},
     options::Role,
     peer::Peer,
 };
@@ -150,6 +150,11 @@ pub(crate) async fn route(
     if role == Role::Publisher {
         return Ok(next.run(request).await);
     }
+    let (head, unread) = request.into_parts();
+    let bytes = timeout(HEAD_TIME, body::to_bytes(unread, BODY_BYTES_MAX))
+        .await
+        .map_err(|_| ApiError::bad("the body did not arrive within 10 s"))?;
+    let request = Request::from_parts(head, bytes.map_err(|_| ApiError::too_large())?.into());
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     let change = tokio::spawn(async move {

@@ -62,6 +62,7 @@ impl Admin {
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
         let (app, mut tasks) = (Arc::new(App::new(console, entrance, address, policy)), JoinSet::new());
         app.console.node().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
+        let _shared_with_a_later_cluster = app.console.node().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));
         let shared = Arc::clone(&app);
         tasks.spawn(async move {

@@ -18,7 +18,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 pub(crate) const LIVE_VIEWS_MAX: usize = 16;
 /// Size of the head of a request.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Time for the TLS handshake, and for each head.
+/// Time for the TLS handshake, for each head, and for the body of a change.
 pub(crate) const HEAD_TIME: Duration = Duration::from_secs(10);
 /// Size of a body, except for publishes, and of the messages in an answer.
 pub(crate) const BODY_BYTES_MAX: usize = 1 << 20;

@@ -15,8 +15,9 @@ function options() {
   return {
     width: 0,
     height: 200,
+    legend: { markers: { stroke: (_, at) => `var(--${['', 'ink', 'muted', 'fault'][at]})` } },
     cursor: { y: false, drag: { x: false } },
-    scales: { y: { range: (_plot, _min, max) => uPlot.rangeNum(0, Math.max(max, 1), 0.1, true) } },
+    scales: { y: { range: (_plot, _min, max) => uPlot.rangeNum(0, Math.max(max, 4), 0.1, true) } },
     axes: [
       { ...axis, grid: { show: false }, size: 28, space: 100, values: times },
       { ...axis, values: (_, all) => all.map(about) },

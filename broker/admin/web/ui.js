@@ -1,13 +1,19 @@
 // Parts that all pages use, and the place of a page in the URL: `#/PAGE?NAME=VALUE`.
 
 import htm from 'htm';
-import { h } from 'preact';
+import { Fragment, h } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { search } from './api.js';
 import { clock, count, hex, quote } from './format.js';
 import { may, state, update } from './live.js';
 
-export const html = htm.bind(h);
+const build = htm.bind(h);
+
+/** Gives a template with several roots a key. Otherwise Preact confuses neighbours, and a form loses its text. */
+export function html(template, ...values) {
+  const roots = build(template, ...values);
+  return Array.isArray(roots) ? h(Fragment, { key: template }, roots) : roots;
+}
 
 export function place() {
   const [page, query] = location.hash.slice(2).split('?');

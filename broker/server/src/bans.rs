@@ -4,7 +4,7 @@ use primer::{Node, error::TableError};
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
-use crate::{access::Identity, heavy, hub::Hub};
+use crate::{access::Identity, heavy, hub::Hub, session::SharedSession};
 
 const TABLE: &str = "bans";
 
@@ -101,12 +101,14 @@ pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
 }
 
 fn enforce(hub: &Hub) {
-    for session in hub.registry.all() {
-        let identity = session.lock().connected.clone();
-        if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
-            let mut state = session.lock();
-            state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
-            state.wake();
-        }
+    hub.registry.all().iter().for_each(|session| enforce_on(hub, session));
+}
+
+pub(crate) fn enforce_on(hub: &Hub, session: &SharedSession) {
+    let identity = session.lock().connected.clone();
+    if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
+        let mut state = session.lock();
+        state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+        state.wake();
     }
 }

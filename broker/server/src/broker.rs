@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -178,6 +178,7 @@ impl Broker {
         hub.plane.node.run_cluster();
         prepare(&hub.plane.node);
         let (bound, awaited) = open_listeners(&hub)?;
+        hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let mut tasks = vec![tokio::spawn(housekeeper::supervise(Arc::clone(&hub)))];
         let front = Arc::new(Front::new(Arc::clone(&hub)));
         let (mut addresses, mut entrances) = (Vec::new(), Vec::new());

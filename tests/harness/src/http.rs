@@ -15,7 +15,8 @@ use crate::{Broker, TIMEOUT, eventually, ran};
 pub struct Http {
     /// Address of the server.
     pub address: SocketAddr,
-    headers: String,
+    /// Header lines of each request.
+    pub headers: String,
 }
 
 /// Response.

@@ -67,10 +67,20 @@ fn no_answer_shows_a_payload_to_a_viewer() {
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { throw msg.text; });"#);
     let _sampling = http.get("overview");
     client.publish("x", "secret", 1);
+    let mut events = viewer.open("GET live?watch=flows").lines().map_while(Result::ok).take(100);
+    assert!(
+        events
+            .find(|line| {
+                client.publish("x", "secret", 1);
+                line.contains("at_ms")
+            })
+            .is_some_and(|line| !line.contains("secret"))
+    );
     ["overview", "rules", "why?client=x&topic=x"].iter().for_each(|path| http.await_words(path, &["secret"]));
     for path in http.get("/api-docs")["paths"].as_object().expect("paths").keys() {
         let path: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
-        let reply = viewer.send(&format!("GET {}?client=x&topic=x&watch=", path.join("/")));
+        let reply = viewer.send(&format!("GET {}?client=x&topic=x&like_topic=x&watch=", path.join("/")));
+        assert!((200..500).contains(&reply.status), "{reply:?}");
         assert!(!reply.body.contains("secret") && !reply.body.contains("c2VjcmV0"), "{path:?}: {reply:?}");
     }
 }

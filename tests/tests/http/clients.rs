@@ -102,3 +102,18 @@ fn a_ban_disconnects_outlives_a_restart_and_ends() {
     eventually("the ban ends", || may_connect("other"));
     assert_eq!(http.get("banned")["data"], json!([]));
 }
+
+/// Regression: the group began only when the client came back, and other groups had finished the messages by then.
+#[test]
+fn a_queue_keeps_messages_for_an_absent_client_that_was_subscribed() {
+    let (broker, http) = start();
+    let mut worker = Client::v5(broker.addr(), "worker");
+    worker.subscribe("$queue/q", 1);
+    resume(&broker, "c").disconnect();
+    http.expect(r#"POST clients/c/subscribe {"topic":"$share/audit/$queue/q","qos":1}"#, 200, &[]);
+    worker.publish("$queue/q", "job", 1);
+    worker.recv();
+    worker.ping();
+    assert_eq!(resume(&broker, "c").recv().text(), "job");
+    http.expect("DELETE queues/q/groups/default", 204, &[]);
+}

@@ -5,9 +5,9 @@ use std::{
     net::TcpStream,
 };
 
-use primer_harness::{Broker, Client, TIMEOUT, eventually, http::Http};
+use primer_harness::{Broker, Client, Launch, TIMEOUT, eventually, http::Http};
 
-use crate::fixture::configured;
+use crate::fixture::{configured, resume};
 
 #[test]
 fn slow_heads_end_and_lock_nobody_out() {
@@ -47,23 +47,27 @@ fn heads_bodies_and_live_views_have_limits() {
 }
 
 #[test]
-fn of_10_000_guesses_few_are_checked() {
+fn of_10_000_guesses_few_are_answered() {
     let broker = configured("[access]\nallow_anonymous = true\nusers = ['a:right']\n[http]\nviewers = ['a']", &[]);
     let http = Http::of(&broker);
     let login = |password: &str| format!(r#"POST login {{"username":"a","password":"{password}"}}"#);
     http.expect(&login("right"), 200, &[]);
-    let mut checked = 0;
+    let mut answered = 0;
+    for at in 0..6 {
+        http.expect(&login(&at.to_string()), 401, &[]);
+    }
     for round in 0..200 {
         let guesses: Vec<_> = (0..50).map(|at| http.open(&login(&format!("{round}-{at}")))).collect();
         http.expect("GET /livez", 200, &[]);
-        std::thread::sleep(TIMEOUT / if round == 0 { 5 } else { 500 });
+        std::thread::sleep(TIMEOUT / 500);
         for guess in guesses {
             guess.get_ref().set_nonblocking(true).expect("a socket");
-            checked += usize::from(guess.lines().next().is_some_and(|line| line.is_ok()));
+            answered += usize::from(guess.lines().next().is_some_and(|line| line.is_ok()));
         }
     }
-    println!("{checked} checked");
-    assert!(checked < 50, "{checked}");
+    println!("{answered} answered");
+    assert!(answered < 50, "{answered}");
+    let _slowed = broker.wait_for_line("ms: wrong passwords before");
     http.expect(&login("right"), 200, &[]);
 }
 
@@ -92,13 +96,15 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
 #[test]
 fn two_hundred_persistent_connections_are_all_served() {
     let broker = Broker::start();
-    let address = Http::of(&broker).address;
+    let http = Http::as_role(&broker, "viewer");
+    let (address, request) = (http.address, format!("HEAD /api/v5/me HTTP/1.1\r\n{}\r\n", http.headers));
     let ask = || {
         let mut kept = None;
         for _ in 0..5 {
             let mut stream =
                 kept.take().unwrap_or_else(|| TcpStream::connect(address).expect("a place in the backlog"));
-            stream.write_all(b"HEAD /livez HTTP/1.1\r\n\r\n").expect("an open connection");
+            stream.set_read_timeout(Some(3 * TIMEOUT)).expect("a socket");
+            stream.write_all(request.as_bytes()).expect("an open connection");
             let head: Vec<_> = std::io::BufReader::new(&stream)
                 .lines()
                 .map_while(Result::ok)
@@ -119,6 +125,7 @@ fn unfinished_publishes_leave_room_for_other_requests() {
     let _stuck: Vec<_> = (0..70).map(|_| http.with("Content-Length: 9999\r\n").open("POST publish")).collect();
     eventually("publishes are refused", || http.send("POST publish {}").status == 429);
     http.expect(r#"PUT log {"level":"warn"}"#, 200, &[]);
+    http.with("Content-Length: 9999\r\n").expect("PUT log", 400, &["did not arrive"]);
 }
 
 /// Regression: a page had 130 MB, and the client could not be banned.
@@ -131,4 +138,19 @@ fn a_huge_name_is_cut_and_can_be_banned() {
     assert!(page.to_string().len() < 3_000);
     http.expect(&format!(r#"POST banned {{"as":"clientid","who":{}}}"#, page["data"][0]["clientid"]), 200, &[]);
     client.expect_closed();
+}
+
+#[test]
+fn a_page_stays_small_with_100_000_sessions() {
+    let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--sys-interval", "0"]).start();
+    std::thread::scope(|scope| {
+        for part in 0..4 {
+            let broker = &broker;
+            scope.spawn(move || (0..25_000).for_each(|at| resume(broker, &format!("c-{part}-{at}")).abort_rst()));
+        }
+    });
+    let http = Http::as_role(&broker, "viewer");
+    http.await_words("/metrics", &["primer_sessions{state=\"away\"} 100000\n"]);
+    assert!(http.expect("GET clients?like_clientid=c-&limit=100000", 200, &[r#""count":100000"#]).body.len() < 1 << 20);
+    assert!(http.send("GET overview").body.len() < 50_000);
 }

@@ -30,7 +30,7 @@ pub(super) fn add(all: &mut Routes<'_>) {
 }
 
 /// Bytes of a payload in the tree.
-const HEAD_BYTES_MAX: usize = 256;
+const PREVIEW_BYTES_MAX: usize = 256;
 
 #[derive(Serialize, ToSchema)]
 struct Retained {
@@ -83,7 +83,7 @@ async fn list_retained(
 ) -> Answer<Page<Retained>> {
     let (filter, part) =
         (query.topic.unwrap_or_else(|| "#".to_owned()), query.like_topic.unwrap_or_default().to_lowercase());
-    let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(HEAD_BYTES_MAX);
+    let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
     check_filter(&filter).map_err(|error| ApiError::bad(format!("`topic` {error}")))?;
     app.walk(move |console| {
         let mut page = paging.begin();
@@ -142,7 +142,7 @@ async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>
         match branch {
             Branch::Prefix(prefix) => level.prefixes.push(cut(&prefix)),
             Branch::Leaf(one) => {
-                level.messages.push(Retained::of(&one, caller.sees_payloads().then_some(HEAD_BYTES_MAX)));
+                level.messages.push(Retained::of(&one, caller.sees_payloads().then_some(PREVIEW_BYTES_MAX)));
             }
         }
     }

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::tokens::{digest, secret};
 use crate::{error::ApiError, options::Role};
 
-const TABLE: &str = "api_keys";
+pub(crate) const TABLE: &str = "api_keys";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Key {

@@ -64,6 +64,16 @@ fn totals(now: &Snapshot) -> [u64; 4] {
     [now.uptime.as_millis() as u64, now.publishes_received, now.publishes_sent, now.dropped()]
 }
 
+/// Returns the parts of an alarm that stay while the alarm lasts.
+fn subject(alarm: &Finding) -> (&str, Option<&String>) {
+    let about = match &*alarm.name {
+        "two_devices" => alarm.client.as_ref(),
+        "rule_rests" | "node" | "certificate" => Some(&alarm.text),
+        _ => alarm.queue.as_ref(),
+    };
+    (&alarm.name, about)
+}
+
 impl Point {
     fn since(self, earlier: &Self) -> Self {
         Self {
@@ -109,8 +119,7 @@ impl History {
     pub(super) fn set_alarms(&mut self, unix_ms: u64, findings: Vec<Finding>) {
         let mut over = std::mem::take(&mut self.alarms);
         for finding in findings {
-            let known =
-                over.iter().position(|one| (&one.finding.name, &one.finding.queue) == (&finding.name, &finding.queue));
+            let known = over.iter().position(|one| subject(&one.finding) == subject(&finding));
             self.alarms.push(Raised {
                 finding,
                 since_unix_ms: known.map_or(unix_ms, |at| over.remove(at).since_unix_ms),

@@ -18,12 +18,14 @@ export const Rules = ({ query }) => html`<${query.name && may('operator') ? Scri
 function List() {
   const { data, error } = useGet('/rules', { limit: 1000 });
   const scripts = useGet('/scripts', { limit: 1000 }, may('operator')).data?.data;
+  const isCluster = (useGet('/nodes').data?.length ?? 0) > 1;
   const notes = (one) => [
     one.is_resting && trouble('fault', 'rests: too many calls have reached a limit'),
     one.last_failure && trouble('warning', one.last_failure),
   ];
   return html`
     <h1>Rules</h1>
+    ${isCluster && html`<p class="muted">These are the figures of this node. A rule may be running at another.</p>`}
     ${table(data?.data, [
       ['Rule', (one) => [may('operator') ? link('rules', one.script, one.id) : one.id, notes(one)]],
       ['From', (one) => code(one.source), 'wide'],

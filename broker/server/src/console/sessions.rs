@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use primer::journal::Want;
+use primer::journal::{Journal, Want};
 use primer_core::{
     address::FilterAddress,
     backlog::{Item, Left, Position},
@@ -19,7 +19,7 @@ use super::Console;
 use crate::{
     access::{Identity, Reading},
     cluster::sessions::rows::Rows,
-    limits::{LOOKS_MAX, SUBSCRIPTIONS_MAX, SWEEP_SLICE},
+    limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX, SWEEP_SLICE},
     schema,
     session::{
         SessionState, SharedSession, end, state::replay::Replay, stored_subscription, subscribe, subscription_rights,
@@ -213,6 +213,16 @@ impl Console {
         {
             return Err(refused(&why));
         }
+        let options = options.map(|options| session.lock().machine.effective_options(options));
+        // Without its group, a queue would keep nothing for a client that is away.
+        if let Some(FilterAddress::Queue { name, group, .. }) = options.and(FilterAddress::of(whole))
+            && let Ok(queue) = hub.plane.node.queue(name)
+        {
+            queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
+            if let Some(known) = queue.known_everywhere() {
+                let _absent_nodes_learn_later = known.wait().await;
+            }
+        }
         let (value, is_new) =
             (options.map(|options| schema::subscription(options, None)), !session.lock().subscriptions.contains(whole));
         let confirmation = {
@@ -263,6 +273,11 @@ impl Console {
             Some("names no topics and no queue")
         } else if state.reader().is_some_and(|reader| reading(reader) == Reading::None) {
             Some("is denied to the client by the ACL")
+        } else if state.durable.is_some() && hub.plane.journal().is_some_and(Journal::is_read_only) {
+            Some("cannot be stored: the disk takes no writes")
+        } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.filters().count() >= QUEUES_CONSUMED_MAX)
+        {
+            Some("names one queue too many for a session")
         } else if state.subscriptions.len() >= SUBSCRIPTIONS_MAX || state.has_no_memory(hub) {
             Some("does not fit into the memory of the session")
         } else {

@@ -130,14 +130,15 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
         Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
     };
     let opened = open(&front.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
-    if let Ok(session) = &opened
-        && hub.access_changes() != asked_at
-    {
-        session.lock().access_changed(hub); // an update of all sessions in the meantime may have missed this one
-    }
-
     match opened {
-        Ok(session) => Ok(Admitted { session, identity, terms: request.terms, rest: buffer }),
+        Ok(session) => {
+            // An update of all sessions or a ban in the meantime may have missed this connection.
+            if hub.access_changes() != asked_at {
+                session.lock().access_changed(hub);
+            }
+            bans::enforce_on(hub, &session);
+            Ok(Admitted { session, identity, terms: request.terms, rest: buffer })
+        }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, (&request, origin), reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
             say_last(stream, &farewell).await?;

@@ -129,7 +129,7 @@ fn of_queue(queue: &QueueRow) -> Option<Finding> {
             "queue_fills",
             format!(
                 "is full in {}",
-                span(if left_ms > 120_000 { (left_ms + 30_000) / 60_000 * 60_000 } else { left_ms })
+                if left_ms > 120_000 { format!("{} min", (left_ms + 30_000) / 60_000) } else { span(left_ms) }
             ),
         ),
         _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {

@@ -63,16 +63,18 @@ impl Observer {
     pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
         let (mut last, clock) = (self.0.lock().await, hub.plane.clock.clone());
         hub.watch.prolong(clock.now_ms());
-        let before = match last.take() {
-            Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&last.insert(walk).overview),
-            Some(walk) => walk,
-            None => {
+        // The last walk stays until the next walk is complete, because a viewer can leave at any time.
+        let before = match &mut *last {
+            Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&walk.overview),
+            Some(walk) => &*walk,
+            None => &{
                 let first = Walk::after(&Walk::default(), hub).await;
                 sleep(PAUSE_MIN).await;
                 first
-            }
+            },
         };
-        let walk = last.insert(Walk::after(&before, hub).await);
+        let next = Walk::after(before, hub).await;
+        let walk = last.insert(next);
         let (shared, at_ms, end) = (Arc::clone(&self.0), walk.at_ms, clock.instant(walk.next_ms + WATCH_LEASE_MS));
         tokio::spawn(async move {
             tokio::time::sleep_until(end.into()).await;

@@ -179,6 +179,9 @@ impl Entering<'_> {
                     let mut reserved = Reserved { hub: self.hub, session, is_kept: false };
                     let is_durable = self.is_durable(commit).await;
                     let state = session.lock();
+                    if state.ended {
+                        return Ok(false); // an operator has ended the session meanwhile
+                    }
                     // An existing session is opened even if the disk has failed, because its messages can
                     // still be read.
                     let is_read = state.opened && self.is_read_only();

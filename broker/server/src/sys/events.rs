@@ -12,6 +12,7 @@ use crate::{
         incidents::{Event, TAKEN_OVER},
         model::{Kind, cut},
     },
+    limits::ASSIGNED_ID_BYTES,
     publish::{batch::Batch, pipeline},
     session::ending::{Ending, Farewell},
 };
@@ -66,7 +67,7 @@ pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
     };
     hub.counters.disconnects.add(reason);
     // Nobody asks for a client without a name that has said goodbye, as each command does.
-    if reason != "normal" || !client_id.starts_with("auto-") {
+    if reason != "normal" || client_id.strip_prefix("auto-").is_none_or(|rest| rest.len() != 2 * ASSIGNED_ID_BYTES) {
         hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
     }
     let event = json!({
