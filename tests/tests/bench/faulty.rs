@@ -135,7 +135,8 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
     let (received, lost) = (count(&report, "received"), count(&report, "lost"));
     assert!(received > 0 && received < 1000 && received + lost == 1000, "{report}");
     // Refused messages are not lost: the broker reports the refusal to the publisher, and the publisher continues.
-    let broker = Launch::new().args(&["--max-queued-messages", "100", "--overflow", "reject"]).start();
+    // The queue is far shorter than the window of 100, so that even the fastest subscriber causes refusals.
+    let broker = Launch::new().args(&["--max-queued-messages", "1", "--overflow", "reject"]).start();
     let words = format!("p2p -c 1 -V 5 -d 0.3 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
     assert!(count(&report, "refused") > 200, "more than two windows: {report}");
