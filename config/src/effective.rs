@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 use crate::{
     layers::{Layers, Shortcuts},
     limits::LISTENERS_MAX,
+    logs::LogRule,
     problem::{Origin, Problems},
     queues::QueueRule,
     schema::{self, Key, Transport, named_keys},
@@ -32,12 +33,18 @@ pub struct Effective {
     /// Listeners, each with the place that mentions the listener first.
     listeners: BTreeMap<(Transport, String), Origin>,
     queues: BTreeMap<String, QueueRule>,
+    pub(crate) logs: BTreeMap<String, LogRule>,
 }
 
 impl Effective {
     /// Merges the layers. Later layers override earlier layers.
     pub(crate) fn new(layers: Layers, problems: &mut Problems) -> Self {
-        let mut effective = Self { entries: BTreeMap::new(), listeners: BTreeMap::new(), queues: BTreeMap::new() };
+        let mut effective = Self {
+            entries: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            logs: layers.logs.iter().cloned().collect(),
+        };
         for (name, key) in named_keys() {
             effective.add(name, key);
         }

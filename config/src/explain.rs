@@ -9,7 +9,7 @@ use crate::{
     nearest::nearest,
     problem::Origin,
     quantity::{size_text, time_text},
-    queues::key_of,
+    queues::{key_of, table_key},
     schema::{Default, LISTENER_KEYS, Takes, variable_of},
     settings::definition_toml,
     value::Value,
@@ -25,7 +25,9 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
         return Some(about(settings, name, entry));
     }
     let below = format!("{name}.");
-    let text = lines(settings, |key, _| key.starts_with(&below) || key == name);
+    let text = lines(settings, |key, _| {
+        key.starts_with(&below) || key == name || key.starts_with("logs.") && name.starts_with(&format!("{key}."))
+    });
     if !text.is_empty() {
         return Some(text);
     }
@@ -90,6 +92,9 @@ pub fn show(settings: &Settings) -> String {
             (None, Default::Value(_)) => Ok(()),
         };
     }
+    for (name, rule) in &settings.effective.logs {
+        let _ = writeln!(text, "\n[{}]\n{}", table_key("logs", name), rule.given.join("\n"));
+    }
     for rule in settings.effective.queues() {
         let _ = writeln!(text, "\n[{}]\n{}", key_of(&rule.pattern), definition_toml(rule));
     }
@@ -101,11 +106,15 @@ fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> Stri
         let value = entry.value.as_ref().map_or_else(|| "-".to_owned(), Value::to_toml);
         (name, value, entry.origin.clone())
     });
+    let logs =
+        settings.effective.logs.iter().map(|(name, rule)| {
+            (table_key("logs", name), format!("{{ {} }}", rule.given.join(", ")), rule.origin.clone())
+        });
     let queues = settings.effective.queues().map(|rule| {
         (key_of(&rule.pattern), format!("{{ {} }}", definition_toml(rule).replace('\n', ", ")), rule.origin.clone())
     });
     let mut text = String::new();
-    for (name, value, origin) in keys.chain(queues).filter(|(name, _, origin)| is_wanted(name, origin)) {
+    for (name, value, origin) in keys.chain(queues).chain(logs).filter(|(name, _, origin)| is_wanted(name, origin)) {
         let _ = writeln!(text, "{name} = {value}  # {origin}");
     }
     text

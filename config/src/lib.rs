@@ -11,6 +11,7 @@ pub mod explain;
 mod kind;
 mod layers;
 pub mod limits;
+mod logs;
 pub mod mosquitto;
 mod nearest;
 mod problem;

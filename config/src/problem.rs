@@ -109,6 +109,11 @@ impl Problems {
     }
 }
 
+/// Returns the line number, from 1, of a byte offset in a text.
+pub(crate) fn line_of(text: &str, at: usize) -> usize {
+    1 + text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,8 +7,7 @@ use serde::{Deserialize, de::IntoDeserializer};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    layers::line_of,
-    problem::{Origin, Problems},
+    problem::{Origin, Problems, line_of},
     value::quoted,
 };
 
@@ -67,8 +66,13 @@ pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, proble
 
 /// Returns the key of a pattern, quoted if TOML requires quotes.
 pub(crate) fn key_of(pattern: &str) -> String {
+    table_key("queues", pattern)
+}
+
+/// Returns the full name of a table in a section.
+pub(crate) fn table_key(section: &str, pattern: &str) -> String {
     let is_bare = !pattern.is_empty() && pattern.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-    if is_bare { format!("queues.{pattern}") } else { format!("queues.{}", quoted(pattern)) }
+    if is_bare { format!("{section}.{pattern}") } else { format!("{section}.{}", quoted(pattern)) }
 }
 
 #[cfg(test)]

@@ -34,6 +34,11 @@ const QUEUES: &str = "
 # Queues by the patterns of their names; config/queues.toml has every key.
 #[queues.jobs]
 #deliveries_max = 5
+
+# Logs by their names; docs/guides/logs.md has every key.
+#[logs.telemetry]
+#bind = [\"plant/+/telemetry\"]
+#age_max = \"30d\"
 ";
 
 /// Returns the text of the file.

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_core::address::QUEUE;
+use primer_core::address::{LOG, QUEUE};
 use rhai::{AST, ASTNode, Array, Dynamic, Expr, FnCallExpr, FnPtr, Map, Stmt};
 
 use crate::rule::Source;
@@ -29,7 +29,7 @@ impl Destination {
     }
 
     fn of_topic(topic: &str) -> Self {
-        match topic.strip_prefix(QUEUE) {
+        match topic.strip_prefix(QUEUE).or(topic.starts_with(LOG).then_some(topic)) {
             Some(queue) => Self::Queue(queue.to_owned()),
             None => Self::Topic(topic.to_owned()),
         }
@@ -126,6 +126,9 @@ impl Doing {
         match (call.name.as_str(), first, call.args.len()) {
             ("enqueue", Some(queue), _) => {
                 self.places.insert(Destination::Queue(queue.to_owned()));
+            }
+            ("append", Some(log), 2) => {
+                self.places.insert(Destination::Queue(format!("{LOG}{log}")));
             }
             ("publish", Some(topic), 2..) => {
                 self.places.insert(Destination::of_topic(topic));

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use primer_core::{
-    address::{CONTROL, DELAYED, QUEUE, SHARE, queue_topic},
+    address::{CONTROL, DELAYED, LOG, QUEUE, SHARE, queue_topic},
     queue::name,
     topic,
 };
@@ -32,7 +32,7 @@ const ID_BYTES_MAX: usize = 64;
 pub enum Source {
     /// Publishes to topics that match this filter.
     Topic(String),
-    /// Queue of this name. The name `$dead/NAME` stands for the dead letters of a queue.
+    /// Queue of this name. The name `$dead/NAME` stands for the dead letters of a queue, and `$log/NAME` for a log.
     Queue(String),
 }
 
@@ -181,6 +181,11 @@ impl std::fmt::Debug for Rule {
 }
 
 impl Source {
+    /// Returns the name of the log, if the source is one.
+    pub(crate) fn log(&self) -> Option<&str> {
+        if let Self::Queue(name) = self { name.strip_prefix(LOG) } else { None }
+    }
+
     /// Parses the source given in a script.
     ///
     /// # Errors
@@ -196,8 +201,11 @@ impl Source {
         if text.starts_with(name::DEAD) {
             return queue(text);
         }
-        if let Some(log) = text.strip_prefix("$log/").or_else(|| text.strip_prefix("log ")) {
-            return Err(format!("logs do not exist yet, and so not {:?}: use a queue", log.trim()));
+        if let Some(log) = text.strip_prefix(LOG).or_else(|| text.strip_prefix("log ")) {
+            let log = log.trim();
+            return name::check(log)
+                .map(|()| Self::Queue(format!("{LOG}{log}")))
+                .map_err(|error| format!("the log {log:?}: {error}"));
         }
         topic::check_filter(text).map_err(|error| format!("the source {text:?} {error}"))?;
         if let Some(own) = [SHARE, CONTROL, DELAYED].iter().find(|own| text.starts_with(**own)) {

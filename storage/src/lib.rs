@@ -20,6 +20,7 @@ mod cost;
 mod disk_space;
 pub mod draft;
 pub mod folder;
+pub mod history;
 mod identity;
 mod intervals;
 mod ledger;

@@ -551,6 +551,11 @@ impl Store {
         *self.shared.alarm.lock() = Some(waker);
     }
 
+    /// Counts bytes that the owner has written to other files of the disk, so that the write budget covers them.
+    pub fn count_written(&self, bytes: u64) {
+        self.shared.stats.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Returns the current figures.
     #[must_use]
     pub fn figures(&self) -> Figures {

@@ -25,6 +25,18 @@ play({
     await tab.submit({ Password: 'secret' });
     await tab.shows(/All is well/);
   },
+  async 'a log is created, read and replayed'() {
+    await tab.go('logs');
+    await tab.submit({ Name: 'plant/all', 'Topic filter to keep': 'plant/#' });
+    await tab.shows(/plant\/all/);
+    await broker.says('log append plant/all first second', /1/);
+    await broker.says('log reset plant/all export --to latest', /export/);
+    await tab.go('logs?name=plant/all');
+    await tab.shows(/export.*second.*first/);
+    await tab.submit({ From: '1h' });
+    await tab.shows(/first.*second/);
+    await tab.go('');
+  },
   async 'the test client is a client, and no local program'() {
     await tab.page.keyboard.type('gm');
     await tab.submit({ User: 'alice', Password: 'wrong' });

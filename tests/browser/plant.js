@@ -26,6 +26,8 @@ async function gateway(name, more = '') {
 
 async function work(broker) {
   await broker.says('queue create alarms --max-messages 20000', /alarms/);
+  await broker.says('log create temperatures --bind plant/+/temp', /open/);
+  await broker.says('log reset temperatures export --to earliest', /export/);
   await broker.says('rules apply heat.rhai', /is active/);
   await broker.subscriber('historian', 'plant/#');
   await broker.subscriber('panel', ['Plant/+/temp', 'door/+'], 1, { protocolVersion: 4 });

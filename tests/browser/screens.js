@@ -5,6 +5,7 @@ const { DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
   '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
+  'logs', 'logs?name=temperatures',
   'topics?prefix=lamp/', 'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
 ];
 

@@ -66,9 +66,15 @@ impl ApiError {
     /// Classifies the error of a command, which is a sentence, by its first words.
     pub(crate) fn of_command(sentence: String) -> Self {
         let begins = |words: &[&str]| words.iter().any(|words| sentence.starts_with(words));
-        if begins(&["there is no queue", "there is no rule", "there is no script"]) {
+        if begins(&[
+            "there is no queue",
+            "there is no rule",
+            "there is no script",
+            "there is no log",
+            "there is no group",
+        ]) {
             Self::missing(sentence)
-        } else if begins(&["it was done, and the disk", "the broker is stopping"]) {
+        } else if begins(&["it was done, and the disk", "the log is out of reach", "the broker is stopping"]) {
             Self::unavailable(sentence)
         } else {
             Self::bad(sentence)

@@ -43,6 +43,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/alarms.js",
     "pages/clients.js",
     "pages/cluster.js",
+    "pages/logs.js",
     "pages/overview.js",
     "pages/queues.js",
     "pages/rules.js",

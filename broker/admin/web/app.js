@@ -8,6 +8,7 @@ import { Activity } from './pages/activity.js';
 import { Alarms } from './pages/alarms.js';
 import { Clients } from './pages/clients.js';
 import { Cluster } from './pages/cluster.js';
+import { Logs } from './pages/logs.js';
 import { Overview } from './pages/overview.js';
 import { Queues } from './pages/queues.js';
 import { Rules } from './pages/rules.js';
@@ -23,6 +24,7 @@ const PAGES = [
   { path: 'activity', title: 'Activity', key: 'a', view: Activity },
   { path: 'clients', title: 'Clients', key: 'c', view: Clients },
   { path: 'queues', title: 'Queues', key: 'q', view: Queues },
+  { path: 'logs', title: 'Logs', key: 'h', view: Logs },
   { path: 'topics', title: 'Topics', key: 't', view: Topics },
   { path: 'rules', title: 'Rules', key: 'r', view: Rules },
   { path: 'store', title: 'Store', key: 's', view: Store },

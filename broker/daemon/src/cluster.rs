@@ -41,6 +41,18 @@ pub(crate) enum Cluster {
     Resume(Only),
     /// Show the reports of the last network partitions, as the broker has seen them.
     Heals(Only),
+    /// Make the broker the only voter about logs, because the other voters are gone for good.
+    Promote(Promote),
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Promote {
+    /// Accept the loss of the records that only the missing nodes have.
+    #[arg(long, required = true)]
+    accept_loss: bool,
+    #[command(flatten)]
+    target: Target,
 }
 
 #[derive(Debug, Args)]
@@ -117,6 +129,11 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             tell(&target, "resume", &json!({}), |_| "the broker takes sessions again\n".to_owned())
         }
         Cluster::Heals(Only { target }) => tell(&target, "heals", &json!({}), heals),
+        Cluster::Promote(Promote { accept_loss, target }) => {
+            tell(&target, "promote", &json!({"accept_loss": accept_loss}), |_| {
+                "the broker is the only voter, and the logs continue\n".to_owned()
+            })
+        }
         Cluster::Zones(Only { target }) => tell(&target, "status", &json!({}), zones),
         Cluster::Join(Join { invitation, target }) => tell(&target, "join", &json!({"join": invitation}), |_| {
             "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
@@ -172,7 +189,7 @@ fn status(data: &Value) -> String {
             ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
             (state, ..) => state.to_owned(),
         };
-        for flag in ["draining", "full", "unsteady"]
+        for flag in ["witness", "draining", "full", "unsteady"]
             .into_iter()
             .filter(|flag| node["state"] != "lost" && node[format!("is_{flag}")] == true)
         {
@@ -196,6 +213,16 @@ fn status(data: &Value) -> String {
         ]);
     }
     let mut shown = table.print(None);
+    if data["voters"].get(0).is_some() {
+        let rest = if data["are_voters_known"] == true { "" } else { "; not all nodes know that yet" };
+        shown.push_str(&format!("\nvoters about logs: {}{rest}\n", crate::log::nodes(&data["voters"])));
+        let voters = data["voters"].as_array().map(Vec::as_slice).unwrap_or_default();
+        if voters.iter().filter(|voter| voter["is_up"] == true).count() * 2 <= voters.len() {
+            shown.push_str(
+                "too few answer: start them, or if their data is gone, `primer cluster promote --accept-loss`\n",
+            );
+        }
+    }
     for pair in data["blocked"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let [from, to] = ["from", "to"].map(|end| plain(text(&pair[end])));
         shown.push_str(&format!(

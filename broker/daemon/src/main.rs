@@ -13,6 +13,7 @@ mod files_of_config;
 mod http;
 mod import;
 mod inspect;
+mod log;
 mod machine;
 mod passwd;
 mod probe;
@@ -67,8 +68,8 @@ enum Command {
     Why(Box<inspect::why::Why>),
     /// Print the packets from and to one client.
     Trace(Box<inspect::trace::Trace>),
-    /// Show the log level of a running broker, or change the level for a while.
-    Log(Box<inspect::log::Log>),
+    /// Manage, append to and read the logs of a running broker. Without a command, show or change its log level.
+    Log(Box<log::Log>),
     /// Print a link to the dashboard that works once, and open the link on a desktop.
     Dashboard(Box<http::Dashboard>),
     /// Manage the keys of the REST API.
@@ -114,7 +115,7 @@ fn main() -> ExitCode {
         Command::Top(arguments) => control::unless_unread(inspect::top::run(&arguments)),
         Command::Why(arguments) => control::unless_unread(inspect::why::run(&arguments)),
         Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
-        Command::Log(arguments) => inspect::log::run(&arguments),
+        Command::Log(arguments) => control::unless_unread(log::run(*arguments).map(|()| ExitCode::SUCCESS)),
         Command::Dashboard(arguments) => http::dashboard(&arguments),
         Command::Key(what) => http::key(&what),
         Command::Queue(what) => queue::run(*what),

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde_json::{Value, json};
+
 pub(crate) use primer_core::readable::span;
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.
@@ -64,6 +66,24 @@ pub(crate) fn time(text: &str) -> Result<Duration, String> {
 
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Time span; `None` for `never`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Span(pub(crate) Option<Duration>);
+
+pub(crate) fn time_or_never(text: &str) -> Result<Span, String> {
+    if text == "never" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(time))) }
+}
+
+pub(crate) fn key(text: &str) -> Result<Value, String> {
+    match text {
+        "nothing" | "topic" | "publisher" => Ok(json!(text)),
+        _ => match text.strip_prefix("property:").filter(|name| !name.is_empty()) {
+            Some(name) => Ok(json!({"property": name})),
+            None => Err("write nothing, topic, publisher or property:NAME".to_owned()),
+        },
+    }
 }
 
 #[cfg(test)]

@@ -7,13 +7,17 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use primer::journal::{Folder, Probe, Reading, StoreState};
+use primer::{
+    journal::{Folder, OpenError, Probe, Reading, StoreState},
+    log::offline::StoredLog,
+};
 
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
     format::{End, FORMAT, Header, Line, Message},
     lines::hexadecimal,
+    logs,
     outward::{self, Gathering},
     queue_outward, tables,
 };
@@ -76,6 +80,9 @@ pub fn dump(
     gathering.end(&mut |message| writer.message(deadlines.message(message)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
     left_out += gathering.left_out + reading.report().damaged;
+    let logs = gathering.of_logs.into_logs(reading.state(), reading.disk()).and_then(|logs| writer.logs(logs));
+    left_out +=
+        logs.map_err(|error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) })?;
     let progress = writer.end(left_out)?;
     Ok(Dumped { progress, left_out, files_damaged: reading.report().files_damaged() })
 }
@@ -160,6 +167,20 @@ impl<'w> Writer<'w> {
     pub(super) fn message(&mut self, message: Message<'_>) {
         self.done.messages += 1;
         self.write(&Line::Message(message));
+    }
+
+    /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.
+    fn logs(&mut self, logs: Vec<StoredLog>) -> io::Result<u64> {
+        let mut left_out = 0;
+        for mut log in logs {
+            self.write(&Line::Log(logs::line(&log.header)));
+            left_out += u64::from(!log.is_current)
+                + log.visit(&mut |record| {
+                    self.done.messages += 1;
+                    self.write(&Line::Record(logs::record_line(record)));
+                })?;
+        }
+        Ok(left_out)
     }
 
     fn write(&mut self, line: &Line<'_>) {

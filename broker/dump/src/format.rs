@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Format of new dumps, and the newest format that can be read.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT: u32 = 5;
 
 /// First format with queues.
 pub(super) const FORMAT_OF_QUEUES: u32 = 2;
@@ -36,6 +36,10 @@ pub(super) enum Line<'a> {
     Table(Table<'a>),
     #[serde(borrow)]
     Message(Message<'a>),
+    #[serde(borrow)]
+    Log(Log<'a>),
+    #[serde(borrow)]
+    Record(Record<'a>),
     /// The last line.
     End(End),
 }
@@ -83,6 +87,8 @@ pub(super) struct Subscription {
     pub(super) retain_as_published: bool,
     pub(super) retain_handling: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) position: Option<LogPosition>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) id: Option<u32>,
 }
 
@@ -115,6 +121,40 @@ pub(super) struct Message<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_unix_ms: Option<u64>,
     pub(super) to: Vec<Destination>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Log<'a> {
+    pub(super) name: String,
+    pub(super) definition: primer::LogDefinition,
+    pub(super) next_offset: u64,
+    #[serde(borrow)]
+    pub(super) entries: std::collections::BTreeMap<String, Base64<'a>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Record<'a> {
+    pub(super) offset: u64,
+    pub(super) time_unix_ms: u64,
+    #[serde(borrow)]
+    pub(super) topic: Cow<'a, str>,
+    pub(super) payload: Base64<'a>,
+    #[serde(default, skip_serializing_if = "Properties::is_empty")]
+    pub(super) properties: Properties<'a>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) publisher: Option<Cow<'a, str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<Base64<'a>>,
+}
+
+/// Position of a subscription in its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum LogPosition {
+    Offset(u64),
+    TimeUnixMs(u64),
 }
 
 /// Properties that are forwarded to subscribers with the message.

@@ -8,7 +8,11 @@ use std::{
     thread::Thread,
 };
 
-use primer::journal::{Change, CommitId, DELAYED, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts};
+use primer::{
+    Start,
+    journal::{Change, CommitId, DELAYED, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
+    log::{Bookmark, offline::LogImport},
+};
 use primer_broker::schema::{self, WillTerms};
 use primer_core::{
     message::{self, Parts},
@@ -24,7 +28,7 @@ use primer_mqtt::{
 
 use super::{
     DumpError,
-    format::{Destination, Message, Properties, Session, Subscription, Will},
+    format::{Destination, LogPosition, Message, Properties, Session, Subscription, Will},
     queue_inward,
 };
 
@@ -279,7 +283,8 @@ impl Inward {
     }
 
     /// Writes the rest, and closes the store.
-    pub(super) fn finish(mut self) -> Result<(), DumpError> {
+    pub(super) fn finish(mut self, logs: &mut LogImport) -> Result<(), DumpError> {
+        self.on_the_way.extend(logs.drafts(&self.store).into_iter().map(|draft| self.store.submit(draft)));
         let sessions = std::mem::take(&mut self.sessions);
         for Target { queue, lowest } in sessions.into_values().filter(|target| (1..u64::MAX).contains(&target.lowest)) {
             // Positions below the first message are marked as gone, so that the store does not use them again.
@@ -345,7 +350,11 @@ fn subscription(one: &Subscription, filter: &str) -> Result<Box<[u8]>, Wrong> {
     };
     let (no_local, retain_as_published) = (*no_local, *retain_as_published);
     let options = SubscribeOptions { qos: qos(one.qos)?, no_local, retain_as_published, retain_handling };
-    Ok(schema::subscription(options, *id))
+    let start = one.position.map(|position| match position {
+        LogPosition::Offset(offset) => Start::Offset(offset),
+        LogPosition::TimeUnixMs(unix_ms) => Start::Time(unix_ms),
+    });
+    Ok(schema::log_subscription(options, *id, start.map(|start| Bookmark { log: None, start })))
 }
 
 fn will(one: &Will<'_>, topic: &str) -> Result<Box<[u8]>, Wrong> {
@@ -356,7 +365,7 @@ fn will(one: &Will<'_>, topic: &str) -> Result<Box<[u8]>, Wrong> {
 }
 
 /// Checks a topic, and encodes properties.
-fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Wrong> {
+pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Wrong> {
     const PROPERTIES: &str = "properties that a PUBLISH of MQTT 5.0 may have";
     if let Err(error) = topic::check_topic(topic) {
         return Err(wrong(format!("the topic {topic:?} {error}"), "a topic name"));

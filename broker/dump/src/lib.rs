@@ -14,6 +14,7 @@ mod foreign;
 mod format;
 mod inward;
 mod lines;
+mod logs;
 mod merge;
 mod outward;
 mod pack;
@@ -57,6 +58,12 @@ pub struct Progress {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DumpError {
+    /// A merge would have to unite two logs.
+    #[error("the dump and the data directory both have a log {name:?}, and offsets cannot be merged: remove one")]
+    LogTwice {
+        /// Name of the log.
+        name: String,
+    },
     /// The directory contains no store.
     #[error("there is no store in {}: name the directory that `primer serve --data` has", directory.display())]
     NoStore {

@@ -54,7 +54,8 @@ impl<R: BufRead> Lines<R> {
             Line::Session(_) => progress.sessions += 1,
             Line::Queue(_) if format >= FORMAT_OF_QUEUES => progress.queues += 1,
             Line::Table(_) if format >= FORMAT_OF_TABLES => progress.tables += 1,
-            Line::Message(_) => progress.messages += 1,
+            Line::Log(_) => {}
+            Line::Message(_) | Line::Record(_) => progress.messages += 1,
             Line::Queue(_) => return Err(too_old(number, format, "queue", FORMAT_OF_QUEUES)),
             Line::Table(_) => return Err(too_old(number, format, "table", FORMAT_OF_TABLES)),
             Line::PrimerDump(_) | Line::End(_) => {

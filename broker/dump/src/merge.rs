@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use primer::journal::{OpenError, Reading};
+use primer::{
+    journal::{OpenError, Reading},
+    log::FoundBatches,
+};
 
 use super::{
     DumpError,
@@ -47,7 +50,7 @@ pub(super) fn merge(
     queues: &Queues,
     inward: &mut Inward,
     restored: &mut Restored,
-) -> Result<(), DumpError> {
+) -> Result<FoundBatches, DumpError> {
     let topics = inward.begin_another();
     let mut replaced: HashSet<String> = HashSet::new();
     let deadlines = Deadlines::of(existing.state());
@@ -111,6 +114,6 @@ pub(super) fn merge(
     match (failed, visited) {
         (Some(error), _) => Err(error),
         (None, Err(error)) => Err(DumpError::Refused { says: error.to_string() }),
-        (None, Ok(())) => Ok(()),
+        (None, Ok(())) => Ok(gathering.of_logs),
     }
 }

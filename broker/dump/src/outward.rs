@@ -2,13 +2,17 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use primer::journal::{DELAYED, QueueState, RETAINED, StoreState, Stored, queues};
+use primer::{
+    Start,
+    journal::{DELAYED, QueueState, RETAINED, StoreState, Stored, queues},
+    log::FoundBatches,
+};
 use primer_broker::schema::{self, Ids};
 use primer_core::{message::NEVER_MS, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
 use super::{
-    format::{Base64, Destination, Message, Properties, Session, Share, Subscription, Will},
+    format::{Base64, Destination, LogPosition, Message, Properties, Session, Share, Subscription, Will},
     queue_outward,
 };
 
@@ -66,6 +70,11 @@ fn subscription(filter: &[u8], value: &[u8]) -> Option<Subscription> {
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
         retain_handling: options.retain_handling as u8,
+        position: schema::read_bookmark(value).map(|bookmark| match bookmark.start {
+            Start::Offset(offset) => LogPosition::Offset(offset),
+            Start::Time(unix_ms) => LogPosition::TimeUnixMs(unix_ms),
+            _ => LogPosition::TimeUnixMs(0),
+        }),
         id,
     })
 }
@@ -148,7 +157,7 @@ pub(super) fn message(
     })
 }
 
-fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
+pub(super) fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
     properties::Properties::of_message(bytes).ok().map(Properties::of)
 }
 
@@ -179,6 +188,7 @@ impl<'a> Properties<'a> {
 /// Collects the destinations of each record, which a store returns one by one.
 #[derive(Default)]
 pub(super) struct Gathering {
+    pub(super) of_logs: FoundBatches,
     sequence: u64,
     expires_unix_ms: Option<u64>,
     content: Vec<u8>,
@@ -190,6 +200,9 @@ pub(super) struct Gathering {
 impl Gathering {
     /// Adds a destination. If a new record begins, passes the previous record to `whole`.
     pub(super) fn take(&mut self, state: &StoreState, stored: &Stored<'_>, whole: &mut dyn FnMut(Message<'_>)) {
+        if self.of_logs.take(state, stored) {
+            return;
+        }
         if stored.sequence != self.sequence {
             self.end(whole);
             self.sequence = stored.sequence;

@@ -95,7 +95,7 @@ impl Inward {
         const ONCE: &str = "a name of a queue, once in a dump";
         let of = &queue.name;
         if let Err(error) = name::check(of)
-            && of != name::DELAYED
+            && !name::is_internal(of)
         {
             return Err(wrong(format!("no queue is called {of:?}: {error}"), ONCE));
         }

@@ -8,13 +8,17 @@ use std::{
     sync::Arc,
 };
 
-use primer::journal::{Building, Folder, OpenError, Options, Probe, Reading};
+use primer::{
+    journal::{Building, Disk, Folder, OpenError, Options, Probe, Reading},
+    log::{FoundBatches, offline::LogImport},
+};
 
 use super::{
     DumpError, Progress,
     format::{Header, Line},
     inward::{Inward, Wrong},
     lines::Lines,
+    logs,
     merge::{self, Queues},
     outward,
     pack::unpack,
@@ -111,9 +115,9 @@ fn unreadable(source: std::io::Error) -> DumpError {
 fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
     let (mut lines, header) = Lines::begin(input)?;
     let Restore { directory, store, probe, merge } = what;
-    let folder = Arc::new(Folder::take(&directory, probe)?);
+    let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory, probe)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
-    let look = || Reading::open(Arc::<Folder>::clone(&folder)).map_err(opened);
+    let look = || Reading::open(Arc::clone(&folder)).map_err(opened);
     let mut restored = Restored::default();
     let mut existing = look()?;
     look_at(&directory, &mut existing, merge)?;
@@ -126,27 +130,9 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
     let building = Building::begin(&directory).map_err(failed)?;
     let mut inward = Inward::new(new_store(&building, &store, &header, &existing).map_err(opened)?, merge);
+    let mut import = LogImport::new(Arc::clone(&folder));
     while let Some(line) = lines.next()? {
-        let taken = match line {
-            Line::Session(session) => inward.session(&session),
-            Line::Queue(queue) => {
-                let there = there.get(&queue.name);
-                let checked = inward.check_queue(&queue, there);
-                if checked.is_ok() {
-                    inward.queue(&queue, there)?;
-                }
-                checked
-            }
-            Line::Table(table) => {
-                let checked = inward.check_table(&table);
-                if checked.is_ok() {
-                    inward.table(&table)?;
-                }
-                checked
-            }
-            Line::Message(message) => inward.message(&message),
-            Line::PrimerDump(_) | Line::End(_) => Ok(()),
-        };
+        let taken = take(line, &there, &mut inward, &mut import)?;
         let number = lines.number;
         taken.map_err(|Wrong { says, expected }| {
             let expected = expected.to_owned();
@@ -157,13 +143,21 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     }
     restored.progress = lines.progress;
     restored.left_out += lines.left_out;
-    if merge {
-        merge::merge(&mut existing, &there, &mut inward, &mut restored)?;
+    logs::write(&mut import, true)?;
+    let found =
+        if merge { merge::merge(&mut existing, &there, &mut inward, &mut restored)? } else { FoundBatches::default() };
+    let mut old_logs = found.into_logs(existing.state(), &folder).map_err(failed)?;
+    for log in &mut old_logs {
+        restored.left_out += logs::keep(&mut import, log)?;
     }
     (restored.topics_changed, restored.first_changed) = (inward.cleaned, inward.first_cleaned.take());
-    inward.finish()?;
+    inward.finish(&mut import)?;
+    import.keep();
     drop(existing); // closes the old store before its files are replaced
     building.take_place().map_err(failed)?;
+    for log in old_logs {
+        let _the_next_start_names_them = log.delete();
+    }
     drop(folder);
     Ok(restored)
 }
@@ -202,4 +196,36 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
         return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, messages });
     }
     Ok(())
+}
+
+/// Adds a line to the new store. The inner error is a fault of the line.
+fn take(
+    line: Line<'_>,
+    there: &Queues,
+    inward: &mut Inward,
+    import: &mut LogImport,
+) -> Result<Result<(), Wrong>, DumpError> {
+    logs::write(import, matches!(line, Line::Log(_)))?;
+    Ok(match line {
+        Line::Session(session) => inward.session(&session),
+        Line::Queue(queue) => {
+            let there = there.get(&queue.name);
+            let checked = inward.check_queue(&queue, there);
+            if checked.is_ok() {
+                inward.queue(&queue, there)?;
+            }
+            checked
+        }
+        Line::Table(table) => {
+            let checked = inward.check_table(&table);
+            if checked.is_ok() {
+                inward.table(&table)?;
+            }
+            checked
+        }
+        Line::Message(message) => inward.message(&message),
+        Line::Log(log) => logs::begin(import, log),
+        Line::Record(record) => logs::add(import, &record),
+        Line::PrimerDump(_) | Line::End(_) => Ok(()),
+    })
 }

@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, path::Path};
 
-use primer::journal::{DELAYED, FileFigures, QueueId, RETAINED, Reading, StoreState, queues};
+use primer::{
+    journal::{DELAYED, FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
+    log::FoundBatches,
+};
 use primer_broker::schema;
 use serde::Serialize;
 
@@ -43,6 +46,8 @@ pub struct Survey {
     pub in_named_tables: u64,
     /// Bytes of all keys and values in tables.
     pub table_bytes: u64,
+    /// Number of records in logs.
+    pub in_logs: u64,
     /// Number of retained messages.
     pub retained: u64,
     /// Number of delayed messages.
@@ -128,7 +133,11 @@ pub fn survey(
     survey.take_sessions(reading.state());
     let mut queues = survey.take_queues(reading.state());
     survey.take_tables(reading.state(), queues_max, by_messages);
+    let mut batches = FoundBatches::default();
     let visited = reading.visit(&mut |state, stored| {
+        if batches.take(state, &stored) {
+            return;
+        }
         let name = || name_of(state, stored.queue);
         let to = outward::destination(state, &stored);
         let topic = schema::parts(stored.content, 0).map(|parts| parts.topic);
@@ -163,6 +172,11 @@ pub fn survey(
     largest.sort_unstable_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     largest.truncate(queues_max);
     survey.queues = largest;
+    let unreadable = |error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) };
+    for mut log in batches.into_logs(reading.state(), reading.disk()).map_err(unreadable)? {
+        let missing = log.visit(&mut |_| survey.in_logs += 1).map_err(unreadable)?;
+        survey.records_damaged += if log.is_damaged() { missing } else { 0 };
+    }
     Ok(survey)
 }
 

@@ -54,6 +54,9 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
+    /// The definition of a log is invalid.
+    #[error(transparent)]
+    Log(#[from] primer::log::LogError),
     /// A listener cannot be bound.
     #[error("listener {listener}: cannot listen on {place}{}", hint(source))]
     Bind {
@@ -170,6 +173,9 @@ impl Broker {
         }
         open_journal(&hub)?;
         hub.plane.node.run()?;
+        for (name, definition) in &hub.options.logs {
+            hub.plane.node.define_log(name, definition.clone())?;
+        }
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
         let observer = Observer::default();
@@ -322,6 +328,7 @@ impl Broker {
         let cut = self.hub.connections.get();
         self.hub.begin_cut();
         self.close_all(Instant::now() + LAST_WORD).await;
+        self.hub.plane.node.flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             let _the_rest_is_taken_over_later = leaving::drain(&self.hub, HAND_OVER).await;
             cluster.finish().await; // the wills may have subscribers at other nodes

@@ -78,7 +78,7 @@ pub(crate) fn take_in(
 }
 
 /// Beginnings of the commands that change nothing.
-const READING: [&str; 10] = ["dryRun", "get", "list", "stat", "browse", "history", "trace", "heals", "ready", "why"];
+const READING: [&str; 10] = ["dryRun", "get", "list", "stat", "browse", "history", "trace", "heals", "read", "why"];
 
 /// Records a successful change as an incident.
 fn note_change(hub: &Hub, identity: &Identity, answer: &Value) {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     bans,
-    cluster::retained,
+    cluster::{retained, sessions::rows::Rows},
     hub::{Hub, Timer},
     limits::{SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
@@ -144,6 +144,11 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 let now_ms = batch.now_ms;
                 if let Some(session) = hub.registry.get(&client_id) {
                     end::publish_will_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
+                }
+            }
+            Some(Timer::Positions(client_id)) => {
+                if let Some((session, rows)) = hub.registry.get(&client_id).zip(Rows::lock(hub)) {
+                    rows.share_positions(&session);
                 }
             }
             Some(Timer::SessionEnd(client_id)) => {

@@ -78,6 +78,8 @@ pub(crate) enum Timer {
     Will(Arc<str>),
     /// End a session that has no connection.
     SessionEnd(Arc<str>),
+    /// Tell other nodes about the positions of a session in logs.
+    Positions(Arc<str>),
 }
 
 /// State that all connections of a broker share.

@@ -276,3 +276,10 @@ pub(crate) const TRACE_LINES_MAX: usize = 1_000;
 
 /// Maximum number of filters or subscribers read under a lock for an operator.
 pub(crate) const LOOKS_MAX: usize = 1_000;
+
+/// Maximum number of subscriptions of a session to logs.
+pub(crate) const LOGS_READ_MAX: usize = 256;
+/// Bytes charged for a subscription to a log, which has two blocks in memory.
+pub(crate) const LOG_SUBSCRIPTION_BYTES: usize = 192 << 10;
+/// Time after which other nodes hear that a position in a log has moved, in milliseconds.
+pub(crate) const POSITIONS_MS: u64 = 1_000;

@@ -50,7 +50,11 @@ use std::{
     sync::Arc,
 };
 
-use primer::cluster::{Stamp, replica::Dot};
+use primer::{
+    Start,
+    cluster::{Stamp, replica::Dot},
+    log::Bookmark,
+};
 use primer_core::{address::SHARE, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
 
@@ -213,6 +217,30 @@ pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {
         value.extend_from_slice(&id.to_le_bytes());
     }
     value.into()
+}
+
+/// Returns the value of a subscription, followed by its position in a log: u64 log or 0, u8 kind (0 earliest, 1 offset,
+/// 2 time), u64 number.
+#[must_use]
+pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Box<[u8]> {
+    let Some(Bookmark { log, start }) = bookmark else { return subscription(options, id) };
+    let (kind, number) = match start {
+        Start::Offset(offset) => (1, offset),
+        Start::Time(unix_ms) => (2, unix_ms),
+        _ => (0, 0),
+    };
+    [&*subscription(options, id), &log.unwrap_or(0).to_le_bytes(), &[kind], &number.to_le_bytes()].concat().into()
+}
+
+/// Reads the position in the value of a subscription to a log.
+#[must_use]
+pub fn read_bookmark(value: &[u8]) -> Option<Bookmark> {
+    let mut reader = ValueReader(value.last_chunk::<17>()?);
+    let (log, kind, number) = (reader.u64()?, reader.u8()?, reader.u64()?);
+    Some(Bookmark {
+        log: (log != 0).then_some(log),
+        start: *[Start::Earliest, Start::Offset(number), Start::Time(number)].get(usize::from(kind))?,
+    })
 }
 
 /// Reads the value of a subscription.

@@ -13,8 +13,9 @@ use toml::{
 use super::{Setting, setting, unknown};
 use crate::{
     kind::Given,
+    logs::{self, LogRule},
     mosquitto,
-    problem::{Origin, Problems},
+    problem::{Origin, Problems, line_of},
     queues::{self, QueueRule},
     schema::{self, Transport},
 };
@@ -25,6 +26,7 @@ pub(super) struct FileLayer {
     pub(super) settings: Vec<Setting>,
     pub(super) listeners: Vec<(Transport, String, Origin)>,
     pub(super) queues: Vec<QueueRule>,
+    pub(super) logs: Vec<(String, LogRule)>,
     pub(super) include: Option<(PathBuf, Origin)>,
 }
 
@@ -59,11 +61,6 @@ pub(super) fn queues_of(file: &Path, text: &str, problems: &mut Problems) -> Vec
         }
     }
     reader.layer.queues
-}
-
-/// Returns the line number, from 1, of a byte offset in a text.
-pub(crate) fn line_of(text: &str, at: usize) -> usize {
-    1 + text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count()
 }
 
 /// Cuts a line before its first string, which may be a password.
@@ -102,6 +99,7 @@ impl<'a> FileReader<'a> {
             match name {
                 "include" => self.include(key, value),
                 "queues" => self.queues(value),
+                "logs" => self.layer.logs.extend(logs::read(self.file, self.text, value, self.problems)),
                 "listeners" => self.listeners(key, value),
                 _ if schema::section(name).is_some() => self.section(name, key, value),
                 _ => self.fault(key.span(), name, unknown::table(name)),

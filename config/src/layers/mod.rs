@@ -16,6 +16,7 @@ use crate::{
     Machine,
     kind::{Given, Wanted},
     limits::{FILE_BYTES_MAX, INCLUDED_FILES_MAX},
+    logs::LogRule,
     problem::{Origin, Problems},
     queues::QueueRule,
     schema::{Key, Takes, Transport},
@@ -23,7 +24,6 @@ use crate::{
 };
 
 pub use self::environment::ip_address;
-pub(crate) use self::file::line_of;
 
 /// Options of the command line.
 #[derive(Debug, Clone, Default)]
@@ -65,6 +65,7 @@ pub(crate) struct Layers {
     /// Listeners defined in files.
     pub(crate) listeners: Vec<(Transport, String, Origin)>,
     pub(crate) queues: Vec<QueueRule>,
+    pub(crate) logs: Vec<(String, LogRule)>,
     pub(crate) shortcuts: Shortcuts,
 }
 
@@ -111,6 +112,7 @@ fn read_file(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut
         layers.settings.extend(read.settings);
         layers.listeners.extend(read.listeners);
         layers.queues.extend(read.queues);
+        layers.logs.extend(read.logs);
         if let Some((pattern, origin)) = read.include {
             let mut included = included(&pattern, &origin, machine, problems);
             included.reverse();

@@ -402,6 +402,13 @@ const CLUSTER: &[Key] = &[
     )
     .flag("copy-sync", "WHEN"),
     Key::new(
+        "voters",
+        Integer(3, 5),
+        Value("3"),
+        "Number of nodes that vote about logs: 3 or 5, the same at all nodes.",
+    ),
+    Key::new("witness", Boolean, Value("false"), "Only vote about logs, and take no messages.").switch("witness"),
+    Key::new(
         "topics_accept",
         Filters,
         Value(""),

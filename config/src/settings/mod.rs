@@ -168,6 +168,22 @@ impl Settings {
                 differences.push(Difference { name, is_live: false, says: says.to_owned() });
             }
         }
+        let removed = old
+            .logs
+            .keys()
+            .filter(|name| !new.logs.contains_key(*name))
+            .map(|name| (name, "it is taken away; the log stays until `primer log rm`"));
+        let defined = new
+            .logs
+            .iter()
+            .filter(|(name, rule)| old.logs.get(*name).is_none_or(|old| old.definition != rule.definition));
+        for (name, says) in removed.chain(defined.map(|(name, _)| (name, "it has a new definition"))) {
+            differences.push(Difference {
+                name: crate::queues::table_key("logs", name),
+                is_live: true,
+                says: says.to_owned(),
+            });
+        }
         let rule = |those: &Effective, pattern: &str| {
             those.queues().find(|rule| rule.pattern == pattern).map(|rule| rule.definition.clone())
         };
@@ -226,6 +242,7 @@ fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
     let overflow = effective.text("sessions.overflow").unwrap_or_default();
     let mut options = Options {
         listeners: listeners::options(effective),
+        logs: effective.logs.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
         queues: effective.queues().map(|rule| (rule.pattern.clone(), rule.definition.clone())).collect(),
         node_name: effective.text("node.name").unwrap_or_default().to_owned(),
         data: data(effective, machine, overflow == "drop_oldest"),
@@ -296,6 +313,8 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         zone: effective.text("cluster.zone").unwrap_or_default().to_owned(),
         addresses: texts("cluster.advertise"),
         seeds,
+        is_witness: effective.boolean("cluster.witness") == Some(true),
+        has_five_voters: effective.number("cluster.voters") == Some(5),
         is_first: false, // the broker knows
         redundancy: Redundancy {
             copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer_core::{
-    address::{QUEUE, queue_topic},
+    address::{LOG, QUEUE, queue_topic},
     queue::name,
 };
 use rhai::{Dynamic, EvalAltResult, ImmutableString, Map, plugin::*};
@@ -198,11 +198,15 @@ pub(crate) mod output_functions {
         put_enqueue(&ctx, &queue, message, delay)
     }
 
-    /// Appends to a log. Logs do not exist yet, so every call is an error.
+    /// Appends a message to a log. `message(topic, payload)` makes one from a payload.
     #[rhai_fn(return_raw)]
-    pub fn append(log: ImmutableString, message: Dynamic) -> Fallible<()> {
-        let _ = message;
-        Err(format!("logs do not exist yet, and so not {:?}: use enqueue", cut(&log)).into())
+    pub fn append(ctx: NativeCallContext, log: ImmutableString, message: Dynamic) -> Fallible<()> {
+        name::check(&log).map_err(|error| format!("the log {:?}: {error}", cut(&log)))?;
+        let message =
+            message.try_cast::<Msg>().ok_or("append takes a message: make one with message(topic, payload)")?;
+        with_call(&ctx, |call| {
+            call.output(Target::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
+        })?
     }
 }
 

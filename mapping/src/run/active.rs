@@ -321,7 +321,14 @@ impl Runner {
         let (stop, stopped) = watch::channel(false);
         let task = match place.take(&shared.node) {
             Ok(consumer) => {
-                shared.runtime.spawn(group::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped))
+                let (node, own) = (shared.node.clone(), place.clone());
+                let rule = group::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
+                shared.runtime.spawn(async move {
+                    tokio::select! {
+                        () = rule => {}
+                        Some(never) = async { Some(own.feed?.run(&node, &own.queue).await) } => match never {},
+                    }
+                })
             }
             Err(error) => {
                 let why = format!("it gets no messages of the queue {:?}: {error}", place.queue);

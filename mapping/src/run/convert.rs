@@ -1,16 +1,17 @@
 //! Conversion between the messages of the node and the messages of rules.
 
-use primer_core::address::DELAYED;
 use std::{sync::Arc, time::Duration};
 
 use primer::{
     Delivery, Message,
     face::{Arriving, Product},
 };
+use primer_core::address::DELAYED;
 
 use crate::{
     message::{Content, Msg, Origin},
     output::{Output, Target},
+    rule::Source,
 };
 
 /// Converts a message of a queue for a rule.
@@ -111,4 +112,17 @@ pub(crate) fn message(made: &Msg) -> Message {
         Some(id) => message.id(&id[..]),
         None => message,
     }
+}
+
+/// Gives a message of the queue the offset and the time of its record, if the rule is on a log.
+pub(crate) fn as_record(source: &Source, mut message: Msg) -> Msg {
+    if source.log().is_some() {
+        let content = message.content_mut();
+        if let Some([offset, unix_ms]) = content.id.take().as_deref().map(|id| id.as_chunks().0) {
+            let origin = Arc::make_mut(&mut content.origin);
+            (origin.position, origin.time_unix_ms) = (u64::from_le_bytes(*offset), u64::from_le_bytes(*unix_ms));
+            origin.queue = Some(source.to_string().into());
+        }
+    }
+    message
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, face::Product};
+use primer_core::commit::Refused;
 use tokio::sync::watch;
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
@@ -165,7 +166,7 @@ fn work(shared: &Shared, member: &Member, batch: Vec<Delivery>) -> Worked {
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
         let clock = shared.node.clock();
-        let message = convert::of_delivery(&delivery, clock.now_ms());
+        let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
         let now = (clock.unix_ms(), clock.now_ms());
         let mut called = member.call(&rule, &message, &mut state, now, &shared.tracers);
         if matches!(called.result, Ok(Verdict::Retry(_))) {
@@ -253,8 +254,12 @@ fn refused(
     error: &PublishError,
 ) -> Option<Delivery> {
     Stats::add(&member.stats.outputs_refused, 1);
-    *member.last_failure.lock() = Some(format!("{}: {error}", rule.file()));
-    if matches!(error, PublishError::Refused { .. }) {
+    let failure = format!("{}: {error}", rule.file());
+    let is_news = member.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
+    if is_news && matches!(error, PublishError::Refused { why: Refused::NoSuchLog, .. }) {
+        tracing::warn!(rule = &*member.id, "the rule waits: {failure}");
+    }
+    if matches!(error, PublishError::Refused { why, .. } if *why != Refused::RecordTooLarge) {
         return Some(delivery);
     }
     match transaction.dead_letter(delivery, &error.to_string()) {

@@ -16,6 +16,7 @@ mod group;
 mod history;
 mod ingress;
 mod library;
+mod log_source;
 mod member;
 mod reload;
 mod rule_queue;

@@ -3,7 +3,7 @@
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
 use primer_core::queue::Overflow;
 
-use super::{OWN_QUEUES, group::BATCH_MAX, view};
+use super::{OWN_QUEUES, group::BATCH_MAX, log_source::LogSource, view};
 use crate::{
     options::{Begin, Delivery, KeyBy},
     rule::{Rule, Source},
@@ -24,6 +24,8 @@ pub(crate) struct RuleQueue {
     from_now: bool,
     /// Definition of the rule's own queue; `None` for a rule on another queue.
     definition: Option<Definition>,
+    /// Group of the log that feeds the queue.
+    pub(crate) feed: Option<LogSource>,
 }
 
 impl RuleQueue {
@@ -39,10 +41,25 @@ impl RuleQueue {
         Some(match rule.source() {
             Source::Topic(filter) => {
                 let definition = definition(rule, filter);
-                Self { queue, group: OWN_GROUP.to_owned(), mode, from_now, definition: Some(definition) }
+                Self { queue, group: OWN_GROUP.to_owned(), mode, from_now, definition: Some(definition), feed: None }
+            }
+            source if source.log().is_some() => {
+                let feed = source.log().map(|log| LogSource {
+                    log: log.to_owned(),
+                    group: format!("{GROUPS}{}", rule.id()),
+                    mode,
+                    from_now,
+                });
+                let definition = Some(Definition {
+                    bind: Vec::new(),
+                    overflow: Full::Reject,
+                    by_key: false,
+                    ..definition(rule, "")
+                });
+                Self { queue, group: OWN_GROUP.to_owned(), mode, from_now: false, definition, feed }
             }
             Source::Queue(_) => {
-                Self { queue, group: format!("{GROUPS}{}", rule.id()), mode, from_now, definition: None }
+                Self { queue, group: format!("{GROUPS}{}", rule.id()), mode, from_now, definition: None, feed: None }
             }
         })
     }
@@ -50,6 +67,7 @@ impl RuleQueue {
     /// Returns true if queue, group and mode are the same, so that a running rule can continue.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (&self.queue, &self.group, self.mode) == (&other.queue, &other.group, other.mode)
+            && self.feed.as_ref().map(|feed| &feed.log) == other.feed.as_ref().map(|feed| &feed.log)
     }
 
     /// Checks that the rule can use the queue and the group.

@@ -139,8 +139,8 @@ pub(crate) fn rule(rule: &Rule) -> Map<String, Value> {
 pub(crate) fn queue_of(rule: &Rule) -> Option<String> {
     match (rule.stage(), rule.source()) {
         (Stage::Ingress, _) => None,
-        (Stage::Group, Source::Topic(_)) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
-        (Stage::Group, Source::Queue(queue)) => Some(queue.clone()),
+        (Stage::Group, Source::Queue(queue)) if rule.source().log().is_none() => Some(queue.clone()),
+        (Stage::Group, _) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
     }
 }
 

@@ -56,7 +56,8 @@ fn what_cannot_be_an_output_is_named() {
         ("enqueue(\"q\", 1, #{ prio: 1 });", "delay, ttl, priority"),
         ("enqueue(\"q\", 1, #{ delay: \"x\" });", "\"x\""),
         ("publish(\"q\", 1, #{ qos: 3 });", "not 3"),
-        ("append(\"log\", msg);", "logs do not exist yet"),
+        ("append(\"a//b\", msg);", "the log \"a//b\""),
+        ("append(\"l\", \"text\");", "takes a message"),
         ("publish(\"q\", |x| x);", "payload"),
         ("refuse(\"no\")", "stage \"ingress\""),
     ] {

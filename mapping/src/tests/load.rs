@@ -104,7 +104,7 @@ fn what_a_rule_says_wrongly_is_named() {
         ("rule(\"a b\", \"t\", |msg| ok);", "\"a b\""),
         ("rule(\"\", \"t\", |msg| ok);", "1 to 64"),
         ("rule(\"a\", \"t/#/x\", |msg| ok);", "\"t/#/x\""),
-        ("rule(\"a\", \"$log/x\", |msg| ok);", "logs do not exist yet"),
+        ("rule(\"a\", \"$log/+\", |msg| ok);", "the log \"+\""),
         ("rule(\"a\", \"$queue/\", |msg| ok);", "must not be empty"),
         ("rule(\"a\", \"$share/g/t\", |msg| ok);", "$share/"),
         ("rule(\"a\", \"t\", #{ retires: 1 }, |msg| ok);", "allowed are"),

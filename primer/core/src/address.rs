@@ -3,6 +3,7 @@
 //! | topic name | a publish goes to |
 //! |---|---|
 //! | `$queue/NAME`, `$dead/NAME` | the queue NAME, the dead letters of the queue NAME |
+//! | `$log/NAME`, `$stream/NAME` | the log NAME |
 //! | `$reply/ID` | the program that waits for this answer |
 //! | `$CONTROL/NAME/v1` | the commands of the node |
 //! | `$delayed/SECONDS/TOPIC` | the destination of TOPIC, after the delay |
@@ -12,12 +13,18 @@
 //! variant of [`Address`]. Filters have addresses of their own: [`FilterAddress`].
 
 mod filter;
+mod start;
 
 pub use self::filter::{BrowseStart, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic};
+pub use self::start::{Start, StartError};
 pub use crate::queue::name::DEAD;
 
 /// Prefix of the topics that name a queue.
 pub const QUEUE: &str = "$queue/";
+/// Prefix of the topics that name a log.
+pub const LOG: &str = "$log/";
+/// Another spelling of [`LOG`], as in EMQX.
+pub const STREAM: &str = "$stream/";
 /// Prefix of the filters that browse a queue.
 pub const BROWSE: &str = "$browse/";
 /// Prefix of the topics of answers to programs.
@@ -38,6 +45,8 @@ pub enum Address<'a> {
     Topic,
     /// The queue of this name, which may be `$dead/NAME`.
     Queue(&'a str),
+    /// The log of this name.
+    Log(&'a str),
     /// A program that waits for an answer.
     Reply,
     /// Commands of the node.
@@ -53,6 +62,9 @@ impl<'a> Address<'a> {
         }
         if let Some(name) = topic.strip_prefix(QUEUE) {
             return Self::Queue(name);
+        }
+        if let Some(name) = topic.strip_prefix(LOG).or_else(|| topic.strip_prefix(STREAM)) {
+            return Self::Log(name);
         }
         match topic {
             _ if topic.starts_with(DEAD) => Self::Queue(topic),
@@ -100,10 +112,10 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Returns the topic name that publishes into a queue.
+/// Returns the topic name that publishes into a queue. `$log/NAME` stays as it is.
 #[must_use]
 pub fn queue_topic(queue: &str) -> String {
-    format!("{QUEUE}{queue}")
+    if queue.starts_with(LOG) { queue.to_owned() } else { format!("{QUEUE}{queue}") }
 }
 
 #[cfg(test)]
@@ -119,6 +131,8 @@ mod tests {
             ("$queue/a/b", Address::Queue("a/b")),
             ("$queue/$dead/a", Address::Queue("$dead/a")),
             ("$dead/a", Address::Queue("$dead/a")),
+            ("$log/a/b", Address::Log("a/b")),
+            ("$stream/a", Address::Log("a")),
             ("$reply/7", Address::Reply),
             ("$CONTROL/queue/v1", Address::Control),
             ("$browse/a", Address::Topic),

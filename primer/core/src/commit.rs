@@ -101,6 +101,21 @@ pub enum Refused {
     /// Fewer nodes answer than a message needs copies, and the policy is to reject.
     #[error("too few nodes answer for the copies of the message")]
     TooFewCopies,
+    /// The node is a witness.
+    #[error("this node is a witness, and takes no messages: use another node")]
+    Witness,
+    /// The log does not exist.
+    #[error("there is no such log: create it first")]
+    NoSuchLog,
+    /// The replicas or the voters of the log do not answer. The message may be appended nevertheless.
+    #[error("the log is out of reach")]
+    LogBlocked,
+    /// The message is too large for a log.
+    #[error("the message is too large for a log")]
+    RecordTooLarge,
+    /// The producer of a record is invalid.
+    #[error("`primer-producer` has 200 bytes at most, and needs a number in `primer-seq`")]
+    InvalidProducer,
     /// A mapping rule refused the message, with this reason code of MQTT 5.0.
     #[error("a rule refused the message")]
     ByRule(u8),

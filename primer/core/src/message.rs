@@ -76,6 +76,17 @@ pub struct Message {
 }
 
 impl Message {
+    /// Returns topic, properties, payload and expiry.
+    #[must_use]
+    pub fn parts(&self) -> Parts<'_> {
+        Parts {
+            topic: self.topic(),
+            properties: self.properties(),
+            payload: self.payload(),
+            expires_at_ms: self.expires_at_ms(),
+        }
+    }
+
     /// Creates a message in memory of its own.
     ///
     /// # Panics

@@ -8,6 +8,7 @@ pub mod forwards;
 pub mod frame;
 pub mod id;
 pub mod limits;
+pub mod log;
 pub mod mesh;
 pub mod queue;
 pub mod replica;

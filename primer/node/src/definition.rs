@@ -310,17 +310,17 @@ mod whole_millis {
 }
 
 /// Optional durations in the same format.
-mod optional_millis {
+pub(crate) mod optional_millis {
     use std::time::Duration;
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[expect(clippy::ref_option, reason = "serde calls it so")]
-    pub(super) fn serialize<S: Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
         time.map(super::millis).serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
         Ok(Option::<u64>::deserialize(from)?.map(Duration::from_millis))
     }
 }
@@ -338,12 +338,18 @@ impl Patterns {
 
     /// Returns the definition for a name, and true if a pattern matches the name.
     pub(crate) fn of(&self, name: &str) -> (Definition, bool) {
-        if name == name::DELAYED {
+        if name::is_internal(name) {
             return (
                 Definition {
                     deliveries_max: 0,
                     group_expiry: None,
                     bytes_max: usize::MAX / 2,
+                    local: name != name::DELAYED,
+                    messages_max: if name == name::DELAYED {
+                        Definition::default().messages_max
+                    } else {
+                        usize::MAX / 2
+                    },
                     ..Definition::default()
                 },
                 false,

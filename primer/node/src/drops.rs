@@ -69,9 +69,12 @@ pub const fn reason_of(why: Refused) -> Reason {
         Refused::QueueFull => Reason::QueueFull,
         Refused::MemoryFull => Reason::MemoryFull,
         Refused::NotAuthorized => Reason::NotAuthorized,
-        Refused::InvalidTopic | Refused::Deleted => Reason::InvalidTopic,
+        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog | Refused::InvalidProducer => {
+            Reason::InvalidTopic
+        }
         Refused::Stopping => Reason::Stopping,
-        Refused::TooFewCopies => Reason::TooFewCopies,
+        Refused::RecordTooLarge => Reason::TooLarge,
+        Refused::TooFewCopies | Refused::LogBlocked => Reason::TooFewCopies,
         Refused::ByRule(_) => Reason::ByRule,
         Refused::DiskFull | Refused::DiskLimit => Reason::DiskFull,
         Refused::DiskFailed => Reason::DiskFailed,

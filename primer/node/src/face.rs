@@ -6,6 +6,18 @@
 
 use std::sync::Arc;
 
+use crate::{
+    journal,
+    log::{self, LogCommands},
+    node::Node,
+    queue::{self, QueueError},
+    queue_commands::{
+        self, QueueCommands,
+        common_queues::{self, CommonQueues},
+    },
+    room,
+};
+
 pub use primer_core::queue::name;
 
 pub use crate::{
@@ -26,16 +38,6 @@ pub use crate::{
     routes::{Routes, SubscriberKey},
     transaction::Along,
 };
-use crate::{
-    journal,
-    node::Node,
-    queue::{self, QueueError},
-    queue_commands::{
-        self, QueueCommands,
-        common_queues::{self, CommonQueues},
-    },
-    room,
-};
 
 /// # For faces
 ///
@@ -51,6 +53,9 @@ impl Node {
     pub fn commands(&self, name: &str) -> Option<Arc<dyn Commands>> {
         if name == queue_commands::NAME {
             return Some(Arc::new(QueueCommands(self.clone())));
+        }
+        if name == LogCommands::NAME {
+            return Some(Arc::new(LogCommands(self.clone())));
         }
         self.inner.commands.get(name)
     }
@@ -70,6 +75,7 @@ impl Node {
             self.queue(&name)?;
         }
         let inner = &self.inner;
+        log::run(self);
         runtime.spawn(queue::run(Arc::downgrade(inner), Arc::clone(&inner.timers), inner.clock.clone()));
         Ok(())
     }
@@ -107,9 +113,10 @@ impl Node {
     }
 
     /// Restores the queues of the store before anything is pushed. For faces, which open the store themselves.
-    pub fn restore(&self, found: FoundQueues, state: &journal::StoreState) {
+    pub fn restore(&self, mut found: FoundQueues, state: &journal::StoreState) {
         self.inner.tables.restore(state);
         if let Some(journal) = self.inner.journal() {
+            log::restore(self, std::mem::take(&mut found.of_logs), state);
             found.restore(&self.inner, journal, state);
         }
     }

@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Fields of one command. [`finish`](Self::finish) refuses fields that no call has read.
@@ -103,4 +104,21 @@ impl Fields {
         let allowed = if known.is_empty() { "it has none".to_owned() } else { format!("it has {}", known.join(", ")) };
         Err(format!("there is no field `{unknown}` in this command: {allowed}"))
     }
+}
+
+/// Returns the definition with the fields `all`, of which `changes` replaces some.
+pub(crate) fn with_changes<D: DeserializeOwned>(
+    mut all: Map<String, Value>,
+    changes: Map<String, Value>,
+) -> Result<D, String> {
+    for (field, value) in changes {
+        if !all.contains_key(&field) {
+            let known: Vec<&str> = all.keys().map(String::as_str).collect();
+            return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
+        }
+        let alone = Value::Object(Map::from_iter([(field.clone(), value.clone())]));
+        serde_json::from_value::<D>(alone).map_err(|error| format!("`definition.{field}`: {error}"))?;
+        all.insert(field, value);
+    }
+    serde_json::from_value(Value::Object(all)).map_err(|error| format!("`definition`: {error}"))
 }

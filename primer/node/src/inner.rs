@@ -15,6 +15,7 @@ use crate::{
     drops::Drops,
     ingress::Ingress,
     journal::Journal,
+    log_port::LogPort,
     publish::Face,
     queue::{PendingDeadLetters, Registry, Timers, cluster::replicator::Replicator},
     subscription::Subscriptions,
@@ -40,6 +41,9 @@ pub(crate) struct Inner {
     runtime: OnceLock<tokio::runtime::Handle>,
     cluster: OnceLock<Cluster>,
     pub(crate) commons: Commons,
+    pub(crate) logs: OnceLock<Box<dyn LogPort>>,
+    /// True if any log is bound to topics.
+    pub(crate) has_bound_logs: AtomicBool,
     pub(crate) replicator: Arc<Replicator>,
     is_stopping: AtomicBool,
 }
@@ -63,6 +67,8 @@ impl Inner {
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
             commons: Commons::default(),
+            logs: OnceLock::new(),
+            has_bound_logs: AtomicBool::new(false),
             replicator: Arc::default(),
             is_stopping: AtomicBool::new(false),
         }
@@ -108,6 +114,7 @@ impl Inner {
 
     pub(crate) fn begin_stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
+        self.logs.get().into_iter().for_each(|logs| logs.end());
         self.cluster().into_iter().for_each(Cluster::stop);
     }
 
@@ -118,5 +125,11 @@ impl Inner {
     /// Sets the cluster. Further calls have no effect.
     pub(crate) fn join(&self, cluster: Cluster) {
         let _there_is_one = self.cluster.set(cluster);
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.logs.get().into_iter().for_each(|logs| logs.end());
     }
 }

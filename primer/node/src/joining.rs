@@ -27,6 +27,7 @@ use crate::{
     common_values::CommonValues,
     drops::Reason,
     inner::Inner,
+    log,
     node::Node,
     queue::cluster::replicator,
     table,
@@ -186,8 +187,14 @@ impl Host for Joined {
         messages
             .extract_if(.., |one| is_for(one, replicator::TOPIC))
             .for_each(|packet| inner.replicator.receive(packet));
-        for Arrived { forwarded, reply_to, .. } in messages.extract_if(.., |one| is_for(one, REPLY)) {
-            calls::deliver(&inner, &forwarded.message);
+        for Arrived { forwarded, reply_to, .. } in
+            messages.extract_if(.., |one| is_for(one, REPLY) || is_for(one, log::TOPIC))
+        {
+            if forwarded.message.topic() == log::TOPIC {
+                Node { inner: Arc::clone(&inner) }.logs().receive(forwarded.message.payload());
+            } else {
+                calls::deliver(&inner, &forwarded.message);
+            }
             cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
         }
         if messages.is_empty() {

@@ -97,6 +97,11 @@ pub fn done_with(at: Whereabouts) -> Whereabouts {
 #[derive(Debug)]
 pub struct Journal {
     store: Store,
+    /// Disk of the store, which also has the files of logs.
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) options: Options,
+    /// True if the start has found damage.
+    pub(crate) is_damaged: bool,
     clock: Clock,
     /// Time of the last comparison with the wall clock.
     stamped: Mutex<Stamp>,
@@ -120,7 +125,8 @@ impl Journal {
         // The store's state lists only positions of messages that are gone; positions in use are collected here.
         let mut taken = [(RETAINED, 0), (DELAYED, 0)];
         let mut has_time = false;
-        let (store, state, report) = Store::open(disk, options, &mut |state, stored| {
+        let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
+        let (store, state, report) = Store::open(disk, options.clone(), &mut |state, stored| {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }
@@ -151,7 +157,12 @@ impl Journal {
         let (queue, stamped) = (retained.id, clock.clone());
         store.on_commit(move || stamp(queue, stamped.stamp()));
         let stamped = Mutex::new(clock.stamp());
-        Ok((Self { store, clock: clock.clone(), stamped, retained, delayed }, state, report))
+        let is_damaged = report.files_damaged() > 0 || report.damaged > 0;
+        Ok((
+            Self { store, disk: borrowed, options, is_damaged, clock: clock.clone(), stamped, retained, delayed },
+            state,
+            report,
+        ))
     }
 
     /// Returns the underlying store.

@@ -21,6 +21,8 @@ mod inner;
 mod joining;
 pub mod journal;
 pub mod limits;
+pub mod log;
+mod log_port;
 mod message;
 mod node;
 mod plane;
@@ -42,6 +44,7 @@ pub use self::journal::Options as StoreOptions;
 pub use self::{
     common_values::CommonValues,
     definition::{Definition, Full, Keeping, KeyOf},
+    log::{Log, LogDefinition, Start},
     message::Message,
     node::{Builder, Node},
     queue::{

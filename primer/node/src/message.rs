@@ -14,6 +14,7 @@ use crate::{
     clock::millis,
     definition::Definition,
     ingress::Arriving,
+    log_port::Origin,
     queue::{Sent, Wishes, item},
 };
 
@@ -331,6 +332,17 @@ impl Message {
     #[must_use]
     pub const fn sent(&self) -> Sent {
         self.sent
+    }
+
+    /// Returns the origin of the message, for a record of a log.
+    #[must_use]
+    pub fn origin(&self) -> Origin<'_> {
+        Origin {
+            publisher: self.publisher.as_deref(),
+            key: self.key.as_deref(),
+            user: self.user.as_deref(),
+            hops: self.sent.hops,
+        }
     }
 }
 

@@ -295,6 +295,7 @@ impl Node {
     /// node first hands its queues to the other nodes, within the same deadline.
     pub async fn shutdown(&self, deadline: Duration) -> usize {
         let end = tokio::time::Instant::now() + deadline;
+        self.flush_logs(deadline).await;
         self.hand_over_queues(deadline).await;
         self.begin_stop();
         let mut leased = self.leased();

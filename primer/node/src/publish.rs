@@ -3,19 +3,20 @@
 //! A message goes to the queues that its topic names or that are bound to the topic, to the subscriptions of the
 //! program, and to the subscribers of the [`Face`]. `primer-broker` does the same for the publishes of MQTT clients.
 
-use std::task::Waker;
+use std::{sync::Arc, task::Waker};
 
 use primer_core::{
-    address::{Address, queue_topic},
+    address::{Address, LOG, queue_topic},
     commit::Refused,
     message::Message as Stored,
 };
 
 use crate::{
     calls,
-    cluster::{Arrived, Forwarded, Receivers},
+    cluster::{Arrived, Confirmation, Forwarded, Receivers},
     drops::Reason,
     ingress::{Admission, Product},
+    log_port::PreparedRecord,
     message::{Message, MessageError},
     node::Node,
     queue::{PushError, Queue, QueueError, Sent, Underway},
@@ -76,9 +77,17 @@ pub enum PublishError {
     },
 }
 
+/// Answers that a publish waits for.
+#[derive(Default)]
+pub(crate) struct Waits {
+    queues: Vec<(Queue, Underway)>,
+    logs: Vec<Arc<Confirmation>>,
+}
+
 /// Destinations of a message.
 pub(crate) struct Destinations {
     pub(crate) queues: Vec<Queue>,
+    pub(crate) records: Vec<PreparedRecord>,
     /// True if the message also goes to [`Node::show`]: to subscribers, or to a program that waits for an answer.
     pub(crate) is_shown: bool,
 }
@@ -91,23 +100,22 @@ impl Node {
     /// # Errors
     /// Fails if the message is invalid or if a destination refuses it.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
-        let mut waits = Vec::new();
+        let mut waits = Waits::default();
         let reached = self.publish_now(&message, Some(&mut waits))?;
         let topic = message.topic_or_empty().to_owned();
-        for (queue, underway) in waits {
+        for (queue, underway) in waits.queues {
             if let Err(PushError::Refused { why, .. }) = queue.finish_push(underway).await {
                 return Err(PublishError::Refused { topic, why });
             }
+        }
+        for appended in waits.logs {
+            appended.wait().await.map_err(|why| PublishError::Refused { topic: topic.clone(), why })?;
         }
         Ok(reached)
     }
 
     /// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
-    pub(crate) fn publish_now(
-        &self,
-        message: &Message,
-        waits: Option<&mut Vec<(Queue, Underway)>>,
-    ) -> Result<bool, PublishError> {
+    pub(crate) fn publish_now(&self, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
         let built = message.build(self.inner.clock.now_ms(), "")?;
         let Some(ingress) = self.ingress_of(built.topic()) else { return self.route(message, None, &built, waits) };
         let admission = ingress.admit(&message.arriving(&built));
@@ -142,7 +150,7 @@ impl Node {
         &self,
         message: Option<Message>,
         products: Vec<Product>,
-        mut waits: Option<&mut Vec<(Queue, Underway)>>,
+        mut waits: Option<&mut Waits>,
     ) -> Result<bool, PublishError> {
         // Queues come first, because they may refuse.
         let (queued, shown): (Vec<Product>, Vec<Product>) = products.into_iter().partition(|one| one.queue.is_some());
@@ -161,20 +169,26 @@ impl Node {
         message: &Message,
         queue: Option<&str>,
         built: &Stored,
-        mut waits: Option<&mut Vec<(Queue, Underway)>>,
+        mut waits: Option<&mut Waits>,
     ) -> Result<bool, PublishError> {
         let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
-        let Destinations { queues, is_shown } = self.destinations(queue, built.topic())?;
-        let mut reached = !queues.is_empty();
+        let Destinations { queues, records, is_shown } = self.destinations(queue, message, built)?;
+        let mut reached = !queues.is_empty() || !records.is_empty();
         for queue in queues {
             match queue.begin_push(message) {
                 Ok(underway) => {
                     if let Some(waits) = &mut waits {
-                        waits.push((queue, underway));
+                        waits.queues.push((queue, underway));
                     }
                 }
                 Err(PushError::Refused { why, .. }) => return Err(refused(why)),
                 Err(PushError::Message(error)) => return Err(error.into()),
+            }
+        }
+        for append in records {
+            let confirmation = append().map_err(refused)?;
+            if let Some(waits) = &mut waits {
+                waits.logs.push(confirmation);
             }
         }
         if is_shown {
@@ -183,19 +197,25 @@ impl Node {
         Ok(reached)
     }
 
-    /// Returns the destinations of a message to `queue`, or to its topic.
+    /// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
     ///
     /// # Errors
-    /// The named queue cannot exist.
-    pub(crate) fn destinations(&self, queue: Option<&str>, topic: &str) -> Result<Destinations, QueueError> {
-        if let Some(name) = queue {
-            return Ok(Destinations { queues: vec![self.queue(name)?], is_shown: false });
+    /// The named queue cannot exist, or the named log does not.
+    pub(crate) fn destinations(
+        &self,
+        queue: Option<&str>,
+        message: &Message,
+        built: &Stored,
+    ) -> Result<Destinations, PublishError> {
+        if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
+            return Ok(Destinations { queues: vec![self.queue(name)?], records: Vec::new(), is_shown: false });
         }
-        Ok(match Address::of(topic) {
-            Address::Queue(_) => Destinations { queues: self.queues_of(topic)?, is_shown: false },
-            Address::Reply => Destinations { queues: Vec::new(), is_shown: true },
-            Address::Topic | Address::Control => Destinations { queues: self.queues_of(topic)?, is_shown: true },
-        })
+        let topic = queue.unwrap_or(built.topic());
+        let records =
+            self.inner.logs.get().map_or(Ok(Vec::new()), |logs| logs.prepare(topic, &built.parts(), message.origin()));
+        let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
+        let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
+        Ok(Destinations { queues: self.queues_of(topic)?, records, is_shown })
     }
 
     /// Gives messages to the subscribers of the program and of the face, and answers to the calls that wait for them.

@@ -5,7 +5,8 @@
 //! the pushed messages to the store; until then, their queues deliver nothing. After that, the messages can be consumed
 //! before they are durable, and a transaction that acknowledges them waits until they are.
 //!
-//! The parts of a transaction that concern queues in memory take effect at once.
+//! The parts of a transaction that concern queues in memory take effect at once. Records for logs are appended first,
+//! and stay if the rest fails.
 //!
 //! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
 //! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
@@ -13,13 +14,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use primer_core::{address::queue_topic, message::Message as Stored, queue::Position};
+use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
 
 use crate::{
     cluster::Confirmation,
     drops::{Reason, reason_of},
     ingress::Product,
     journal::{CommitId, Draft, Move, Ticket, Whereabouts},
+    log_port::PreparedRecord,
     message::Message,
     node::Node,
     publish::{Destinations, PublishError},
@@ -38,6 +40,7 @@ pub struct Along {
     /// Answers of other nodes that the commit waits for.
     pub confirmations: Vec<Arc<Confirmation>>,
     told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
+    records: Vec<PreparedRecord>,
 }
 
 impl std::fmt::Debug for Along {
@@ -55,6 +58,7 @@ impl Along {
     fn append(&mut self, other: Self) {
         self.draft.append(other.draft);
         self.told.extend(other.told);
+        self.records.extend(other.records);
         self.confirmations.extend(other.confirmations);
     }
 }
@@ -110,7 +114,7 @@ type Entry = (Table, String, Option<Vec<u8>>);
 /// # }
 /// ```
 #[derive(Debug, thiserror::Error)]
-#[error("the disk did not take the transaction")]
+#[error("the disk or a log did not take the transaction")]
 pub struct NotCommitted {
     /// Deliveries that the transaction should have acknowledged.
     pub deliveries: Vec<Delivery>,
@@ -240,6 +244,7 @@ impl Transaction {
             && self.pushed.is_empty()
             && self.published.is_empty()
             && self.entries.is_empty()
+            && self.along.records.is_empty()
             && self.along.draft.is_empty()
     }
 
@@ -250,7 +255,7 @@ impl Transaction {
     /// Fails if the store cannot write the changes.
     pub async fn commit(mut self) -> Result<(), NotCommitted> {
         let node = self.node.clone();
-        if !await_sources(&node, &self.acked).await {
+        if !await_sources(&node, &self.acked).await || append(std::mem::take(&mut self.along.records)).await.is_err() {
             // Dropping the transaction removes the pushed messages.
             return Err(NotCommitted { deliveries: std::mem::take(&mut self.acked) });
         }
@@ -321,6 +326,13 @@ async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
     true // the publisher has panicked, and the message will never be stored
 }
 
+async fn append(records: Vec<PreparedRecord>) -> Result<(), Refused> {
+    for appending in records.into_iter().map(|append| append()).collect::<Result<Vec<_>, _>>()? {
+        appending.wait().await?;
+    }
+    Ok(())
+}
+
 impl Drop for Transaction {
     /// Reverts a transaction that was not committed.
     fn drop(&mut self) {
@@ -351,12 +363,13 @@ impl Step {
         let Product { queue, message } = product;
         let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
         let built = message.build(inner.clock.now_ms(), &default_topic)?;
-        let Destinations { queues, is_shown } = node.destinations(queue.as_deref(), built.topic())?;
+        let Destinations { queues, records, is_shown } = node.destinations(queue.as_deref(), message, &built)?;
         for queue in queues {
             let definition = queue.definition();
             let wishes = message.wishes(&built, &definition);
             self.push_one(node, queue.shared_queue(), &built, &wishes)?;
         }
+        self.along.records.extend(records);
         if is_shown {
             published.push((built, message.sent));
         }

@@ -58,6 +58,12 @@ impl Reading {
         Ok(Self { recovered: gathered?.recovered, names })
     }
 
+    /// Returns the files of the folder. Changes stay in memory.
+    #[must_use]
+    pub const fn disk(&self) -> &Arc<dyn Disk> {
+        &self.recovered.opener.disk
+    }
+
     /// Returns the state of all queues.
     #[must_use]
     pub const fn state(&self) -> &StoreState {

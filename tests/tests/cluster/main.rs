@@ -8,6 +8,7 @@ mod fixture;
 mod groups;
 mod http;
 mod load;
+mod logs;
 mod members;
 mod messages;
 mod moves;

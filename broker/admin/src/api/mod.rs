@@ -9,6 +9,7 @@ mod figures;
 mod health;
 mod inspect;
 mod live;
+mod logs;
 mod page;
 mod publish;
 mod queues;
@@ -35,6 +36,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         health::add,
         inspect::add,
         live::add,
+        logs::add,
         publish::add,
         queues::add,
         retained::add,

@@ -32,6 +32,17 @@ const QUEUES: [Column; 15] = [
     dropped(Reason::Damaged),
 ];
 
+const LOGS: [Column; 8] = [
+    ("primer_log_messages", "Records in the log; 0 at a node that is no replica.", None),
+    ("primer_log_bytes", "Size of the records at this node.", None),
+    ("primer_log_next_offset", "Offset of the next record; 0 at a node that is no replica.", None),
+    ("primer_log_lag", "Unacknowledged records of the slowest group; 0 at a node that is no replica.", None),
+    ("primer_log_replicas", "Replicas that answer.", None),
+    ("primer_log_missing", "Records that this replica has yet to copy.", None),
+    ("primer_log_outbox_bytes", "Size of the publishes that wait at this node.", None),
+    ("primer_log_blocked", "1 while the log is out of reach.", None),
+];
+
 const RULES: [Column; 9] = [
     calls("ok"),
     calls("drop"),
@@ -45,7 +56,10 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 11] = [
+const ALARMS: [&str; 14] = [
+    "log_blocked",
+    "log_room",
+    "log_damaged",
     "store",
     "disk",
     "memory",
@@ -74,6 +88,7 @@ pub(crate) async fn scrape(app: &App) -> Scrape {
     messages(&mut all, &now);
     table(&mut all, ["queue", "reason"], &QUEUES, &census.queues);
     table(&mut all, ["rule", "verdict"], &RULES, &census.rules);
+    table(&mut all, ["log", ""], &LOGS, &census.logs);
     store(&mut all, app, &now);
     process(&mut all, &census.process, app);
     all

@@ -37,6 +37,7 @@ pub(crate) struct Census {
     pub(crate) sums: Snapshot,
     pub(crate) queues: Series<15>,
     pub(crate) rules: Series<9>,
+    pub(crate) logs: Series<8>,
     pub(crate) process: Process,
     /// Earliest time of the next census; `None` before the first census.
     next: Option<Instant>,
@@ -81,6 +82,7 @@ impl Monitor {
             let AllRules { rules } =
                 command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
+            let logs = last.logs.next(console.node().log_infos().iter().map(|log| (&*log.name, series::log_row(log))));
             let walk = move || {
                 let now = walker.snapshot();
                 (
@@ -102,7 +104,14 @@ impl Monitor {
             }
             // Quiet times leave credit for a few quick scrapes in a row.
             next = (next.max(begun.checked_sub(INTERVAL).unwrap_or(begun)) + begun.elapsed() * PAUSE_FACTOR).min(due);
-            self.census.send_replace(Arc::new(Census { sums, queues, rules: by_rule, process, next: Some(next) }));
+            self.census.send_replace(Arc::new(Census {
+                sums,
+                queues,
+                rules: by_rule,
+                logs,
+                process,
+                next: Some(next),
+            }));
             sleep_until(next).await;
             let _due_or_wanted = timeout_at(due, self.wanted.notified()).await;
         }

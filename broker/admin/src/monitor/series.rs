@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use primer::{
     face::unix_ms_of,
     info::{Counts, QueueInfo},
+    log::LogInfo,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -106,6 +107,21 @@ impl RuleStats {
         let Self { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *self;
         [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Figure::Sum)
     }
+}
+
+/// Returns the figures of a log in the order of `metrics::primer::LOGS`.
+pub(super) fn log_row(log: &LogInfo) -> [Figure; 8] {
+    let of_replica = |figure| if log.is_current { figure } else { 0 };
+    [
+        Figure::Sum(of_replica(log.messages)),
+        Figure::Sum(log.bytes),
+        Figure::Max(of_replica(log.next_offset)),
+        Figure::Max(of_replica(log.groups.iter().map(|group| group.lag).max().unwrap_or(0))),
+        Figure::Max(log.replicas.iter().filter(|replica| replica.is_up).count() as u64),
+        Figure::Sum(log.replicas.iter().filter_map(|replica| replica.missing).sum()),
+        Figure::Sum(log.outbox_bytes),
+        Figure::Max(log.is_blocked.into()),
+    ]
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Commands that look into a running broker. Texts of clients reach the terminal only with escaped control characters.
 
-pub(crate) mod log;
 mod pages;
 pub(crate) mod top;
 pub(crate) mod trace;

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use primer_config::quantity::size;
 use serde_json::{Map, Value, json};
 
-use crate::units;
+use crate::units::{self, Span, key, time_or_never};
 
 /// Policy for new messages when a queue is at its high watermark.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -96,24 +96,6 @@ pub(super) struct Define {
     /// Definition as JSON, such as '{"messages_max": 1000}'. The other options take precedence.
     #[arg(long, value_name = "JSON")]
     definition: Option<String>,
-}
-
-/// Time span; `None` for `never`.
-#[derive(Debug, Clone, Copy)]
-struct Span(Option<Duration>);
-
-fn time_or_never(text: &str) -> Result<Span, String> {
-    if text == "never" { Ok(Span(None)) } else { units::time(text).map(|time| Span(Some(time))) }
-}
-
-fn key(text: &str) -> Result<Value, String> {
-    match text {
-        "nothing" | "topic" | "publisher" => Ok(json!(text)),
-        _ => match text.strip_prefix("property:").filter(|name| !name.is_empty()) {
-            Some(name) => Ok(json!({"property": name})),
-            None => Err("write nothing, topic, publisher or property:NAME".to_owned()),
-        },
-    }
 }
 
 impl Define {

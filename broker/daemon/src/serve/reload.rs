@@ -52,6 +52,11 @@ impl Running<'_> {
                 tracing::error!(%error, "cannot change the definition of the queues {pattern}");
             }
         }
+        for (name, definition) in new.broker.logs.iter().filter(|log| !settings.broker.logs.contains(log)) {
+            if let Err(error) = self.node.define_log(name, definition.clone()) {
+                tracing::error!(%error, "cannot change the definition of the log {name}");
+            }
+        }
         self.log.set(&new.log);
         let has_access = self.reload_access(&new);
         let is_whole = self.reload_certificates() && has_access;

@@ -269,7 +269,7 @@ impl Decider for Guard {
         let who = identity
             .proven()
             .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
-        match acl.denying_line(client(identity), rule_topic(topic)) {
+        match acl.denying_line(client(identity), &rule_topic(topic)) {
             Some((line, text)) => format!("{}, line {line}: {text}", path.display()),
             None => format!(
                 "no line of {} lets {who} {} it",
@@ -280,7 +280,7 @@ impl Decider for Guard {
     }
 
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
-        let ask = |acl: &Acl| !is_sys(topic) && acl.may_write(client(identity), rule_topic(topic));
+        let ask = |acl: &Acl| !is_sys(topic) && acl.may_write(client(identity), &rule_topic(topic));
         self.by_acl(identity, ask).unwrap_or_else(|| Open.may_publish(identity, topic, qos, retain))
     }
 

@@ -10,6 +10,7 @@
 //! {"command":"ready","node":"NAME"}        whether the node may be stopped now; without "node", the local one
 //! {"command":"drain"}                      hand the sessions of the local node to the other nodes
 //! {"command":"resume"}                     end the draining
+//! {"command":"promote","accept_loss":true} make the local node the only voter about logs
 //! {"command":"heals"}                      reports of the last network partitions
 //! ```
 
@@ -28,7 +29,7 @@ use crate::{hub::Hub, limits::DRAIN_PATIENCE};
 #[derive(Debug)]
 pub(crate) struct ClusterCommands(pub(crate) Weak<Hub>);
 
-const COMMANDS: &str = "status, create, join, leave, forget, readmit, ready, drain, resume, heals";
+const COMMANDS: &str = "status, create, join, leave, forget, readmit, ready, drain, resume, heals, promote";
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -52,6 +53,7 @@ impl Commands for ClusterCommands {
                     super::join_now(&hub, &invitation).await?;
                     Ok(json!({"seeds": invitation.seeds}))
                 }
+                "promote" => promote(&hub, fields).await,
                 "leave" => {
                     fields.finish()?;
                     super::leave(&hub, cluster()?).await
@@ -140,7 +142,8 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "version": peer.member.version,
             "addresses": peer.member.addresses,
             "state": state,
-            "is_draining": peer.member.is_draining,
+            "is_draining": peer.member.is_draining && !peer.member.is_witness,
+            "is_witness": peer.member.is_witness,
             "is_full": peer.member.is_full,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),
             "feature_level": peer.member.level,
@@ -150,7 +153,8 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "waiting_bytes": link.map(|link| link.waiting_bytes),
         })
     };
-    json!({"nodes": peers.iter().map(node).collect::<Vec<_>>(), "blocked": blocked(&peers)})
+    let (nodes, (voters, are_known)) = (peers.iter().map(node).collect::<Vec<_>>(), hub.plane.node.voters());
+    json!({"nodes": nodes, "blocked": blocked(&peers), "voters": voters, "are_voters_known": are_known})
 }
 
 /// Returns the pairs of connected nodes of which the first does not reach the second directly. Nodes that have just
@@ -201,4 +205,10 @@ fn readmit(cluster: &Cluster, id: &str) -> Result<Value, String> {
         true => Ok(json!({"id": id})),
         false => Err(format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused")),
     }
+}
+
+async fn promote(hub: &Hub, mut fields: Fields) -> Result<Value, String> {
+    fields.flag("accept_loss")?.then_some(()).ok_or("records of logs may be lost: say so with `accept_loss`")?;
+    fields.finish()?;
+    hub.plane.node.promote().await.map(|()| json!({})).map_err(|error| error.to_string())
 }

@@ -109,6 +109,9 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: TlsTransport) {
     tracing::info!("Listening for other nodes of the cluster on {}", transport.address());
     let options = &hub.options.cluster;
     let mut node = options.node.clone();
+    if node.is_witness {
+        tracing::info!("This node is a witness: it votes about logs, and takes no messages");
+    }
     let table = hub.plane.node.table(TABLE);
     node.is_first = if options.secret.is_some() { node.seeds.is_empty() } else { table.get(CREATED).is_some() };
     node.seeds.clone_from(&invitation.seeds);
@@ -160,7 +163,11 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
         return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
     let _the_messages_of_these_stay_here = hub.plane.node.queues_at_risk().await;
+    let are_logs_safe = hub.plane.node.are_logs_safe().await;
     cluster.leave().await;
+    if are_logs_safe {
+        hub.plane.node.leave_logs().await;
+    }
     sessions::leaving::set_draining(hub, false);
     sessions::leaving::forget_all(hub);
     let table = hub.plane.node.table(TABLE);

@@ -316,7 +316,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.work_on_pending()?;
         }
         for _ in 0..READS_PER_TURN_MAX {
-            if self.is_paused(cx) || self.is_ahead_of_the_store() || self.awaits_suback() {
+            if self.is_paused(cx) || self.is_ahead_of_the_store() || self.is_held_up() {
                 return Ok(false);
             }
             if self.has_rest {
@@ -431,7 +431,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(());
         }
         if self.is_ahead_of_the_store()
-            || self.awaits_suback()
+            || self.is_held_up()
             || self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused)
         {
             return Ok(()); // the client is not read at the moment, so its silence does not count

@@ -21,6 +21,8 @@ use crate::{
 pub(super) struct Unconfirmed {
     publishes: VecDeque<(Arc<Confirmation>, PendingAck)>,
     subacks: VecDeque<HeldSuback>,
+    /// Record of a congested log, until whose confirmation the client is not read.
+    pause: Option<Arc<Confirmation>>,
 }
 
 impl Unconfirmed {
@@ -28,7 +30,7 @@ impl Unconfirmed {
     fn wake_when_confirmed(&self, waker: &Waker) -> bool {
         let publish = self.publishes.front().map(|(confirmation, _)| confirmation);
         let suback = self.subacks.front().map(|held| &held.confirmation);
-        publish.into_iter().chain(suback).all(|confirmation| confirmation.wake_when_complete(waker))
+        publish.into_iter().chain(suback).chain(&self.pause).all(|confirmation| confirmation.wake_when_complete(waker))
     }
 }
 
@@ -36,14 +38,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Takes over the publishes of a batch that wait for other nodes.
     #[inline]
     pub(super) fn await_nodes(&mut self, batch: &mut Batch<'_>) {
-        if let Some(publishes) = batch.take_unconfirmed() {
-            self.unconfirmed.get_or_insert_default().publishes.extend(publishes);
+        if let Some((publishes, pause)) = batch.take_unconfirmed() {
+            let unconfirmed = self.unconfirmed.get_or_insert_default();
+            unconfirmed.publishes.extend(publishes);
+            unconfirmed.pause = pause.or(unconfirmed.pause.take());
         }
     }
 
     /// Holds a SUBACK until all nodes know the subscriptions.
     pub(super) fn hold_suback(&mut self, held: HeldSuback) {
         self.unconfirmed.get_or_insert_default().subacks.push_back(held);
+    }
+
+    /// Returns true while the client is not read, because a SUBACK waits or a log is congested.
+    #[inline]
+    pub(super) fn is_held_up(&self) -> bool {
+        self.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())
     }
 
     /// Returns true while a SUBACK waits. The client is not read meanwhile, so that its packets are answered in order.
@@ -63,7 +73,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 state.ensure_buffer();
                 held.release(state);
             }
-            if unconfirmed.publishes.is_empty() && unconfirmed.subacks.is_empty() {
+            unconfirmed.pause.take_if(|pause| pause.is_complete());
+            if unconfirmed.publishes.is_empty() && unconfirmed.pause.is_none() && unconfirmed.subacks.is_empty() {
                 self.unconfirmed = None;
             }
         }

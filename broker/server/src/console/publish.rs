@@ -153,7 +153,7 @@ fn outcome(
     mut batch: Batch<'_>,
     mut acks: Acks,
 ) -> impl Future<Output = Result<bool, PublishError>> + use<> {
-    let (stored, copies) = (batch.submit(&hub), batch.take_unconfirmed());
+    let (stored, copies) = (batch.submit(&hub), batch.take_unconfirmed().map(|(acks, _)| acks));
     batch.finish(&hub);
     async move {
         if let Some(((commit, waiting), journal)) = stored.zip(hub.plane.journal()) {

@@ -22,7 +22,8 @@ use crate::{
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX, SWEEP_SLICE},
     schema,
     session::{
-        SessionState, SharedSession, end, state::replay::Replay, stored_subscription, subscribe, subscription_rights,
+        SessionState, SharedSession, end, log_feed::LogFeed, state::replay::Replay, stored_subscription, subscribe,
+        subscription_rights,
     },
 };
 
@@ -223,8 +224,21 @@ impl Console {
                 let _absent_nodes_learn_later = known.wait().await;
             }
         }
-        let (value, is_new) =
-            (options.map(|options| schema::subscription(options, None)), !session.lock().subscriptions.contains(whole));
+        let mut bookmark =
+            stored_subscription::get(hub, &session, whole).and_then(|value| schema::read_bookmark(&value));
+        if let (Some(FilterAddress::Log { name, group, from }), None) =
+            (options.and(FilterAddress::of(whole)), bookmark)
+        {
+            bookmark = Some(
+                LogFeed::new(&hub.plane.node, name, group, from)
+                    .map_err(|error| SessionError::Refused(error.to_string()))?
+                    .bookmark,
+            );
+        }
+        let (value, is_new) = (
+            options.map(|options| schema::log_subscription(options, None, bookmark)),
+            !session.lock().subscriptions.contains(whole),
+        );
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());

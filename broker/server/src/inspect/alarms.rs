@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer::face::{Fields, name::DEAD};
+use primer::{
+    face::{Fields, name::DEAD},
+    log::LogInfo,
+};
 use primer_core::readable::span;
 use serde_json::Map;
 
@@ -54,6 +57,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
     all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
+    all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
     let mut recent = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + RECENT_MS);
     all.extend(of_losses(&recent));
@@ -64,6 +68,29 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
+}
+
+fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {
+    let all = [
+        (
+            log.is_blocked,
+            Fault,
+            "log_blocked",
+            "is out of reach",
+            "start its replicas and voters: see `primer cluster status`",
+        ),
+        (
+            log.lacks_room,
+            Warning,
+            "log_room",
+            "loses old records for lack of room",
+            "raise --disk-limit, or lower bytes_max",
+        ),
+        (log.damaged > 0, Warning, "log_damaged", "has damaged blocks at this node", "check the disk"),
+    ];
+    all.into_iter().filter(|one| one.0).map(|(_, severity, name, text, advice)| {
+        Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
+    })
 }
 
 fn of_disk(hub: &Hub) -> Option<Finding> {

@@ -130,6 +130,10 @@ fn way_of(hub: &Hub, whole: &str, (qos, retain): (QoS, bool)) -> Way {
         is_stored: node.journal().is_some() && (retain || topic != whole)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
+    for appender in node.appenders_of(topic).unwrap_or_default() {
+        way.subscribers.insert(format!("$log/{}", appender.log()));
+        way.is_stored |= node.journal().is_some();
+    }
     hub.plane.routes.read().matching(topic, |found| {
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
         way.subscribers

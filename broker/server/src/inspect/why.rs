@@ -212,11 +212,18 @@ impl Inquiry<'_> {
         identity
     }
 
-    /// Returns true if the client consumes a queue that gets the topic.
+    /// Returns true if the client consumes a queue or a log that gets the topic.
     fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
         let (node, filters) =
             (&self.hub.plane.node, session.lock().consuming.iter().flat_map(|all| all.filters()).collect::<Vec<_>>());
         for whole in filters {
+            if let Some(FilterAddress::Log { name, .. }) = FilterAddress::of(&whole)
+                && node.appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
+            {
+                self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
+                self.right(denial(self.hub, identity, &whole, Action::Read))?;
+                return Some(true);
+            }
             let Some(FilterAddress::Queue { name, group, .. }) = FilterAddress::of(&whole) else { continue };
             let Ok(info) = node.queue(name).map(|queue| queue.info()) else { continue };
             if Address::of(topic) != Address::Queue(name)

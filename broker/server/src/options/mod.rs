@@ -7,8 +7,9 @@ use std::{
     time::Duration,
 };
 
+use primer::{LogDefinition, journal};
+
 pub use ipnet::IpNet;
-use primer::journal;
 pub use primer::{Definition, StoreOptions, face::NodeOptions};
 pub use primer_core::backlog::{Bounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
@@ -66,6 +67,8 @@ pub struct Options {
     pub reveals_denials: bool,
     /// Definitions of queues, by name pattern.
     pub queues: Vec<(String, Definition)>,
+    /// Logs that are created or changed at the start, by name.
+    pub logs: Vec<(String, LogDefinition)>,
     /// Listeners of the broker.
     pub listeners: Vec<ListenerOptions>,
     /// Name of the node in `$SYS/brokers/NAME/...`.
@@ -113,6 +116,7 @@ impl Default for Options {
             drops_denied: false,
             reveals_denials: true,
             queues: Vec::new(),
+            logs: Vec::new(),
             listeners: ListenerOptions::local(1883),
             node_name: "primer".to_owned(),
             protocol: ServerOptions::default(),

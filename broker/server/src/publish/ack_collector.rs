@@ -118,6 +118,11 @@ impl<'v> AckCollector<'v> {
         self.stored.push(index);
     }
 
+    /// Returns true if a publisher waits for the answers.
+    pub(crate) const fn is_awaited(&self) -> bool {
+        self.first.is_some()
+    }
+
     /// Records the answer of a queue, which counts whatever the durability of the topic.
     pub(crate) fn count_queue(&mut self, index: usize, delivered: Delivered) {
         let before = self.stored.len();

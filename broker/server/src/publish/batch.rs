@@ -117,7 +117,7 @@ impl<'a> Publication<'a> {
         self.topic.len() + self.forward.len() + self.payload.len()
     }
 
-    const fn parts(&self) -> Parts<'a> {
+    pub(crate) const fn parts(&self) -> Parts<'a> {
         Parts { topic: self.topic, properties: self.forward, payload: self.payload, expires_at_ms: self.expires_at_ms }
     }
 
@@ -250,9 +250,14 @@ pub(crate) struct Batch<'b> {
     pub(crate) moved: Vec<u64>,
     /// True if the messages come from another node.
     pub(crate) is_foreign: bool,
+    /// Number of rules that have made the current burst.
+    pub(crate) hops: u8,
     /// Identifier of the message that a replica is adding to its queue.
     pub(crate) dot: Option<Dot>,
 }
+
+/// Acknowledgement with the confirmation that it waits for.
+type Awaited = (Arc<Confirmation>, PendingAck);
 
 /// Messages of a batch for other nodes.
 #[derive(Debug, Default)]
@@ -260,6 +265,8 @@ struct Elsewhere {
     confirmations: Vec<Arc<Confirmation>>,
     /// Acknowledgements, each with the number of its confirmation.
     acks: Vec<(u32, PendingAck)>,
+    /// Confirmation until which the publisher is not read.
+    pause: Option<Arc<Confirmation>>,
     /// Sessions that get a publication of the current burst, by publication and holder.
     addressed: BTreeMap<(usize, NodeId), Vec<Addressee>>,
 }
@@ -306,6 +313,7 @@ impl<'b> Batch<'b> {
             elsewhere: None,
             moved: Vec::new(),
             is_foreign: false,
+            hops: 0,
             dot: None,
         }
     }
@@ -455,12 +463,18 @@ impl<'b> Batch<'b> {
         self.elsewhere.get_or_insert_default().acks.extend(acks);
     }
 
-    /// Takes the acknowledgements that wait for other nodes.
+    pub(crate) fn pause_until(&mut self, confirmation: Arc<Confirmation>) {
+        self.elsewhere.get_or_insert_default().pause = Some(confirmation);
+    }
+
+    /// Takes the acknowledgements that wait for other nodes or for logs, and the end of a pause.
     #[inline]
-    pub(crate) fn take_unconfirmed(&mut self) -> Option<impl Iterator<Item = (Arc<Confirmation>, PendingAck)> + use<>> {
-        let Elsewhere { confirmations, acks, .. } = *self.elsewhere.take()?;
+    pub(crate) fn take_unconfirmed(
+        &mut self,
+    ) -> Option<(impl Iterator<Item = Awaited> + use<>, Option<Arc<Confirmation>>)> {
+        let Elsewhere { confirmations, acks, pause, .. } = *self.elsewhere.take()?;
         let all = acks.into_iter();
-        Some(all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))))
+        Some((all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))), pause))
     }
 
     /// Submits the draft. Returns its commit and the acknowledgements that wait for the commit.

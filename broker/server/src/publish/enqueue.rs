@@ -11,7 +11,7 @@ use primer::{
     face::{Offered, Offering, Sent},
 };
 use primer_core::{
-    address::{Address, queue_topic},
+    address::{Address, LOG, queue_topic},
     commit::Refused,
     properties::Properties,
     topic,
@@ -20,7 +20,10 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     hub::Hub,
-    publish::batch::{Batch, Burst, Publication, of_program},
+    publish::{
+        append,
+        batch::{Batch, Burst, Publication, of_program},
+    },
     session::delivery::Delivered,
 };
 
@@ -182,9 +185,14 @@ pub(crate) fn enqueue_shown(hub: &Hub, batch: &mut Batch<'_>, address: &str, pub
     offered.unwrap_or_else(|why| refusal(hub, why))
 }
 
-/// Gives a message that a rule has created to the queue with this name. `qos` is that of the original publish.
+/// Gives a message that a rule has created to the queue with this name, or to `$log/NAME`. `qos` is that of the
+/// original publish.
 pub(crate) fn enqueue_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Message, qos: QoS) -> Answers {
-    let offered = offer_product(hub, batch, queue, message, qos);
+    let offered = if queue.starts_with(LOG) {
+        append::append_product(hub, batch, queue, message, qos).map(|answer| [answer, Delivered::Gone])
+    } else {
+        offer_product(hub, batch, queue, message, qos)
+    };
     offered.unwrap_or_else(|why| refusal(hub, why))
 }
 

@@ -162,5 +162,7 @@ fn produce(
         user: source.user,
         ..of_program(&built, message, batch.now_ms)
     };
+    batch.hops = message.sent().hops;
     pipeline::commit_now_or_later(hub, batch, &[publication], collector, delay);
+    batch.hops = 0;
 }

@@ -1,6 +1,7 @@
 //! Path of a publish: rights, mapping rules, destinations, commit, acknowledgement.
 
 pub(crate) mod ack_collector;
+pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod enqueue;
 pub(crate) mod fanout;

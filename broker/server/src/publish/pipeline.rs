@@ -27,6 +27,7 @@ use crate::{
     inspect::{incidents::Event, model::Kind},
     publish::{
         ack_collector::{AckCollector, Acks},
+        append,
         batch::{Batch, Burst, Publication, expires_at_ms},
         enqueue, fanout, ingress, retaining,
         targets::{target, undelayed},
@@ -347,9 +348,12 @@ fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, c
     fanout::route(hub, batch, burst, None, |index, delivered| collector.count(index, delivered));
 }
 
-/// Gives a burst to the queue that its topic names, or to the queues that are bound to the topic.
+/// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
 fn give_to_queues(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     enqueue::enqueue(hub, batch, burst, None, |index, delivered| collector.count_queue(index, delivered));
+    if hub.plane.node.has_bound_logs() {
+        append::give_to_logs(hub, batch, burst, collector);
+    }
 }
 
 /// Gives a burst to the subscribers of the host program.
@@ -390,6 +394,7 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
             give_to_queues(hub, batch, burst, collector);
             batch.store(hub, burst);
         }
+        Address::Log(_) => append::give_to_logs(hub, batch, burst, collector),
         Address::Reply => answer_calls(hub, batch, burst, collector),
         Address::Control => {} // commands need a connected client, which a will does not have
     }
@@ -409,6 +414,9 @@ fn answer_calls(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collecto
 fn admit<'a>(hub: &Hub, identity: &Identity, publication: &Publication<'a>) -> Result<Target<'a>, Refused> {
     let Publication { topic, qos, retain, .. } = *publication;
     let target = target(topic)?;
+    if hub.options.cluster.node.is_witness && target.address != Address::Control {
+        return Err(Refused::Witness);
+    }
     if !hub.decider.may_publish(identity, target.topic, qos, retain) {
         return Err(Refused::NotAuthorized);
     }
@@ -490,7 +498,8 @@ pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
         Refused::NotAuthorized => hub.denial(),
-        Refused::InvalidTopic | Refused::Deleted => ReasonCode::TOPIC_NAME_INVALID,
+        Refused::RecordTooLarge | Refused::InvalidProducer => ReasonCode::PAYLOAD_FORMAT_INVALID,
+        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog => ReasonCode::TOPIC_NAME_INVALID,
         Refused::Stopping | Refused::DiskFailed => ReasonCode::IMPLEMENTATION_SPECIFIC,
         _ => ReasonCode::QUOTA_EXCEEDED,
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{Delivery as Lease, journal::Whereabouts};
+use primer::journal::Whereabouts;
 use primer_core::{
     backlog::Item,
     commit::{Accepted, Refused},
@@ -13,6 +13,7 @@ use primer_mqtt::{codec::packet::QoS, session::Delivery};
 use crate::{
     limits::QUEUED_OVERHEAD_BYTES,
     schema::{Ids, Note, Share},
+    session::lease::Lease,
 };
 
 /// Options with which a subscription receives a message.
@@ -53,7 +54,7 @@ pub(crate) struct Queued {
     pub(crate) retain: bool,
     pub(crate) ids: Ids,
     pub(crate) share: Option<Arc<Share>>,
-    /// Lease of a message that came from a queue.
+    /// Lease of a message that came from a queue or a log.
     pub(crate) lease: Option<Box<Lease>>,
     /// Bytes charged for the message.
     pub(crate) cost: u32,

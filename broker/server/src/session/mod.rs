@@ -10,6 +10,8 @@ mod filters;
 pub(crate) mod handover;
 pub(crate) mod held_suback;
 pub(crate) mod keep_alive;
+mod lease;
+pub(crate) mod log_feed;
 pub(crate) mod opening;
 pub(crate) mod party;
 pub(crate) mod registry;

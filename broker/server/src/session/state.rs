@@ -485,7 +485,7 @@ impl SessionState {
         self.ack_timer = None;
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
-        self.leave_queues();
+        self.leave_queues(hub);
         self.connected = None;
         self.replica.iter_mut().for_each(|replica| (replica.gone_at_ms, replica.applied) = (Some(now_ms), None));
         self.announce_all(hub);

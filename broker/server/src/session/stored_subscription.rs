@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use primer_core::address::FilterAddress;
-use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
+use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     hub::Hub,
     schema::{self, Share},
     session::{
-        SharedSession, Subscription, subscribe,
+        SharedSession, Subscription,
+        log_feed::LogFeed,
+        subscribe,
         subscription_rights::{self, split},
     },
 };
@@ -18,12 +20,9 @@ use crate::{
 pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box<[u8]>> {
     let (filter, group) = split(whole);
     let routed = hub.plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
-    let (options, id) = routed.or_else(|| {
-        let (qos, id) = session.lock().consuming.as_ref()?.get(whole)?;
-        let retain_handling = RetainHandling::Always;
-        Some((SubscribeOptions { qos, no_local: false, retain_as_published: false, retain_handling }, id))
-    })?;
-    Some(schema::subscription(options, id))
+    routed
+        .map(|(options, id)| schema::subscription(options, id))
+        .or_else(|| session.lock().consuming.as_ref()?.stored(whole))
 }
 
 /// Adds a subscription that is in the store already.
@@ -33,6 +32,11 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     let mut state = session.lock();
     if let Some(FilterAddress::Queue { .. }) = address {
         state.consuming.get_or_insert_default().add(whole, options.qos, id);
+    }
+    if let (Some(FilterAddress::Log { name, group, .. }), Some(bookmark)) = (address, schema::read_bookmark(value)) {
+        let consuming = state.consuming.get_or_insert_default();
+        consuming.add(whole, options.qos.min(QoS::AtLeastOnce), id);
+        consuming.set_log(whole, LogFeed::stored(name, group, bookmark));
     }
     if state.subscriptions.insert(whole) {
         state.subscription_bytes += subscribe::cost(whole);

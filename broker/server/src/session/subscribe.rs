@@ -4,10 +4,16 @@
 use std::sync::Arc;
 
 use primer::{cluster::Confirmation, face::Journal};
-use primer_core::{address::FilterAddress, trie::TrieError};
+use primer_core::{
+    address::{FilterAddress, Start},
+    trie::TrieError,
+};
 use primer_mqtt::{
     ReasonCode,
-    codec::packet::{RetainHandling, Subscribe, SubscribeOptions, Unsubscribe},
+    codec::{
+        packet::{QoS, RetainHandling, Subscribe, SubscribeOptions, Unsubscribe},
+        properties::Property,
+    },
 };
 
 use crate::{
@@ -18,7 +24,7 @@ use crate::{
         incidents::{Event, MAY_NOT_SUBSCRIBE},
         model::Kind,
     },
-    limits::{FILTERS_PER_LOCK_MAX, LEVEL_BYTES, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX},
+    limits::{FILTERS_PER_LOCK_MAX, LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX},
     schema::{self, Share},
     session::{
         SessionState, SharedSession, Subscription, browse,
@@ -46,12 +52,52 @@ struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    /// Returns the confirmation that all nodes keep messages for the group of a subscription to a queue.
-    fn await_group(&self, hub: &Hub) -> Option<Arc<Confirmation>> {
+    /// Returns the confirmation that all nodes keep messages for the group of a subscription to a queue, or that a
+    /// subscription to a log has its start.
+    fn await_group(&self, hub: &Hub, session: &SharedSession) -> Option<Arc<Confirmation>> {
+        if self.is_log() {
+            return session
+                .lock()
+                .consuming
+                .as_ref()?
+                .opened(self.whole)
+                .filter(|opened| self.is_new && !opened.is_complete());
+        }
         let Some(FilterAddress::Queue { name, .. }) = self.address.filter(|_| self.refused.is_none()) else {
             return None;
         };
         hub.plane.node.queue(name).ok()?.known_everywhere()
+    }
+
+    /// Applies the user properties of SUBSCRIBE to a subscription to a log. A position cannot promise QoS 2.
+    fn prepare_log(&mut self, packet: &Subscribe<'_>) {
+        let Some(FilterAddress::Log { from, .. }) = &mut self.address else { return };
+        self.options.qos = self.options.qos.min(QoS::AtLeastOnce);
+        let given = packet.properties.iter().find_map(|property| match property {
+            Property::UserProperty("from", text) => Some(text.parse()),
+            // EMQX counts microseconds since 1970, and no offset is that large.
+            Property::UserProperty("stream-offset", text) => Some(text.parse().map(|start| {
+                if let Start::Offset(micros @ 100_000_000_000_000..) = start {
+                    Start::Time(micros / 1_000)
+                } else {
+                    start
+                }
+            })),
+            _ => None,
+        });
+        match given.transpose() {
+            Ok(given) => *from = from.or(given),
+            Err(_) => self.refused = self.refused.or(Some(ReasonCode::TOPIC_FILTER_INVALID)),
+        }
+    }
+
+    fn to_stored(&self, session: &SharedSession, id: Option<u32>) -> Box<[u8]> {
+        let of_log = self.is_log().then(|| session.lock().consuming.as_ref()?.stored(self.whole));
+        of_log.flatten().unwrap_or_else(|| schema::subscription(self.options, id))
+    }
+
+    const fn is_log(&self) -> bool {
+        matches!(self.address, Some(FilterAddress::Log { .. }))
     }
 
     const fn is_browse(&self) -> bool {
@@ -76,6 +122,7 @@ pub(crate) fn subscribe(
     if wanted.iter().any(|one| one.reading == Reading::Some) {
         session.lock().is_restricted = true; // before the first message arrives
     }
+    wanted.iter_mut().for_each(|one| one.prepare_log(packet));
     refuse_new(hub, session, &mut wanted);
     let mut confirmation = None;
     for some in wanted.chunks_mut(FILTERS_PER_LOCK_MAX) {
@@ -84,10 +131,12 @@ pub(crate) fn subscribe(
     let stored = wanted
         .iter()
         .filter(|one| one.refused.is_none() && !one.is_browse())
-        .map(|one| (one.whole, schema::subscription(one.options, packet.subscription_id)));
+        .map(|one| (one.whole, one.to_stored(session, packet.subscription_id)))
+        .collect::<Vec<_>>()
+        .into_iter();
     let changes = stored.clone().map(|(whole, value)| (whole, Some(value)));
     confirmation = Rows::lock(hub).and_then(|rows| rows.subscribe(session, changes)).or(confirmation);
-    confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub)).chain(confirmation));
+    confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(confirmation));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     hub.counters.subscribes.add(1);
     hub.counters.subscribes_refused.add(codes.iter().filter(|code| ReasonCode(**code).is_error()).count() as u64);
@@ -129,12 +178,16 @@ pub(crate) fn subscribe(
         }
     }
     drop(guard);
+    begin_browsing(hub, session, &wanted);
+    suback
+}
+
+fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]) {
     for one in wanted.iter().filter(|one| one.refused.is_none()) {
         if let (Some(FilterAddress::Browse { name, from }), Some(hub)) = (one.address, hub.me()) {
             browse::begin(&hub, session, name, from);
         }
     }
-    suback
 }
 
 /// Refuses new filters of a persistent session while the disk accepts no writes, because they would be lost in a
@@ -223,7 +276,8 @@ pub(crate) fn remove(state: &mut SessionState, whole: &str) -> bool {
 /// in the session.
 pub(crate) fn cost(whole: &str) -> usize {
     let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
-    SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES
+    let is_log = whole.starts_with('$') && matches!(FilterAddress::of(whole), Some(FilterAddress::Log { .. }));
+    SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
 }
 
 fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeOptions) -> Wanted<'a> {
@@ -281,9 +335,16 @@ fn insert(
     let mut state = session.lock();
     let mut refused = Vec::new();
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
-        let Some(answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
+        let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
         match one.address {
             Some(FilterAddress::Browse { .. }) => continue, // browsing leaves no subscription
+            Some(FilterAddress::Log { name, group, from }) => {
+                answer = Ok(!state.subscriptions.contains(one.whole));
+                one.refused = state.subscribe_to_log(hub, one.whole, (one.options.qos, id), (name, group, from)).err();
+                if one.refused.is_some() {
+                    continue;
+                }
+            }
             Some(FilterAddress::Queue { .. }) => {
                 one.refused = state.subscribe_to_queue(hub, one.whole, one.options.qos, id).err();
                 if one.refused.is_some() {

@@ -37,6 +37,7 @@ pub(crate) fn reading(
             if is_whole { queue } else { Reading::Some }
         }
         Some(FilterAddress::Browse { name, .. }) => all_or_nothing(&format!("{}{name}", address::BROWSE)),
+        Some(FilterAddress::Log { name, .. }) => all_or_nothing(&format!("{}{name}", address::LOG)),
         Some(FilterAddress::Invalid) => Reading::None,
         Some(FilterAddress::Shared) | None => asked(split(whole).0),
     }
@@ -61,6 +62,6 @@ pub(crate) fn is_routed(node: &Node, address: Option<FilterAddress<'_>>) -> bool
     match address {
         None | Some(FilterAddress::Shared) => true,
         Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !node.knows_queue(name),
-        Some(FilterAddress::Browse { .. } | FilterAddress::Invalid) => false,
+        Some(FilterAddress::Browse { .. } | FilterAddress::Log { .. } | FilterAddress::Invalid) => false,
     }
 }

@@ -1,4 +1,4 @@
-//! Filters that name queues.
+//! Filters that name queues or logs.
 //!
 //! ```text
 //! $queue/NAME                consume in the default group
@@ -7,12 +7,19 @@
 //! $browse/NAME               look into a queue, oldest message first
 //! $browse/NAME/from/POSITION the same from a position on
 //! $browse/NAME/from/TIME     the same, of what was published since (RFC 3339 in UTC: 2026-11-28T18:30:00Z)
+//! $log/NAME                  read a log and follow it; with $share/GROUP/, consume it in a group
+//! $log/NAME/from/START       the same from a `Start`
 //! ```
 //! `$queue/FILTER` is a shared subscription, as in EMQX 4, if the filter has a wildcard, or while no queue of
 //! that name has been defined or used. In the second case, the subscription also consumes from the queue as soon
 //! as the queue exists.
 
-use super::{BROWSE, DEAD, QUEUE};
+use std::borrow::Cow;
+
+use super::{
+    Address, BROWSE, DEAD, LOG, QUEUE, STREAM,
+    start::{Start, unix_ms},
+};
 use crate::{
     queue::name::{self, DEFAULT_GROUP},
     topic,
@@ -49,6 +56,15 @@ pub enum FilterAddress<'a> {
         /// First message that is shown.
         from: BrowseStart,
     },
+    /// Reads a log.
+    Log {
+        /// Name of the log.
+        name: &'a str,
+        /// Name of the consumer group, if any.
+        group: Option<&'a str>,
+        /// First record, if the filter names one.
+        from: Option<Start>,
+    },
     /// A shared subscription in the form of EMQX 4, without a queue.
     Shared,
     /// The prefix `$queue/`, `$dead/` or `$browse/` with a name that no queue can have.
@@ -65,6 +81,14 @@ impl<'a> FilterAddress<'a> {
         };
         if !filter.starts_with('$') {
             return None;
+        }
+        if let Address::Log(rest) = Address::of(filter) {
+            let (name, from) =
+                rest.split_once("/from/").map_or((rest, None), |(name, from)| (name, Some(from.parse())));
+            return Some(match (name::check(name).and(group.map_or(Ok(()), name::check_group)), from.transpose()) {
+                (Ok(()), Ok(from)) => FilterAddress::Log { name, group, from },
+                _ => FilterAddress::Invalid,
+            });
         }
         if let Some(rest) = filter.strip_prefix(BROWSE) {
             return Some(if group.is_some() { FilterAddress::Invalid } else { browse(rest) });
@@ -88,44 +112,20 @@ fn browse(rest: &str) -> FilterAddress<'_> {
     }
 }
 
-/// Returns the topic name to which access rules for publishing apply: `$queue/$dead/NAME` is `$dead/NAME`.
+/// Returns the topic name to which access rules for publishing apply: `$queue/$dead/NAME` is `$dead/NAME`, and
+/// `$stream/NAME` is `$log/NAME`.
 #[must_use]
-pub fn rule_topic(topic: &str) -> &str {
-    topic.strip_prefix(QUEUE).filter(|rest| rest.starts_with(DEAD)).unwrap_or(topic)
+pub fn rule_topic(topic: &str) -> Cow<'_, str> {
+    if let Some(name) = topic.strip_prefix(STREAM) {
+        return format!("{LOG}{name}").into();
+    }
+    topic.strip_prefix(QUEUE).filter(|rest| rest.starts_with(DEAD)).unwrap_or(topic).into()
 }
 
 /// Returns the topic name to which access rules for consuming from a queue apply.
 #[must_use]
 pub fn queue_rule_topic(queue: &str) -> String {
     if queue.starts_with(DEAD) { queue.to_owned() } else { format!("{QUEUE}{queue}") }
-}
-
-/// Parses an RFC 3339 time in UTC, to the second or the millisecond, into milliseconds since 1970.
-fn unix_ms(text: &str) -> Option<u64> {
-    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let numbers = |text: &str, by: char| -> Option<[u64; 3]> {
-        let all: Option<Vec<u64>> = text.split(by).map(|part| part.parse().ok()).collect();
-        all?.try_into().ok()
-    };
-    let (time, millis) = time.split_once('.').unwrap_or((time, "0"));
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(time, ':')?;
-    let is_in_range = (1970..=9999).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=31).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second < 60
-        && millis.len() <= 3;
-    if !is_in_range {
-        return None;
-    }
-    // Days from 1970 by the civil calendar, with years that begin in March.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-    let seconds = days.checked_sub(719_468)? * 86_400 + hour * 3600 + minute * 60 + second;
-    let thousandths: u64 = format!("{millis:0<3}").parse().ok()?;
-    Some(seconds * 1000 + thousandths)
 }
 
 #[cfg(test)]

@@ -16,6 +16,9 @@ pub const DEAD: &str = "$dead/";
 /// Queue of the delayed publishes in a cluster. Clients and programs cannot use the name.
 pub const DELAYED: &str = "$delayed";
 
+/// Prefix of the queues in which a node keeps records while their log is out of reach.
+pub const OUTBOX: &str = "$outbox/";
+
 /// Name of the group for consumers that name none.
 pub const DEFAULT_GROUP: &str = "default";
 
@@ -121,6 +124,12 @@ pub fn closest<'p>(patterns: impl Iterator<Item = &'p str>, name: &str) -> Optio
     };
     let rank = |pattern: &str| pattern.split('/').map(kind).collect::<Vec<u8>>();
     patterns.filter(|pattern| matches(pattern, name)).min_by_key(|pattern| rank(pattern))
+}
+
+/// Returns true for the name of a queue that only the node itself pushes to and consumes from.
+#[must_use]
+pub fn is_internal(name: &str) -> bool {
+    name == DELAYED || name.starts_with(OUTBOX)
 }
 
 #[cfg(test)]

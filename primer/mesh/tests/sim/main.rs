@@ -10,6 +10,7 @@
 
 mod clients;
 mod faults;
+mod logs;
 mod network;
 mod queues;
 mod random;

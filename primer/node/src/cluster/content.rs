@@ -83,6 +83,27 @@ pub struct Member {
     pub is_full: bool,
     /// The [`FEATURE_LEVEL`] of the node.
     pub level: u32,
+    /// True if the node only votes, and stores no messages.
+    pub is_witness: bool,
+    /// Part of the node in logs; `None` for an older version.
+    pub logs: Option<LogMember>,
+}
+
+/// Data about the logs of a node that all other nodes have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogMember {
+    pub(crate) life: u64,
+    /// Numbers of this process and of the one before it.
+    pub(crate) start: u64,
+    pub(crate) previous_start: u64,
+    pub(crate) is_first: bool,
+    /// Size of the largest record that the store takes.
+    pub(crate) record_bytes_max: usize,
+    /// True while the disk does not finish a write.
+    pub(crate) is_stuck: bool,
+    /// True if the node has a log to create, and knows no directory.
+    pub(crate) wants_directory: bool,
 }
 
 /// Features of this version: 0 replicates sessions, 1 also queues. Two nodes use the features that both have.

@@ -44,7 +44,7 @@ pub use primer_mesh::{
 
 pub use self::{
     confirmation::Confirmation,
-    content::{FEATURE_LEVEL, Forwarded, Member},
+    content::{FEATURE_LEVEL, Forwarded, LogMember, Member},
     redundancy::{CopySync, Redundancy, Short},
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
@@ -66,6 +66,10 @@ pub struct ClusterOptions {
     pub is_first: bool,
     /// Copies that an acknowledgement stands for, unless a queue has its own settings.
     pub redundancy: Redundancy,
+    /// True for a node that only votes about logs, and stores no messages.
+    pub is_witness: bool,
+    /// True if five nodes vote about logs instead of three.
+    pub has_five_voters: bool,
 }
 
 /// A node's place in its cluster. Cheap to clone.
@@ -78,6 +82,7 @@ struct Shared {
     transport: Arc<dyn Transport>,
     seeds: Vec<String>,
     is_first: bool,
+    voters: usize,
     clock: Clock,
     /// Milliseconds since 1970 at the start of the clock.
     started_unix_ms: u64,
@@ -311,6 +316,14 @@ impl Cluster {
         self.0.is_ready.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_first(&self) -> bool {
+        self.0.is_first
+    }
+
+    pub(crate) fn voters(&self) -> usize {
+        self.0.voters
+    }
+
     /// Returns the name of this node.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -397,7 +410,7 @@ impl Shared {
         (transport, host): (Arc<dyn Transport>, Box<dyn Host>),
     ) -> Self {
         let started_unix_ms = clock.unix_ms().saturating_sub(clock.now_ms());
-        let ClusterOptions { name, zone, addresses, seeds, is_first, .. } = options;
+        let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;
         let own_name = Box::from(name.as_str());
         let member = Member {
             name,
@@ -405,6 +418,8 @@ impl Shared {
             addresses,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: FEATURE_LEVEL,
+            is_draining: is_witness,
+            is_witness,
             ..Member::default()
         };
         let origin = Origin { node: transport.node(), term };
@@ -414,6 +429,7 @@ impl Shared {
             transport,
             seeds,
             is_first,
+            voters: if has_five_voters { 5 } else { 3 },
             started_ms: clock.now_ms(),
             clock,
             started_unix_ms,

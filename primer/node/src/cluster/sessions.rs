@@ -68,9 +68,10 @@ impl Cluster {
         self.0.act(wakers, |state, _| state.send_to(node, parcel))
     }
 
-    /// Tells all nodes whether the local node is draining. A restart ends the draining.
+    /// Tells all nodes whether the local node is draining. A restart ends the draining. A witness is always draining,
+    /// so that it gets no sessions.
     pub fn set_draining(&self, is_draining: bool) {
-        self.change_member(|member| member.is_draining = is_draining);
+        self.change_member(|member| member.is_draining = is_draining || member.is_witness);
     }
 
     /// Sends a message of the node itself. Returns `None` if the message was not sent, and never arrives.

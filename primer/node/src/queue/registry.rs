@@ -139,7 +139,7 @@ impl Registry {
     /// Returns the queue with this name. A missing queue is created with the most specific matching definition, but is
     /// not listed before it is defined or receives a message.
     pub(crate) fn get_or_make(&self, inner: &Arc<Inner>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
-        if let Some(known) = self.get(name).filter(|_| name != name::DELAYED) {
+        if let Some(known) = self.get(name).filter(|_| !name::is_internal(name)) {
             return Ok(known);
         }
         check_name(name)?;
@@ -227,7 +227,7 @@ impl Registry {
 
     /// Adds a queue found in the store.
     pub(crate) fn restore(&self, name: &str, definition: Option<Definition>) -> Result<Arc<SharedQueue>, QueueError> {
-        if name != name::DELAYED {
+        if !name::is_internal(name) {
             check_name(name)?;
         }
         let is_own = definition.is_some();

@@ -19,6 +19,7 @@ use crate::{
     drops::Reason,
     inner::Inner,
     journal::{Change, Draft, Journal, QueueId, QueueState, StoreState, Stored, Whereabouts, content},
+    log::stored::FoundBatches,
 };
 
 /// A message found in the store.
@@ -35,14 +36,15 @@ struct Found {
 pub struct FoundQueues {
     messages: HashMap<QueueId, Vec<Found>>,
     left_out: u64,
+    pub(crate) of_logs: FoundBatches,
 }
 
 impl FoundQueues {
-    /// Adds a message. Returns `false` if the message does not belong to a queue.
+    /// Adds a message. Returns `false` if the message belongs to neither a queue nor a log.
     pub fn take(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) -> bool {
         let Some(queue) = state.queue(stored.queue) else { return false };
         if queue.name.first() != Some(&record::QUEUE) {
-            return false;
+            return self.of_logs.take(state, stored);
         }
         let note = record::read_note(stored.note);
         let (Some(note), Some(_)) = (note, content::parts(stored.content, 0)) else {

@@ -2,7 +2,13 @@
 
 use serde_json::{Map, Value};
 
-use crate::{Browse, BrowseFrom, Definition, clock::time_of, commands::PAGE_MAX, fields::Fields, info::Position};
+use crate::{
+    Browse, BrowseFrom, Definition,
+    clock::time_of,
+    commands::PAGE_MAX,
+    fields::{Fields, with_changes},
+    info::Position,
+};
 
 /// Default number of queues in a list.
 const LIST_DEFAULT: usize = 100;
@@ -174,14 +180,5 @@ pub(super) fn changed(base: &Definition, changes: Map<String, Value>) -> Result<
         all.entry(field).or_insert(Value::Null);
     }
     all.entry("local").or_insert(false.into());
-    for (field, value) in changes {
-        if !all.contains_key(&field) {
-            let known: Vec<&str> = all.keys().map(String::as_str).collect();
-            return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
-        }
-        let alone = Value::Object(Map::from_iter([(field.clone(), value.clone())]));
-        serde_json::from_value::<Definition>(alone).map_err(|error| format!("`definition.{field}`: {error}"))?;
-        all.insert(field, value);
-    }
-    serde_json::from_value(Value::Object(all)).map_err(|error| format!("`definition`: {error}"))
+    with_changes(all, changes)
 }

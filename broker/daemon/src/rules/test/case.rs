@@ -38,7 +38,7 @@ pub(super) fn json(rule: &str, given: &Msg, called: &Called, took: Duration) -> 
 fn destination(output: &Output) -> String {
     match &output.target {
         Target::Topic => output.message.content().topic.to_string(),
-        Target::Queue(queue) => format!("$queue/{queue}"),
+        Target::Queue(queue) => primer_core::address::queue_topic(queue),
     }
 }
 

@@ -37,6 +37,7 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     while has_successor(hub) && hub.replication.is_draining() {
         let mut is_drained =
             timeout_at(end, hub.plane.node.queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
+        is_drained &= timeout_at(end, hub.plane.node.are_logs_safe()).await == Ok(true);
         for session in hub.registry.all() {
             let mut state = session.lock();
             let Some(replica) = &state.replica else { continue };
@@ -65,21 +66,29 @@ async fn check_view(hub: &Hub) {
 }
 
 /// Reasons against a stop. Nodes exchange the indexes, so new reasons go at the end.
-pub(crate) const OBJECTIONS: [&str; 4] = [
+pub(crate) const OBJECTIONS: [&str; 5] = [
     "all other nodes are lost or draining",
     "messages of sessions are still being copied, or a node has no room for them",
     "cluster.copies is 1: run `primer cluster drain` first",
     "messages of queues are still being copied, or the other nodes are full, or of feature level 0",
+    "records of logs have no copy yet, or too few other voters answer: see `primer log ls`",
 ];
 
 /// Returns the first of the [`OBJECTIONS`] against a stop of the local node.
 pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
     let at_risk = hub.plane.node.queues_at_risk().await;
+    let are_logs_safe = hub.plane.node.are_logs_safe().await;
     check_view(hub).await;
     let is_only_copy = hub.options.cluster.node.redundancy.copies < 2 && !hub.replication.is_draining();
-    [!has_successor(hub), !hub.replication.is_in_step.load(Ordering::Acquire), is_only_copy, !at_risk.is_empty()]
-        .iter()
-        .position(|is_so| *is_so)
+    [
+        !has_successor(hub),
+        !hub.replication.is_in_step.load(Ordering::Acquire),
+        is_only_copy,
+        !at_risk.is_empty(),
+        !are_logs_safe,
+    ]
+    .iter()
+    .position(|is_so| *is_so)
 }
 
 /// Drops the sessions and rows of a cluster that the local node has left.

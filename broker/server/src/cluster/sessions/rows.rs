@@ -100,10 +100,38 @@ impl<'h> Rows<'h> {
 
     /// Tells all nodes that the connection has ended, or that the will is gone.
     pub(crate) fn update(&self, session: &SharedSession) {
+        self.share_positions(session);
         if self.is_own(session) {
             let state = session.lock();
             if !state.ended {
                 self.revise(&session.client_id, self.row_of(&state).as_deref());
+            }
+        }
+    }
+
+    /// Tells all nodes about the positions of a session in logs.
+    pub(crate) fn share_positions(&self, session: &SharedSession) {
+        let mut state = session.lock();
+        let (Some(epoch), Some(consuming)) =
+            (state.replica.as_ref().map(|replica| replica.note.epoch), &mut state.consuming)
+        else {
+            return;
+        };
+        let keys: Vec<_> = consuming
+            .take_moved()
+            .into_iter()
+            .map(|(whole, value)| (key_of(&session.client_id, &whole), value))
+            .collect();
+        drop(state);
+        for (key, value) in keys {
+            if self
+                .cluster
+                .session_row(&key)
+                .and_then(|(known, _)| known)
+                .is_some_and(|known| known.starts_with(&epoch.to_le_bytes()))
+            {
+                self.write(&key, Some(&subscription_row(epoch, &value)), self.new_claim());
+                let _nobody_waits = self.barrier([key]);
             }
         }
     }

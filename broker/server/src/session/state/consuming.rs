@@ -1,14 +1,14 @@
-//! Subscriptions to queues. While a client is connected, its session has a consumer for each of these subscriptions.
-//! The messages pass through the session's own backlog like all others, together with their leases. PUBACK or PUBCOMP
-//! settles a lease. A message that ends in any other way returns to its queue.
+//! Subscriptions to queues and logs. While a client is connected, its session has a consumer for each of these
+//! subscriptions. The messages pass through the session's own backlog like all others, together with their leases.
+//! PUBACK or PUBCOMP settles a lease. A message that ends in any other way returns to its queue.
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     task::{Context, Poll},
-    time::Duration,
 };
 
-use primer::{ConsumeOptions, Consumer, Delivery};
+use primer::{ConsumeOptions, Consumer, Delivery, Start, cluster::Confirmation, log::LogError};
 use primer_core::{
     address::FilterAddress,
     message::{Message, Parts},
@@ -16,21 +16,20 @@ use primer_core::{
 };
 use primer_mqtt::{
     ReasonCode,
-    codec::packet::{PacketId, QoS},
+    codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions},
 };
 
 use crate::{
     access::Identity,
-    hub::Hub,
-    limits::{PREFETCH_MAX, PUMP_BYTES_MAX, QUEUES_CONSUMED_MAX},
-    schema::Ids,
-    session::{SessionState, delivery::Queued, party::Membership, subscription_rights},
+    hub::{Hub, Timer},
+    limits::{LOGS_READ_MAX, POSITIONS_MS, PREFETCH_MAX, PUMP_BYTES_MAX, QUEUES_CONSUMED_MAX},
+    schema::{self, Ids},
+    session::{
+        SessionState, delivery::Queued, lease::Lease, log_feed::LogFeed, party::Membership, subscription_rights,
+    },
 };
 
-/// Delay before a message that was too large for a consumer is delivered again.
-const TOO_LARGE_PAUSE: Duration = Duration::from_secs(1);
-
-/// Subscription to a queue.
+/// Subscription to a queue or a log.
 #[derive(Debug)]
 struct Subscription {
     /// Filter as the client wrote it.
@@ -39,6 +38,23 @@ struct Subscription {
     id: Option<u32>,
     /// Consumer of the queue while a client is connected.
     consumer: Option<Consumer>,
+    log: Option<Box<LogFeed>>,
+}
+
+impl Subscription {
+    fn is_open(&self) -> bool {
+        self.consumer.is_some() || self.log.as_ref().is_some_and(|log| log.opened().is_some())
+    }
+
+    fn to_stored(&self) -> Box<[u8]> {
+        let options = SubscribeOptions {
+            qos: self.qos,
+            no_local: false,
+            retain_as_published: false,
+            retain_handling: RetainHandling::Always,
+        };
+        schema::log_subscription(options, self.id, self.log.as_ref().map(|log| log.bookmark))
+    }
 }
 
 /// Subscriptions of a session to queues.
@@ -49,8 +65,10 @@ pub(crate) struct Consuming {
     turn: usize,
     /// True if the session stopped consuming because it had no room.
     has_more: bool,
+    /// True if positions in logs have moved, and the other nodes have not been told.
+    has_moved: bool,
     /// Leases of QoS 2 messages between PUBREC and PUBCOMP, by packet identifier.
-    received: BTreeMap<PacketId, Box<Delivery>>,
+    received: BTreeMap<PacketId, Box<Lease>>,
 }
 
 impl Consuming {
@@ -58,9 +76,35 @@ impl Consuming {
         self.subscriptions.iter().map(|one| one.whole.clone())
     }
 
-    /// Returns the QoS and the identifier of a subscription.
-    pub(crate) fn get(&self, whole: &str) -> Option<(QoS, Option<u32>)> {
-        self.subscriptions.iter().find(|known| *known.whole == *whole).map(|known| (known.qos, known.id))
+    /// Returns a subscription in its stored form.
+    pub(crate) fn stored(&self, whole: &str) -> Option<Box<[u8]>> {
+        self.find(whole).map(Subscription::to_stored)
+    }
+
+    /// Returns the confirmation that the SUBACK for a log waits for.
+    pub(crate) fn opened(&self, whole: &str) -> Option<Arc<Confirmation>> {
+        self.find(whole)?.log.as_ref()?.opened()
+    }
+
+    /// Returns the subscriptions to logs in their stored form, if a position has moved since the last call.
+    pub(crate) fn take_moved(&mut self) -> Vec<(Box<str>, Box<[u8]>)> {
+        let has_moved = std::mem::take(&mut self.has_moved);
+        self.subscriptions
+            .iter()
+            .filter(|one| has_moved && one.log.is_some())
+            .map(|one| (one.whole.clone(), one.to_stored()))
+            .collect()
+    }
+
+    /// Gives a subscription its log, unless the subscription reads already.
+    pub(crate) fn set_log(&mut self, whole: &str, log: LogFeed) {
+        if let Some(known) = self.subscriptions.iter_mut().find(|known| *known.whole == *whole && !known.is_open()) {
+            known.log = Some(Box::new(log));
+        }
+    }
+
+    fn find(&self, whole: &str) -> Option<&Subscription> {
+        self.subscriptions.iter().find(|known| *known.whole == *whole)
     }
 
     /// Adds a subscription, or replaces the earlier one with the same filter. Consuming starts when a
@@ -68,7 +112,7 @@ impl Consuming {
     pub(crate) fn add(&mut self, whole: &str, qos: QoS, id: Option<u32>) {
         match self.subscriptions.iter_mut().find(|known| *known.whole == *whole) {
             Some(known) => (known.qos, known.id) = (qos, id),
-            None => self.subscriptions.push(Subscription { whole: whole.into(), qos, id, consumer: None }),
+            None => self.subscriptions.push(Subscription { whole: whole.into(), qos, id, consumer: None, log: None }),
         }
     }
 }
@@ -96,6 +140,12 @@ fn join(hub: &Hub, by: &Membership, whole: &str, prefetch: u32) -> Result<Option
     })
 }
 
+/// Logs why a log cannot be read, and returns the reason code.
+fn deny(hub: &Hub, whole: &str, error: &LogError) -> ReasonCode {
+    hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE to '{}': {error}", whole.escape_debug()));
+    if matches!(error, LogError::TooMany(_)) { ReasonCode::QUOTA_EXCEEDED } else { ReasonCode::TOPIC_FILTER_INVALID }
+}
+
 impl SessionState {
     /// Starts to consume from all subscribed queues that have no consumer yet.
     pub(crate) fn join_queues(&mut self, hub: &Hub) {
@@ -106,7 +156,10 @@ impl SessionState {
             if !may_consume(hub, reader.as_deref(), &subscription.whole) {
                 continue;
             }
-            if let Ok(consumer) = join(hub, &self.membership, &subscription.whole, prefetch) {
+            if let Some(log) = &mut subscription.log {
+                let _it_is_logged =
+                    log.open(&hub.plane.node, prefetch).map_err(|error| deny(hub, &subscription.whole, &error));
+            } else if let Ok(consumer) = join(hub, &self.membership, &subscription.whole, prefetch) {
                 subscription.consumer = consumer;
             }
         }
@@ -117,9 +170,9 @@ impl SessionState {
     pub(crate) fn join_queues_anew(&mut self, hub: &Hub) {
         let reader = self.reader().cloned();
         let Some(consuming) = &self.consuming else { return };
-        let is_lost = |one: &Subscription| one.consumer.is_some() && !may_consume(hub, reader.as_deref(), &one.whole);
+        let is_lost = |one: &Subscription| one.is_open() && !may_consume(hub, reader.as_deref(), &one.whole);
         if consuming.subscriptions.iter().any(is_lost) {
-            self.leave_queues();
+            self.leave_queues(hub);
         }
         self.join_queues(hub);
     }
@@ -149,6 +202,50 @@ impl SessionState {
         Ok(())
     }
 
+    /// Subscribes to a log. `start` counts only if the subscription is new.
+    ///
+    /// # Errors
+    /// The log does not exist or has too many groups, or the session has too many such subscriptions.
+    pub(crate) fn subscribe_to_log(
+        &mut self,
+        hub: &Hub,
+        whole: &str,
+        (qos, id): (QoS, Option<u32>),
+        (name, group, start): (&str, Option<&str>, Option<Start>),
+    ) -> Result<(), ReasonCode> {
+        let (node, prefetch) = (&hub.plane.node, self.prefetch());
+        let consuming = self.consuming.get_or_insert_default();
+        let known = consuming.find(whole).is_some();
+        if !known && consuming.subscriptions.iter().filter(|one| one.log.is_some()).count() >= LOGS_READ_MAX {
+            return Err(ReasonCode::QUOTA_EXCEEDED);
+        }
+        let open = || LogFeed::new(node, name, group, start).and_then(|mut log| log.open(node, prefetch).map(|()| log));
+        let log = (!known).then(open).transpose().map_err(|error| deny(hub, whole, &error))?;
+        consuming.add(whole, qos, id);
+        match log {
+            Some(log) => consuming.set_log(whole, log),
+            None => self.join_queues(hub),
+        }
+        Ok(())
+    }
+
+    /// Stores the positions in logs that acknowledgements have moved. Other nodes hear of them a second later.
+    fn store_positions(&mut self, hub: &Hub) {
+        let Some(consuming) = &mut self.consuming else { return };
+        for one in &mut consuming.subscriptions {
+            if !one.log.as_mut().is_some_and(|log| log.advance()) {
+                continue;
+            }
+            if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
+                durable.put(schema::filter_key(&one.whole), one.to_stored());
+                durable.note(journal);
+            }
+            if self.replica.is_some() && !std::mem::replace(&mut consuming.has_moved, true) {
+                hub.arm(hub.plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(&self.client_id)));
+            }
+        }
+    }
+
     /// Ends a subscription to a queue. Unsent messages return to the queue, and sent messages can still be
     /// acknowledged. Returns false if there was no such subscription.
     pub(crate) fn unsubscribe_from_queue(&mut self, whole: &str) -> bool {
@@ -160,7 +257,7 @@ impl SessionState {
 
     /// Keeps the lease of a QoS 2 message from PUBREC to PUBCOMP. Clients send PUBREC before their programs get the
     /// message, which happens at PUBREL. If the exchange ends in between, the message was not handled.
-    pub(crate) fn await_completion(&mut self, packet_id: PacketId, lease: Box<Delivery>) {
+    pub(crate) fn await_completion(&mut self, packet_id: PacketId, lease: Box<Lease>) {
         self.consuming.get_or_insert_default().received.insert(packet_id, lease);
     }
 
@@ -168,18 +265,20 @@ impl SessionState {
     pub(crate) fn complete(&mut self, packet_id: PacketId) {
         let received = self.consuming.as_mut().and_then(|consuming| consuming.received.remove(&packet_id));
         if let Some(lease) = received {
-            end_lease(*lease, ReasonCode::SUCCESS);
+            lease.end(ReasonCode::SUCCESS);
         }
     }
 
     /// Leaves all queues and returns their messages, for other consumers.
-    pub(crate) fn leave_queues(&mut self) {
+    pub(crate) fn leave_queues(&mut self, hub: &Hub) {
+        self.store_positions(hub);
         let Some(consuming) = &mut self.consuming else { return };
         consuming.subscriptions.iter_mut().for_each(|one| one.consumer = None);
+        consuming.subscriptions.iter_mut().flat_map(|one| &mut one.log).for_each(|log| log.close());
         consuming.received.clear();
         let (sent, unsent) = self.queue.take_out_where(|item| item.lease.is_some());
         for lease in unsent.into_iter().rev().filter_map(|item| item.lease) {
-            let _it_may_be_over = lease.release();
+            lease.release();
         }
         drop(sent); // oldest first, so that the oldest message is delivered first again
     }
@@ -208,15 +307,25 @@ impl SessionState {
             consuming.turn = turn + 1;
             let Some(subscription) = consuming.subscriptions.get_mut(turn) else { break };
             match next(hub, &self.membership, subscription, prefetch, cx) {
-                Some(item) => {
+                Some((message, lease)) => {
                     idle = 0;
+                    let mut item = Queued::new(
+                        message,
+                        subscription.qos,
+                        false,
+                        Ids::from_slice(subscription.id.as_slice()),
+                        None,
+                    );
+                    item.lease = Some(Box::new(lease));
                     let _it_is_sent_at_once = self.queue.append(item);
                     self.pump(hub, now_ms);
                 }
                 None => idle += 1,
             }
         }
+
         self.consuming = Some(consuming);
+        self.store_positions(hub);
     }
 
     /// Returns true if there may be more messages, and there is room for them now.
@@ -243,7 +352,10 @@ fn next(
     subscription: &mut Subscription,
     prefetch: u32,
     cx: &Context<'_>,
-) -> Option<Queued> {
+) -> Option<(Message, Lease)> {
+    if let Some(log) = &mut subscription.log {
+        return log.next(&hub.plane.node, prefetch, cx);
+    }
     let mut polled = subscription.consumer.as_mut()?.poll_next_delivery(cx);
     // The queue was deleted, but the subscription remains and applies to the next queue with the same name. A removed
     // group is not created again by its former members.
@@ -255,13 +367,7 @@ fn next(
         polled = subscription.consumer.as_mut()?.poll_next_delivery(cx);
     }
     match polled {
-        Poll::Ready(Some(delivery)) => {
-            let message = message(&delivery);
-            let ids = Ids::from_slice(subscription.id.as_slice());
-            let mut item = Queued::new(message, subscription.qos, false, ids, None);
-            item.lease = Some(Box::new(delivery));
-            Some(item)
-        }
+        Poll::Ready(Some(delivery)) => Some((message(&delivery), Lease::Queue(delivery))),
         Poll::Ready(None) => {
             subscription.consumer = None; // the group was removed, or the broker is stopping
             None
@@ -297,31 +403,4 @@ fn message(delivery: &Delivery) -> Message {
         payload: message.payload(),
         expires_at_ms: message.expires_at_ms(),
     })
-}
-
-/// Settles a lease according to the client's reason code. A success acknowledges the message, 0x99 (payload format
-/// invalid) moves it to the dead letters, and any other error returns it to the queue.
-pub(crate) fn end_lease(lease: Delivery, reason: ReasonCode) {
-    let said = match reason {
-        ReasonCode::PAYLOAD_FORMAT_INVALID => {
-            lease.reject("the consumer has answered with 0x99 (payload format invalid)").map(drop)
-        }
-        reason if reason.is_error() => drop_unanswered(lease),
-        _ => lease.ack().map(drop),
-    };
-    if said.is_err() {
-        tracing::debug!("a consumer answered after its lease was over");
-    }
-}
-
-/// Returns a message that is too large for this client to the queue, for other consumers. Without the pause, this
-/// client would get the message again and again until its deliveries are used up.
-pub(crate) fn pass_on(lease: Delivery) {
-    let _it_may_be_over = lease.nack(TOO_LARGE_PAUSE);
-}
-
-/// Drops the lease, so that the message is delivered again as the queue's definition says.
-fn drop_unanswered(lease: Delivery) -> Result<(), primer::error::LeaseOver> {
-    drop(lease);
-    Ok(())
 }

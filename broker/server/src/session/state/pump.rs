@@ -17,10 +17,7 @@ use crate::{
     hub::Hub,
     inspect::{incidents::Event, model::Kind},
     limits::PUMP_BYTES_MAX,
-    session::{
-        delivery::Queued,
-        state::{consuming, durable},
-    },
+    session::{delivery::Queued, state::durable},
 };
 
 /// Number of sent messages and of their payload bytes.
@@ -148,8 +145,8 @@ impl SessionState {
             if at_most_once || sent == Sent::TooLarge {
                 let item = self.take_out(position);
                 match item.and_then(|item| item.lease) {
-                    Some(lease) if sent == Sent::Written => consuming::end_lease(*lease, ReasonCode::SUCCESS),
-                    Some(lease) => consuming::pass_on(*lease),
+                    Some(lease) if sent == Sent::Written => lease.end(ReasonCode::SUCCESS),
+                    Some(lease) => lease.pass_on(),
                     None => {}
                 }
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
@@ -201,7 +198,7 @@ impl SessionState {
             match self.receiving.filter(|_| !reason.is_error()) {
                 // The client's program gets the message only at PUBREL.
                 Some(packet_id) => self.await_completion(packet_id, lease),
-                None => consuming::end_lease(*lease, reason),
+                None => lease.end(reason),
             }
         } else if reason.is_error() {
             self.count_drops(hub, Reason::RejectedByConsumer, 1);

@@ -73,7 +73,9 @@ impl Node {
         cluster.set_draining(true);
         let stays = |peer: &Peer| peer.is_steady() && !peer.member.is_draining;
         let handed_over = async {
-            while cluster.peers().iter().any(stays) && !self.queues_at_risk().await.is_empty() {
+            while cluster.peers().iter().any(stays)
+                && !(self.queues_at_risk().await.is_empty() && self.are_logs_safe().await)
+            {
                 tokio::time::sleep(PAUSE).await;
             }
         };

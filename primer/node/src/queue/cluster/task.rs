@@ -23,7 +23,7 @@ use super::{
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
-    cluster::{Arrived, Cluster, CopySync, NodeId, Redundancy, Short},
+    cluster::{Arrived, Cluster, CopySync, NodeId, Peer, Redundancy, Short},
     drops::Reason,
     inner::Inner,
     limits::COPIES_DISK_PERCENT,
@@ -144,7 +144,9 @@ impl Task {
         }
         self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
         replicator.lacks_nodes.store(peers.len() < 2 || peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
-        let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || peer.is_steady() && peer.member.level >= 1);
+        let has_queues = |peer: &Peer| peer.is_steady() && peer.member.level >= 1 && !peer.member.is_witness;
+        let takes_part = peers.first().is_some_and(has_queues);
+        let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || takes_part && has_queues(peer));
         let view = View { own: self.cluster.node(), nodes: nodes.map(Into::into).collect(), copies: 1 };
         let last_ms = self.looked_ms.replace(now_ms);
         let has_slept = last_ms.is_some_and(|at_ms| now_ms >= at_ms + ASLEEP_MS);

@@ -1,6 +1,6 @@
-//! `primer log`: the log level of a running broker.
+//! `primer log LEVEL`: the log level of a running broker.
 
-use std::{process::ExitCode, time::Duration};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -10,20 +10,20 @@ use crate::{
     units,
 };
 
-/// Options of `primer log`.
+/// Options of `primer log LEVEL`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Log {
+pub(super) struct Level {
     /// error, warn, info, debug, trace, or a filter such as primer_broker=debug.
-    level: Option<String>,
+    pub(super) level: Option<String>,
     /// Time until the configured level returns: seconds, or 5m, 2h; a day at most.
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
-    duration: Duration,
+    pub(super) duration: Duration,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
 }
 
-pub(crate) fn run(log: &Log) -> anyhow::Result<ExitCode> {
+pub(super) fn run(log: &Level) -> anyhow::Result<()> {
     let (command, fields) = match &log.level {
         Some(level) => ("setLevel", json!({"level": level, "seconds": log.duration.as_secs()})),
         None => ("getLevel", json!({})),
@@ -31,6 +31,5 @@ pub(crate) fn run(log: &Log) -> anyhow::Result<ExitCode> {
     control::tell(&log.target, &Channel { name: "logging", about: "the log" }, command, &fields, |data| {
         let rest = data["seconds"].as_u64().map_or_else(String::new, |seconds| format!(" for {seconds} s"));
         format!("the log level is {}{rest}\n", data["level"].as_str().unwrap_or_default())
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

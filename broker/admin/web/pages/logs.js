@@ -1,0 +1,113 @@
+// Logs, and one log with its replicas, groups and records.
+
+import { useState } from 'preact/hooks';
+import { request, url, useGet } from '../api.js';
+import { bytes, clock, count, fromBase64, plural, preview, span } from '../format.js';
+import { frame, may } from '../live.js';
+import {
+  Dialog, Payload, action, asCommand, choice, code, field, figures, findings, form, go, here, hint, href, html, link,
+  pending, switches, table, trouble,
+} from '../ui.js';
+
+const PAGE = 20;
+const START = 'offset, time or 1h';
+
+export const Logs = ({ query }) => html`<${query.name ? Log : List} query=${query} />`;
+
+const age = (time) => (time ? span(Math.max(0, frame().unix_ms - time)) : '–');
+
+/** @param {import('../live.js').Schemas['Log']} log */
+function state({ is_blocked, outbox_bytes }) {
+  const waiting = outbox_bytes > 0 && trouble('warning', `${bytes(outbox_bytes)} in the outbox`);
+  return [is_blocked && trouble('fault', 'out of reach'), ' ', waiting];
+}
+
+function List() {
+  const { data, error } = useGet('/logs', { limit: 1000 });
+  const create = ({ name, bind }) => request('post', '/logs', {}, { name, definition: { bind: bind ? [bind] : [] } });
+  const empty = hint('A log keeps messages, so that clients can replay them. Try:', "primer log create all --bind '#'");
+  return html`
+    <h1>Logs</h1>
+    ${findings(frame().alarms.filter((one) => one.name.startsWith('log_')), false)}
+    ${table(data?.data, [
+      ['Log', (one) => [link('logs', one.name), state(one)]],
+      ['Records', (one) => count(one.messages), 'right'],
+      ['Size', (one) => bytes(one.bytes), 'right wide'],
+      ['Oldest', (one) => age(one.first_unix_ms), 'right'],
+      ['Largest lag', (one) => count(Math.max(0, ...one.groups.map(({ lag }) => lag))), 'right wide'],
+      ['Copies', (one) => one.replicas.filter(({ is_up, missing }) => is_up && !missing).length, 'right'],
+    ], { empty, error })}
+    ${may('administrator') && html`
+      <h2>New log</h2>
+      ${form('Create', create, field('Name', 'name', { required: true }), field('Topic filter to keep', 'bind'))}`}
+    ${asCommand(['primer', 'log', 'ls'], url('/logs'))}`;
+}
+
+function Log({ query }) {
+  const { name } = query;
+  const { data: log, error } = useGet('/logs/{name}', { name });
+  if (!log) return html`<h1>${name}</h1>${pending(error)}`;
+  const { age_max_ms, bytes_max } = log.definition;
+  const remove = () => request('delete', '/logs/{name}', { name }).then(() => location.assign(href('logs')));
+  const reset = ({ group, to }) => confirm(`Move the group ${group} to ${to}?`) &&
+    request('put', '/logs/{name}/groups/{group}', { name, group }, { to });
+  const forget = (group) => () => request('delete', '/logs/{name}/groups/{group}', { name, group });
+  const mode = ({ at_most_once, by_key }) => `at ${at_most_once ? 'most' : 'least'} once${by_key ? ', by key' : ''}`;
+  const replica = ({ node, is_up, missing }) =>
+    node + (is_up ? '' : ' (down)') + (missing ? ` (lacks ${count(missing)})` : '');
+  return html`
+    <h1>${name}</h1>
+    <p class="muted">on ${log.replicas.map(replica).join(' → ')} ${state(log)}</p>
+    ${figures([
+      ['Records', count(log.messages), `from offset ${log.first_offset}`],
+      ['Size', bytes(log.bytes), `of ${bytes(bytes_max)}`],
+      ['Oldest', age(log.first_unix_ms), age_max_ms ? `of ${span(age_max_ms)}` : ''],
+      ['Newest', age(log.last_unix_ms)],
+    ])}
+    <h2>Groups</h2>
+    ${table(log.groups, [
+      ['Group', (one) => html`${one.name}<small>${mode(one)}</small>`],
+      ['Consumers', (one) => count(one.consumers), 'right'],
+      ['Offset', (one) => one.offset, 'right wide'],
+      ['Lag', (one) => count(one.lag), 'right'],
+      ['', (one) => action('administrator', 'Remove', forget(one.name), `Remove the group ${one.name}?`), 'right'],
+    ], { empty: 'No group consumes this log.' })}
+    ${may('operator') && log.groups[0] && form('Move', reset,
+      choice('Group', 'group', log.groups.map((one) => one.name)),
+      field('Position', 'to', { required: true, placeholder: START }))}
+    <h2>Records</h2>
+    ${may('operator') ? html`<${Records} query=${query} />` : html`<p class="muted">Operators see the records.</p>`}
+    <details><summary>Definition</summary><pre>${JSON.stringify(log.definition, null, 2)}</pre></details>
+    <div class="row">
+      ${action('administrator', 'Delete', remove, `Delete ${name}, with ${plural(log.messages, 'record')}?`)}
+    </div>
+    ${asCommand(['primer', 'log', 'read', '--', name], url('/logs/{name}/records', { name }))}`;
+}
+
+function Records({ query: { name, from } }) {
+  const { data, error } = useGet('/logs/{name}/records', { name, from, last: !from, limit: PAGE, payload_max: 256 });
+  const [picked, pick] = useState(/** @type {any} */ (null));
+  const show = (one) => async () => {
+    const { records } = await request('get', '/logs/{name}/records', { name, from: String(one.offset), limit: 1 });
+    pick(records.find(({ offset }) => offset === one.offset) ?? one);
+  };
+  const facts = picked && [
+    ['offset', picked.offset], ['time', clock(picked.time_unix_ms)], ['publisher', picked.publisher ?? '–'],
+    ...picked.headers,
+  ];
+  return html`
+    ${form('Go', go, field('From', 'from', { placeholder: START }))}
+    <div class="row">${switches('from', { '': 'Newest', earliest: 'Oldest' })}</div>
+    ${table(from ? data?.records : data && [...data.records].reverse(), [
+      ['Offset', (one) => one.offset, 'tight wide'],
+      ['Time', (one) => clock(one.time_unix_ms), 'tight'],
+      ['Record', (one) => html`${code(preview(fromBase64(one.payload)))}<small>${one.topic}</small>`],
+      ['', (one) => action('operator', 'Show', show(one)), 'right'],
+    ], { error })}
+    ${from && data && data.next < data.end && html`<p><a href=${here({ from: data.next })}>Next page →</a></p>`}
+    ${picked && html`
+      <${Dialog} title=${picked.topic} close=${() => pick(null)}>
+        <${Payload} data=${fromBase64(picked.payload)} size=${picked.bytes} />
+        ${table(facts, [['Field', ([key]) => key], ['Value', ([, one]) => code(one)]])}
+      <//>`}`;
+}

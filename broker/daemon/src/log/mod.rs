@@ -1,0 +1,258 @@
+//! `primer log`: commands about the logs of a running broker. This module has the arguments; the broker does the work.
+
+mod level;
+mod records;
+mod show;
+
+use clap::{Args, Subcommand};
+use primer_config::quantity::size;
+use serde_json::{Value, json};
+
+pub(crate) use self::show::nodes;
+use crate::{
+    control::{self, Channel, Control, Target},
+    units::{self, Span},
+};
+
+const CONTROL: Channel = Channel { name: "log", about: "logs" };
+
+/// Options of `primer log`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Log {
+    #[command(subcommand)]
+    command: Option<LogCommand>,
+    #[command(flatten)]
+    level: level::Level,
+}
+
+#[derive(Debug, Subcommand)]
+enum LogCommand {
+    /// List the logs.
+    #[command(alias = "list")]
+    Ls(Ls),
+    /// Show a log with its replicas and groups. Without a name, set the log level `info`.
+    Info(Info),
+    /// Create a log.
+    Create(Define),
+    /// Change the given settings of a log. For a log in the configuration, the next start undoes that.
+    Update(Define),
+    /// Append records, and print their offsets.
+    Append(records::Append),
+    /// Print records up to the end of the log; with --json, one object on each line.
+    Read(records::Read),
+    /// Print records, and wait for more.
+    Follow(records::Read),
+    /// Remove the oldest records.
+    Trim(Trim),
+    /// List the groups of a log with their lag.
+    Groups(One),
+    /// Move the position of a group, or create the group.
+    Reset(Reset),
+    /// Delete a log, or one of its groups.
+    Rm(Rm),
+    /// Continue a log whose replicas are all gone for good.
+    ForceClose(ForceClose),
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Ls {
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Info {
+    /// Name of the log.
+    name: Option<String>,
+    /// Time for the log level.
+    #[arg(long = "for", hide = true, value_parser = units::time, default_value = "10m")]
+    duration: std::time::Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct One {
+    /// Name of the log.
+    name: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Define {
+    /// Name of the log.
+    name: String,
+    /// Append the publishes to these topics; may be repeated. `--bind ''` binds none.
+    #[arg(long, value_name = "FILTER")]
+    bind: Vec<String>,
+    /// Age at which records are removed, or `never` [default: 7d].
+    #[arg(long, alias = "age-max", value_name = "TIME", value_parser = units::time_or_never)]
+    max_age: Option<Span>,
+    /// Maximum size of the compressed files [default: 1G].
+    #[arg(long, alias = "bytes-max", value_name = "SIZE", value_parser = size)]
+    max_bytes: Option<u64>,
+    /// Number of records that are kept; 0 for no limit [default: 0].
+    #[arg(long, alias = "messages-max", value_name = "N")]
+    max_messages: Option<u64>,
+    /// Number of replicas, as far as there are nodes [default: 2].
+    #[arg(long, value_name = "N")]
+    copies: Option<u32>,
+    /// Path of a record to the replicas.
+    #[arg(long, value_name = "HOW", value_parser = ["chain", "parallel"])]
+    replication: Option<String>,
+    /// `never` lets a broker without a cluster acknowledge before the disk has a record.
+    #[arg(long, value_name = "WHEN", value_parser = ["group", "never"])]
+    sync: Option<String>,
+    /// Policy for bound publishes while the log is out of reach.
+    #[arg(long, value_name = "POLICY", value_parser = ["queue", "reject"])]
+    when_blocked: Option<String>,
+    /// Key of a record: nothing, topic, publisher or property:NAME.
+    #[arg(long, value_name = "KEY", value_parser = units::key)]
+    key_of: Option<Value>,
+    /// New groups get the records of each key one after another.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    by_key: Option<bool>,
+    /// New groups get each record at most once.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    at_most_once: Option<bool>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Trim {
+    /// Name of the log.
+    name: String,
+    /// First record to keep: an offset, a time, an age such as 1h, or `latest` to keep none.
+    #[arg(long, alias = "to", value_name = "START")]
+    before: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Reset {
+    /// Name of the log.
+    name: String,
+    /// Name of the group.
+    group: String,
+    /// Next record: earliest, latest, an offset, a time, or an age such as 1h.
+    #[arg(long, value_name = "START")]
+    to: String,
+    /// From now on, the group gets the records of each key one after another.
+    #[arg(long)]
+    by_key: bool,
+    /// From now on, the group gets each record at most once.
+    #[arg(long)]
+    at_most_once: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct Rm {
+    /// Name of the log.
+    name: String,
+    /// Delete only this group.
+    #[arg(long)]
+    group: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+struct ForceClose {
+    /// Name of the log.
+    name: String,
+    /// Accept the loss of the records that only the missing replicas have.
+    #[arg(long, required = true)]
+    accept_loss: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) fn run(Log { command, level }: Log) -> anyhow::Result<()> {
+    let Some(command) = command else { return level::run(&level) };
+    match command {
+        LogCommand::Ls(Ls { target }) => list(&target),
+        LogCommand::Info(Info { name: None, duration, target }) => {
+            level::run(&level::Level { level: Some("info".to_owned()), duration, target })
+        }
+        LogCommand::Info(Info { name, target, .. }) => {
+            control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::log)
+        }
+        LogCommand::Groups(One { name, target }) => {
+            control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::groups)
+        }
+        LogCommand::Create(define) => control::tell(&define.target, &CONTROL, "createLog", &define.fields(), show::log),
+        LogCommand::Update(define) => control::tell(&define.target, &CONTROL, "updateLog", &define.fields(), show::log),
+        LogCommand::Append(append) => append.run(&CONTROL),
+        LogCommand::Read(read) => read.run(&CONTROL, false),
+        LogCommand::Follow(read) => read.run(&CONTROL, true),
+        LogCommand::Trim(Trim { name, before, target }) => {
+            control::tell(&target, &CONTROL, "trim", &json!({"name": name, "before": before}), show::log)
+        }
+        LogCommand::Reset(Reset { name, group, to, by_key, at_most_once, target }) => {
+            let fields =
+                json!({"name": name, "group": group, "to": to, "by_key": by_key, "at_most_once": at_most_once});
+            control::tell(&target, &CONTROL, "resetGroup", &fields, show::groups)
+        }
+        LogCommand::Rm(Rm { name, group: None, target }) => {
+            control::tell(&target, &CONTROL, "deleteLog", &json!({"name": name}), |data| {
+                format!("the log {name:?} is gone, with {} records\n", data["messages"])
+            })
+        }
+        LogCommand::Rm(Rm { name, group, target }) => {
+            control::tell(&target, &CONTROL, "removeGroup", &json!({"name": name, "group": group}), show::groups)
+        }
+        LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => control::tell(
+            &target,
+            &CONTROL,
+            "forceClose",
+            &json!({"name": name, "accept_loss": accept_loss}),
+            show::log,
+        ),
+    }
+}
+
+fn list(target: &Target) -> anyhow::Result<()> {
+    let (mut control, mut logs, mut after) = (Control::connect(target, &CONTROL)?, Vec::new(), json!(""));
+    while !after.is_null() {
+        let mut page = control.ask("listLogs", &json!({"after": after}))?;
+        logs.extend(page["logs"].as_array().into_iter().flatten().cloned());
+        after = page["next"].take();
+    }
+    control.end()?;
+    control::print(target, &json!({"logs": logs}), |_| show::list(&logs))
+}
+
+impl Define {
+    fn fields(&self) -> Value {
+        let filters: Vec<_> = self.bind.iter().filter(|filter| !filter.is_empty()).collect();
+        let all = [
+            ("bind", self.bind.first().map(|_| json!(filters))),
+            ("age_max_ms", self.max_age.map(|span| json!(span.0.map(units::millis)))),
+            ("bytes_max", self.max_bytes.map(Value::from)),
+            ("messages_max", self.max_messages.map(|count| json!((count > 0).then_some(count)))),
+            ("copies", self.copies.map(Value::from)),
+            ("replication", self.replication.as_deref().map(Value::from)),
+            ("sync", self.sync.as_deref().map(Value::from)),
+            ("when_blocked", self.when_blocked.as_deref().map(Value::from)),
+            ("key", self.key_of.clone()),
+            ("by_key", self.by_key.map(Value::from)),
+            ("at_most_once", self.at_most_once.map(Value::from)),
+        ];
+        let given: Value = all.into_iter().filter_map(|(field, value)| Some((field, value?))).collect();
+        json!({"name": self.name, "definition": given})
+    }
+}

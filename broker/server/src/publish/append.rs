@@ -1,0 +1,87 @@
+//! Publishing into logs: `$log/NAME`, and logs that are bound to the topic. The publish is acknowledged once all
+//! replicas have the record, or the outbox has it.
+
+use std::sync::Arc;
+
+use primer::{
+    Message,
+    cluster::Receivers,
+    drops::reason_of,
+    log::{Appender, Origin},
+};
+use primer_core::{commit::Refused, message::Parts};
+use primer_mqtt::codec::packet::QoS;
+
+use crate::{
+    hub::Hub,
+    publish::{
+        ack_collector::AckCollector,
+        batch::{Batch, Burst},
+    },
+    session::delivery::Delivered,
+};
+
+/// Gives a burst to the logs of its topic.
+#[inline(never)]
+pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    let appenders = hub.plane.node.appenders_of(burst.first().topic).unwrap_or_else(|why| {
+        hub.plane.drops.add(reason_of(why), burst.len() as u64);
+        (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
+        Vec::new()
+    });
+    for (appender, index) in appenders.iter().flat_map(|appender| (0..burst.len()).map(move |index| (appender, index)))
+    {
+        let one = burst.get(index);
+        let (parts, origin) = (
+            one.parts(),
+            Origin {
+                publisher: one.publisher.map(|client| &**client),
+                user: one.user.map(|user| &**user),
+                key: None,
+                hops: batch.hops,
+            },
+        );
+        if batch.has_publisher() || collector.is_awaited() {
+            collector.count(index, append(hub, batch, appender, (&parts, origin), one.qos));
+        } else {
+            let _it_was_counted = appender.append_with(&hub.plane.node, (&parts, origin), &mut batch.draft);
+        }
+    }
+}
+
+/// Gives a message that a rule has created to `$log/NAME`. `qos` is that of the original publish.
+pub(crate) fn append_product(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    address: &str,
+    message: &Message,
+    qos: QoS,
+) -> Result<Delivered, Refused> {
+    match (hub.plane.node.appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
+        (Ok([appender]), Ok(built)) => Ok(append(hub, batch, appender, (&built.parts(), message.origin()), qos)),
+        (_, Ok(_)) => Err(Refused::NoSuchLog),
+        (_, Err(_)) => Err(Refused::InvalidTopic),
+    }
+}
+
+fn append(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    appender: &Arc<Appender>,
+    (parts, origin): (&Parts<'_>, Origin<'_>),
+    qos: QoS,
+) -> Delivered {
+    match appender.append(&hub.plane.node, parts, origin) {
+        Err(why) => Delivered::Queued(Err(why)),
+        Ok(appending) => {
+            if appending.is_congested {
+                batch.pause_until(Arc::clone(&appending.confirmation));
+            }
+            if qos == QoS::AtMostOnce {
+                Delivered::Live
+            } else {
+                batch.elsewhere(Receivers::Awaited(appending.confirmation))
+            }
+        }
+    }
+}

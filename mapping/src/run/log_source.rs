@@ -1,0 +1,62 @@
+//! Rules on a log. At the head of the log, a group of the rule fills the rule's own queue, a few batches ahead.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use primer::{GroupOptions, Message, Mode, Node, Order, Start, face::unix_ms_of, log::Record};
+use tokio::time::{sleep, timeout};
+
+/// Maximum number of records that are moved at a time.
+const PREFETCH: u32 = 512;
+/// Interval at which a node checks whether it is the head, and pause after a refusal.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LogSource {
+    pub(crate) log: String,
+    pub(crate) group: String,
+    pub(crate) mode: Mode,
+    pub(crate) from_now: bool,
+}
+
+impl LogSource {
+    pub(crate) async fn run(&self, node: &Node, queue: &str) -> Infallible {
+        if let Err(error) = node.log(&self.log) {
+            tracing::warn!("The group {:?} waits: {error}. Run `primer log create`", self.group);
+        }
+        loop {
+            self.feed(node, queue).await;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn feed(&self, node: &Node, queue: &str) -> Option<()> {
+        let (log, queue) = (node.log(&self.log).ok().filter(primer::Log::is_head)?, node.find_queue(queue)?);
+        let group = log.group(&self.group).options(GroupOptions { mode: self.mode, order: Order::Any });
+        let mut consumer =
+            group.from(if self.from_now { Start::Latest } else { Start::Earliest }).consume(PREFETCH).ok()?;
+        while log.is_head() {
+            if queue.info().messages > 4 * PREFETCH as usize {
+                sleep(Duration::from_millis(10)).await;
+            } else if let Ok(batch) = timeout(PAUSE, consumer.next_batch()).await {
+                batch.first()?;
+                let messages: Vec<Message> = batch.iter().map(|delivery| message(delivery)).collect();
+                for (delivery, pushed) in batch.into_iter().zip(queue.push_all(&messages).await) {
+                    if pushed.is_ok() { delivery.ack() } else { delivery.nack(PAUSE) }
+                }
+            }
+        }
+        Some(())
+    }
+}
+
+/// Returns the message for the queue. Its identifier has the offset and the time of the record.
+fn message(record: &Record) -> Message {
+    let (origin, id) = (record.origin(), [record.offset, unix_ms_of(record.time)].map(u64::to_le_bytes).concat());
+    let message = Message::new(record.payload()).topic(record.topic()).properties(record.message().properties());
+    message
+        .id(id)
+        .delay(Duration::ZERO)
+        .priority(primer_core::limits::PRIORITY_DEFAULT)
+        .hops(origin.hops)
+        .sent_by(origin.publisher.map(Arc::from), None)
+}

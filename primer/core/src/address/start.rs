@@ -1,0 +1,115 @@
+//! Points at which a reader of a log begins, and their spelling.
+
+use std::{str::FromStr, time::Duration};
+
+/// First record of a reader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// The oldest record that the log has: `earliest`.
+    Earliest,
+    /// The next record that is appended: `latest`.
+    Latest,
+    /// The record with this offset: `17`.
+    Offset(u64),
+    /// The first record from this time on, in milliseconds since 1970: `2026-12-01` or `2026-12-01T18:30:00Z`.
+    Time(u64),
+    /// The first record of at most this age: `500ms`, `30s`, `15m`, `1h`, `7d`.
+    Ago(Duration),
+}
+
+/// Error for a text that is no [`Start`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("give earliest, latest, an offset, a time such as 2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d")]
+pub struct StartError;
+
+impl FromStr for Start {
+    type Err = StartError;
+
+    fn from_str(text: &str) -> Result<Self, StartError> {
+        let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+        let unit_ms = match (digits, unit) {
+            ("", "earliest") => return Ok(Self::Earliest),
+            ("", "latest") => return Ok(Self::Latest),
+            (_, "") => return digits.parse().map(Self::Offset).map_err(|_| StartError),
+            (_, "ms") => 1,
+            (_, "s") => 1_000,
+            (_, "m") => 60_000,
+            (_, "h") => 3_600_000,
+            (_, "d") => 86_400_000,
+            _ => {
+                return unix_ms(text)
+                    .or_else(|| unix_ms(&format!("{text}T00:00:00Z")))
+                    .or_else(|| zoned(text))
+                    .map(Self::Time)
+                    .ok_or(StartError);
+            }
+        };
+        digits
+            .parse()
+            .map(|count: u64| Self::Ago(Duration::from_millis(count.saturating_mul(unit_ms))))
+            .map_err(|_| StartError)
+    }
+}
+
+/// Parses a time that ends with its difference from UTC, such as `+01:00`.
+fn zoned(text: &str) -> Option<u64> {
+    let (local, zone) = text.split_at(text.rfind(['+', '-'])?);
+    let (local, apart) = (unix_ms(&format!("{local}Z"))?, unix_ms(&format!("1970-01-01T{}:00Z", zone.get(1..)?))?);
+    if zone.starts_with('+') { local.checked_sub(apart) } else { Some(local + apart) }
+}
+
+/// Parses an RFC 3339 time in UTC into milliseconds since 1970.
+pub(super) fn unix_ms(text: &str) -> Option<u64> {
+    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
+    let numbers = |text: &str, by: char| -> Option<[u64; 3]> {
+        let all: Option<Vec<u64>> = text.split(by).map(|part| part.parse().ok()).collect();
+        all?.try_into().ok()
+    };
+    let (time, millis) = time.split_once('.').unwrap_or((time, "0"));
+    let [year, month, day] = numbers(date, '-')?;
+    let [hour, minute, second] = numbers(time, ':')?;
+    let days_of_month = match month {
+        2 => 28 + u64::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)),
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    };
+    let is_in_range = (1970..=9999).contains(&year)
+        && (1..=12).contains(&month)
+        && (1..=days_of_month).contains(&day)
+        && hour < 24
+        && minute < 60
+        && second < 60
+        && millis.bytes().all(|digit| digit.is_ascii_digit());
+    if !is_in_range {
+        return None;
+    }
+    // Days from 1970 by the civil calendar, with years that begin in March.
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
+    let seconds = days.checked_sub(719_468)? * 86_400 + hour * 3600 + minute * 60 + second;
+    let thousandths: u64 = format!("{millis:0<3.3}").parse().ok()?;
+    Some(seconds * 1000 + thousandths)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starts_have_five_forms() {
+        for (text, start) in [
+            ("earliest", Start::Earliest),
+            ("latest", Start::Latest),
+            ("17", Start::Offset(17)),
+            ("2h", Start::Ago(Duration::from_secs(7_200))),
+            ("1970-01-02", Start::Time(86_400_000)),
+            ("1970-01-01T01:00:01.234567+01:00", Start::Time(1_234)),
+            ("1970-01-01T00:00:00-00:01", Start::Time(60_000)),
+        ] {
+            assert_eq!(text.parse(), Ok(start));
+        }
+        for wrong in ["", "h", "-1", "1y", "1.5h", "yesterday", "2026-13-01", "2026-02-29", "99999999999999999999"] {
+            assert_eq!(wrong.parse::<Start>(), Err(StartError), "{wrong}");
+        }
+    }
+}

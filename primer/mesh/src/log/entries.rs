@@ -1,0 +1,63 @@
+//! State of a log beside its records: a small map that batches change.
+//!
+//! ```text
+//! g NAME     `Progress` of a group
+//! l NUMBER   `Receipt` of the last request of an appender
+//! p NAME     `Receipt` of the last record of a producer
+//! t          first offset that is kept
+//! x FROM     end of the offsets that a forced range has skipped
+//! ```
+
+use std::{collections::BTreeMap, ops::Bound};
+
+use super::wire::{Bytes, Entry, Message};
+
+/// Prefix of the keys of groups.
+pub const GROUP: &str = "g";
+/// Key of the trim point.
+pub const TRIM: &str = "t";
+/// Prefix of the keys of gaps.
+pub const GAP: &str = "x";
+pub(super) const APPENDER: &str = "l";
+pub(super) const PRODUCER: &str = "p";
+
+/// Entries of a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Entries {
+    values: BTreeMap<String, Bytes>,
+    bytes: usize,
+}
+
+impl Entries {
+    /// Sets or removes an entry.
+    pub fn apply(&mut self, Entry { key, value }: &Entry) {
+        self.bytes -= self.values.remove(key).map_or(0, |old| key.len() + old.len());
+        if !value.is_empty() {
+            self.bytes += key.len() + value.len();
+            self.values.insert(key.clone(), Bytes::copy_from_slice(value)); // a slice would keep its packet in memory
+        }
+    }
+
+    /// Returns a value; empty if there is none.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Bytes {
+        self.values.get(key).cloned().unwrap_or_default()
+    }
+
+    /// Returns the decoded values whose keys begin with `prefix`, each with the rest of its key.
+    pub fn with_prefix<'e, T: Message + Default>(&'e self, prefix: &'e str) -> impl Iterator<Item = (&'e str, T)> {
+        let from = self.values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, T::decode(&**value).unwrap_or_default())))
+    }
+
+    /// Returns all entries.
+    #[must_use]
+    pub fn to_vec(&self) -> Vec<Entry> {
+        self.values.iter().map(|(key, value)| Entry { key: key.clone(), value: value.clone() }).collect()
+    }
+
+    /// Returns the number of entries and of their bytes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.values.len(), self.bytes)
+    }
+}

@@ -1,0 +1,222 @@
+//! Work of the head: gives offsets to records, stores retries once, and commits the batches that all replicas have.
+
+use std::collections::BTreeMap;
+
+use super::{
+    entries::{APPENDER, GROUP, PRODUCER, TRIM},
+    limits::{
+        APPENDER_KEPT_MS, APPENDERS_MAX, GROUPS_MAX, PRODUCER_KEPT_MS, PRODUCERS_MAX, RESEND_MS, STALL_MS, SWEEP_MS,
+        TAIL_BATCHES_MAX,
+    },
+    replica::Replica,
+    wire::{Append, Batch, Bytes, Duplicate, Entry, Life, Mark, Message, Part, Put, Receipt},
+};
+
+/// Knowledge of a head about the other replicas.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    /// Confirmed index and known watermark of each replica.
+    pub(super) confirmed: BTreeMap<Life, (u64, u64)>,
+    /// Last watermark that was sent.
+    announced: u64,
+    /// Time since which batches wait without progress.
+    waiting_since_ms: Option<u64>,
+    resend_at_ms: u64,
+}
+
+/// Request that a head has taken. [`Replica::outcome`] tells when it is committed.
+#[derive(Debug, Clone)]
+pub struct Admitted {
+    epoch: u64,
+    index: u64,
+    /// Offsets of the records, which count once the request is committed.
+    pub receipt: Receipt,
+}
+
+/// Reason why a request has changed nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejection {
+    /// The replica is not the head of an open range, or too many batches wait. The request may be repeated.
+    NotNow,
+    /// The entry does not have the expected value.
+    Conflict,
+    /// The log has [`GROUPS_MAX`] groups.
+    TooManyGroups,
+}
+
+impl Followers {
+    pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
+        self.waiting_since_ms.is_some_and(|since_ms| now_ms >= since_ms + STALL_MS)
+    }
+}
+
+impl Replica {
+    /// Appends the records of a request that the log does not have yet. The oldest producers are forgotten when the
+    /// entries take more than `entry_bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Fails with [`Rejection::NotNow`].
+    pub fn append(&mut self, unix_ms: u64, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
+        self.check_head()?;
+        let (unix_ms, appender) = (unix_ms.max(self.end().unix_ms).max(1), format!("{APPENDER}{:x}", request.appender));
+        let (last, number) =
+            (self.receipt(&appender).unwrap_or_default(), request.number.saturating_add(request.records.len() as u64));
+        if number <= last.number && !request.records.is_empty() {
+            return Ok(self.admitted(last));
+        }
+        let known = usize::try_from(last.number.saturating_sub(request.number)).unwrap_or(usize::MAX);
+        let mut receipt = Receipt { number, unix_ms, offset: self.end().offset, duplicates: Vec::new() };
+        let (mut records, mut producers) = (Vec::new(), BTreeMap::<String, Receipt>::new());
+        for (place, one) in (0..).zip(&request.records).skip(known) {
+            if !one.producer.is_empty() {
+                let key = format!("{PRODUCER}{}", one.producer);
+                let last = producers.get(&key).cloned().or_else(|| self.receipt(&key));
+                match last.filter(|last| {
+                    one.sequence <= last.number && unix_ms.saturating_sub(last.unix_ms) < PRODUCER_KEPT_MS
+                }) {
+                    // The record was acknowledged, and its producer has gone on at another node.
+                    Some(last) if request.is_late && one.sequence < last.number => {}
+                    Some(last) => {
+                        receipt.duplicates.push(Duplicate { place, offset: last.offset });
+                        continue;
+                    }
+                    None => {
+                        let offset = receipt.offset + records.len() as u64;
+                        producers
+                            .insert(key, Receipt { number: one.sequence, unix_ms, offset, duplicates: Vec::new() });
+                    }
+                }
+            }
+            records.push(one.record.clone());
+        }
+        let mut entries = self.forgotten(unix_ms, entry_bytes_max);
+        entries.extend(producers.iter().map(|(key, receipt)| Entry::of(key, receipt)));
+        entries.extend((request.appender != 0).then(|| Entry::of(appender, &receipt)));
+        self.push(Batch { end: self.end().after(unix_ms, &records, &entries), records, entries });
+        Ok(self.admitted(receipt))
+    }
+
+    /// Changes an entry. The trim point only rises.
+    ///
+    /// # Errors
+    /// Fails with any [`Rejection`].
+    pub fn put(&mut self, Put { entry, expected }: &Put) -> Result<Admitted, Rejection> {
+        self.check_head()?;
+        let current = self.latest(&entry.key);
+        let goes_back = entry.key == TRIM && u64::decode(&*entry.value).ok() < u64::decode(&*current).ok();
+        if current != entry.value && !goes_back {
+            if expected.as_ref().is_some_and(|expected| *expected != current) {
+                return Err(Rejection::Conflict);
+            }
+            if current.is_empty()
+                && entry.key.starts_with(GROUP)
+                && self.entries.with_prefix::<()>(GROUP).count() >= GROUPS_MAX
+            {
+                return Err(Rejection::TooManyGroups);
+            }
+            let entries = vec![entry.clone()];
+            self.push(Batch { end: self.end().after(0, &[], &entries), records: Vec::new(), entries });
+        }
+        Ok(self.admitted(Receipt::default()))
+    }
+
+    /// Returns true once a request is committed, and false if the request has to be repeated at the next head.
+    #[must_use]
+    pub fn outcome(&self, admitted: &Admitted) -> Option<bool> {
+        if admitted.epoch != self.layout.epoch {
+            return Some(false);
+        }
+        (self.committed().index >= admitted.index).then_some(true)
+    }
+
+    fn check_head(&self) -> Result<(), Rejection> {
+        let admits = self.is_open() && self.layout.head() == self.own && self.tail.len() < TAIL_BATCHES_MAX;
+        admits.then_some(()).ok_or(Rejection::NotNow)
+    }
+
+    fn admitted(&self, receipt: Receipt) -> Admitted {
+        Admitted { epoch: self.layout.epoch, index: self.end().index, receipt }
+    }
+
+    /// Returns the value of an entry at the end of the tail.
+    fn latest(&self, key: &str) -> Bytes {
+        let newest = self.tail.iter().flat_map(|batch| &batch.entries).rfind(|entry| entry.key == key);
+        newest.map_or_else(|| self.entries.get(key), |entry| entry.value.clone())
+    }
+
+    fn receipt(&self, key: &str) -> Option<Receipt> {
+        Receipt::decode(Some(self.latest(key)).filter(|value| !value.is_empty())?).ok()
+    }
+
+    /// Returns the removals of producers and appenders that are too old or too many.
+    fn forgotten(&self, unix_ms: u64, bytes_max: usize) -> Vec<Entry> {
+        let (count, bytes) = self.entries.size();
+        if count <= PRODUCERS_MAX + 2 * APPENDERS_MAX
+            && bytes <= bytes_max
+            && unix_ms / SWEEP_MS == self.end().unix_ms / SWEEP_MS
+        {
+            return Vec::new();
+        }
+        let by_age = |prefix| {
+            let mut all: Vec<_> = self
+                .entries
+                .with_prefix::<Receipt>(prefix)
+                .map(|(name, last)| (last.unix_ms, format!("{prefix}{name}")))
+                .collect();
+            all.sort_unstable_by(|a, b| b.cmp(a));
+            all
+        };
+        let producers_max = if bytes > bytes_max { count * 9 / 10 / bytes.div_ceil(bytes_max.max(1)) } else { count };
+        let mut keys = Vec::new();
+        for (prefix, kept_ms, count_max) in [
+            (PRODUCER, PRODUCER_KEPT_MS, producers_max.min(PRODUCERS_MAX)),
+            (APPENDER, APPENDER_KEPT_MS, APPENDERS_MAX),
+        ] {
+            let old = by_age(prefix)
+                .into_iter()
+                .enumerate()
+                .filter(|(place, (at_ms, _))| *place >= count_max || unix_ms.saturating_sub(*at_ms) >= kept_ms);
+            keys.extend(old.map(|(_, (_, key))| key).filter(|key| self.latest(key) == self.entries.get(key)));
+        }
+        keys.into_iter().map(|key| Entry { key, value: Bytes::new() }).collect()
+    }
+
+    pub(super) fn on_confirm(&mut self, from: Life, end: Mark, committed: Mark) {
+        // Only this head has made batches in this range, and each was durable before it left.
+        self.is_broken = end.index > self.end().index || self.differs_at(end);
+        if !self.is_broken {
+            let known = self.followers.confirmed.entry(from).or_default();
+            *known = (known.0.max(end.index), committed.index);
+            self.commit_confirmed();
+        }
+    }
+
+    fn commit_confirmed(&mut self) {
+        let confirmed = |life| self.followers.confirmed.get(life).map_or(0, |(index, _)| *index);
+        self.commit(self.layout.chain.iter().skip(1).map(confirmed).min().unwrap_or(u64::MAX));
+    }
+
+    /// Spreads the watermark, and sends batches again to replicas that have not confirmed them.
+    pub(super) fn lead(&mut self, now_ms: u64, out: &mut Vec<(Life, Part)>) {
+        self.commit_confirmed();
+        let (end, committed) = (self.end().index, self.committed().index);
+        let followers = &mut self.followers;
+        let has_advanced = std::mem::replace(&mut followers.announced, committed) != committed;
+        if has_advanced || followers.waiting_since_ms.is_none() && end > committed {
+            followers.waiting_since_ms = (end > committed).then_some(now_ms);
+            followers.resend_at_ms = now_ms + RESEND_MS;
+        }
+        let is_due = now_ms >= followers.resend_at_ms;
+        if is_due {
+            followers.resend_at_ms = now_ms + RESEND_MS;
+        }
+        for life in self.layout.chain.iter().skip(1) {
+            let known = self.followers.confirmed.get(life).copied();
+            if is_due && known != Some((end, committed)) {
+                out.push((*life, Part { asks: true, ..self.part(known.unwrap_or_default().0) }));
+            } else if has_advanced && self.layout.chain.len() > 2 {
+                out.push((*life, self.part(u64::MAX)));
+            }
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Register and replicas of one node.
+//!
+//! A turn of the host is: any inputs, [`LogNode::decide`], [`LogNode::take_writes`], wait until these are durable,
+//! [`LogNode::send`], [`LogNode::take_commits`]. No input comes between the writes and the sending.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::{
+    directory::Amendment,
+    limits::{AMENDMENT_MS, RESEND_MS},
+    register::Register,
+    replica::{Replica, ReplicaWrite, StoredReplica},
+    view::LogView,
+    wire::{Batch, Directory, Layout, Life, LogId, Packet, Rank, Standing, Vote},
+};
+
+/// Changes of the durable state.
+#[derive(Debug, Default)]
+pub struct Writes {
+    /// New standing.
+    pub standing: Option<Standing>,
+    /// Changes of replicas.
+    pub replicas: Vec<ReplicaWrite>,
+    /// Logs that were deleted.
+    pub deleted: Vec<LogId>,
+}
+
+/// State machine of all logs at one node.
+#[derive(Debug)]
+pub struct LogNode {
+    own: Life,
+    register: Register,
+    orphans: Vec<Layout>,
+    replicas: BTreeMap<LogId, Replica>,
+    view: LogView,
+    /// Rank and voters of the last directory that the replicas have carried out.
+    applied: (Rank, Vec<Life>),
+    /// Amendments with the times at which they are given up.
+    amendments: Vec<(Amendment, u64)>,
+    propose_at_ms: u64,
+    attempts: u64,
+    /// Directories that other nodes have.
+    ranks: BTreeMap<Life, Rank>,
+    /// Time at which each node may be asked for its rank again.
+    ask_at_ms: BTreeMap<Life, u64>,
+    packets: BTreeMap<Life, Packet>,
+    /// Logs that had an input in this turn.
+    touched: BTreeSet<LogId>,
+    has_new_standing: bool,
+    deleted: Vec<LogId>,
+}
+
+impl LogNode {
+    /// Starts from the durable state. `start` differs from that of all earlier processes of this life.
+    #[must_use]
+    pub fn new(
+        now_ms: u64,
+        (own, start): (Life, u64),
+        standing: Standing,
+        stored: BTreeMap<LogId, StoredReplica>,
+    ) -> Self {
+        let mut node = Self {
+            own,
+            register: Register::new(own, start, standing.voter),
+            orphans: standing.orphans,
+            replicas: stored.into_iter().map(|(id, one)| (id, Replica::new(own, one))).collect(),
+            view: LogView::default(),
+            applied: Default::default(),
+            amendments: Vec::new(),
+            propose_at_ms: 0,
+            attempts: 0,
+            ranks: BTreeMap::new(),
+            ask_at_ms: BTreeMap::new(),
+            packets: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            has_new_standing: false,
+            deleted: Vec::new(),
+        };
+        node.apply(now_ms);
+        node.has_new_standing = false;
+        node
+    }
+
+    /// Continues as a new life, which is in no chain and has no vote (R7).
+    pub fn begin_life(&mut self, own: Life, start: u64) {
+        (self.own, self.register) = (own, Register::new(own, start, self.register.voter().clone()));
+        self.packets.clear();
+        for replica in self.replicas.values_mut() {
+            (replica.own, replica.is_broken) = (own, false);
+            replica.sealer.begin_range(0);
+        }
+    }
+
+    /// Begins a directory with this node as its voter, unless the node knows one.
+    pub fn found(&mut self, now_ms: u64, unix_ms: u64) {
+        if self.directory().voters.is_empty() {
+            self.learn(now_ms, Directory::founded(self.own, unix_ms));
+        }
+    }
+
+    /// Makes this node the only voter without a decision, and closes all ranges by force, because the old voters may
+    /// have decided more than this node knows.
+    pub fn promote(&mut self, now_ms: u64, unix_ms: u64) {
+        let mut next = Directory { voters: vec![self.own], founder: self.own, ..self.directory().clone() };
+        next.rank = Rank { is_shared: true, era: unix_ms.max(next.rank.era.saturating_add(1)), ..next.rank };
+        for layout in &mut next.logs {
+            let survivor = self.view.chain(layout, |_| true).first().copied().unwrap_or(self.own);
+            layout.close(None, vec![survivor]);
+        }
+        self.learn(now_ms, next);
+    }
+
+    /// Sets the view, and gives each log a turn. Call this every 100 ms or so.
+    pub fn handle_tick(&mut self, view: LogView) {
+        if view != self.view {
+            self.ranks.retain(|life, _| view.get(*life) == self.view.get(*life));
+            self.ask_at_ms.clear();
+            self.view = view;
+            for replica in self.replicas.values_mut() {
+                replica.followers.confirmed.clear(); // a replica that has restarted may have lost its watermark
+                replica.sealer.forgive();
+            }
+        }
+        self.touched.extend(self.replicas.keys());
+    }
+
+    /// Handles a packet that was sent to this life.
+    pub fn handle_packet(&mut self, now_ms: u64, from: Life, packet: Packet) {
+        packet.directory.into_iter().for_each(|directory| self.learn(now_ms, directory));
+        if self.ranks.insert(from, packet.rank).is_none() {
+            self.ask_at_ms.remove(&from);
+        }
+        if packet.asks {
+            self.packets.entry(from).or_default();
+        }
+        self.vote(now_ms, packet.votes.into_iter().map(|vote| (from, vote)).collect());
+        for part in packet.parts {
+            if let Some(replica) = self.replica_mut(part.log) {
+                replica.handle(from, part);
+            }
+        }
+    }
+
+    /// Proposes an amendment for [`AMENDMENT_MS`]. The directory shows the result.
+    pub fn amend(&mut self, now_ms: u64, amendment: Amendment) {
+        if self.directory().lacks(&amendment) && !self.amendments.iter().any(|(known, _)| *known == amendment) {
+            self.amendments.insert(0, (amendment, now_ms + AMENDMENT_MS)); // the latest chain for a log counts
+        }
+    }
+
+    /// Returns a replica for a request.
+    pub fn replica_mut(&mut self, log: LogId) -> Option<&mut Replica> {
+        self.touched.insert(log);
+        self.replicas.get_mut(&log)
+    }
+
+    /// Adds the watermark of a log to the next writes, so that the host can remove the batches below it.
+    pub fn checkpoint(&mut self, log: LogId) {
+        if let Some(replica) = self.replica_mut(log) {
+            replica.write.get_or_insert_default();
+        }
+    }
+
+    /// Begins the rolls and the decisions that are due.
+    pub fn decide(&mut self, now_ms: u64) {
+        let directory = &self.register.voter().decided;
+        self.amendments.retain(|(amendment, until_ms)| now_ms < *until_ms && directory.lacks(amendment));
+        if !directory.is_majority(|voter| self.view.get(voter).is_some()) {
+            return; // a seal could not be finished, and would only stop a chain that may still work
+        }
+        let mut due: Vec<Amendment> =
+            self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.roll(now_ms, &self.view)).collect();
+        due.extend(self.orphans.iter().filter(|orphan| orphan.head() == self.own).cloned().map(Amendment::Adopt));
+        if directory.voters.iter().find(|voter| self.view.get(**voter).is_some()) == Some(&self.own) {
+            due.push(Amendment::Voters(directory.voters.clone(), self.view.voters(directory)));
+            due.extend(self.ranks.values().any(|rank| *rank == directory.rank).then_some(Amendment::Share));
+        }
+        due.into_iter().for_each(|amendment| self.amend(now_ms, amendment));
+        if !self.amendments.is_empty() && now_ms >= self.propose_at_ms {
+            self.propose(now_ms);
+        }
+    }
+
+    /// Returns the changes of the durable state.
+    pub fn take_writes(&mut self) -> Writes {
+        let standing = std::mem::take(&mut self.has_new_standing)
+            .then(|| Standing { voter: self.register.voter().clone(), orphans: self.orphans.clone() });
+        let replicas = self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.take_write(*id)).collect();
+        Writes { standing, replicas, deleted: std::mem::take(&mut self.deleted) }
+    }
+
+    /// Returns the packets to send, now that all writes are durable.
+    pub fn send(&mut self, now_ms: u64) -> BTreeMap<Life, Packet> {
+        let (mut parts, mut packets) = (Vec::new(), std::mem::take(&mut self.packets));
+        for id in &self.touched {
+            self.replicas.get_mut(id).into_iter().for_each(|replica| replica.send(now_ms, &mut parts));
+        }
+        parts.into_iter().for_each(|(to, part)| packets.entry(to).or_default().parts.push(part));
+        let directory = &self.register.voter().decided;
+        for peer in self.view.peers.iter().filter(|peer| peer.life != self.own) {
+            let (rank, ask_at_ms) = (self.ranks.get(&peer.life), self.ask_at_ms.entry(peer.life).or_default());
+            if rank != Some(&directory.rank) && now_ms >= *ask_at_ms {
+                *ask_at_ms = now_ms + RESEND_MS;
+                let packet = packets.entry(peer.life).or_default();
+                packet.asks = true;
+                packet.directory = rank.is_some_and(|rank| *rank < directory.rank).then(|| directory.clone());
+            }
+        }
+        packets.values_mut().for_each(|packet| packet.rank = directory.rank);
+        packets
+    }
+
+    /// Ends the turn. Returns the logs that had an input, each with its newly committed batches.
+    pub fn take_commits(&mut self) -> Vec<(LogId, Vec<Batch>)> {
+        let touched = std::mem::take(&mut self.touched).into_iter();
+        touched.filter_map(|id| Some((id, std::mem::take(&mut self.replicas.get_mut(&id)?.commits)))).collect()
+    }
+
+    /// Returns the latest known directory.
+    #[must_use]
+    pub const fn directory(&self) -> &Directory {
+        &self.register.voter().decided
+    }
+
+    /// Returns the logs of an earlier directory that the present one has yet to take in.
+    #[must_use]
+    pub fn orphans(&self) -> &[Layout] {
+        &self.orphans
+    }
+
+    /// Returns a replica.
+    #[must_use]
+    pub fn replica(&self, log: LogId) -> Option<&Replica> {
+        self.replicas.get(&log)
+    }
+
+    /// Returns true if all nodes that answer have the same directory as this one (V6).
+    #[must_use]
+    pub fn is_spread(&self) -> bool {
+        self.view
+            .peers
+            .iter()
+            .all(|peer| peer.life == self.own || self.ranks.get(&peer.life) == Some(&self.register.rank()))
+    }
+
+    /// Returns true if the storage has lost confirmed batches. The host then calls [`begin_life`](Self::begin_life).
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.replicas.values().any(|replica| replica.is_broken)
+    }
+
+    fn propose(&mut self, now_ms: u64) {
+        let mut next = self.directory().clone();
+        self.amendments.iter().for_each(|(amendment, _)| next.amend(amendment));
+        // Pauses grow, and differ between nodes, so that one of several proposers gets through.
+        self.attempts += 1;
+        let pause_ms = (RESEND_MS / 8) << self.attempts.min(5);
+        self.propose_at_ms = now_ms + pause_ms + (self.own ^ now_ms).wrapping_mul(0x9E37_79B9_7F4A_7C15) % pause_ms;
+        let votes = self.register.propose(next);
+        let own = self.address(votes);
+        self.vote(now_ms, own);
+    }
+
+    fn vote(&mut self, now_ms: u64, mut votes: VecDeque<(Life, Vote)>) {
+        while let Some((from, vote)) = votes.pop_front() {
+            self.has_new_standing |= !vote.is_answer;
+            let next = self.register.handle(from, vote);
+            votes.extend(self.address(next));
+        }
+        self.apply(now_ms);
+    }
+
+    /// Adds votes to the packets. Returns the votes for this node.
+    fn address(&mut self, votes: Vec<(Life, Vote)>) -> VecDeque<(Life, Vote)> {
+        let (own, others): (VecDeque<_>, _) = votes.into_iter().partition(|(to, _)| *to == self.own);
+        others.into_iter().for_each(|(to, vote)| self.packets.entry(to).or_default().votes.push(vote));
+        own
+    }
+
+    fn learn(&mut self, now_ms: u64, directory: Directory) {
+        self.register.learn(directory);
+        self.apply(now_ms);
+    }
+
+    /// Passes a new decision to the replicas.
+    fn apply(&mut self, now_ms: u64) {
+        let directory = &self.register.voter().decided;
+        if directory.rank == self.applied.0 {
+            return;
+        }
+        let (rank, voters) = std::mem::replace(&mut self.applied, (directory.rank, directory.voters.clone()));
+        let is_successor = (rank.origin, rank.era) == (directory.rank.origin, directory.rank.era);
+        (self.has_new_standing, self.propose_at_ms, self.attempts) = (true, 0, 0);
+        self.ask_at_ms.clear();
+        let listed: BTreeSet<LogId> = directory.logs.iter().map(|layout| layout.id).collect();
+        for (id, replica) in self.replicas.iter_mut().filter(|(id, one)| !listed.contains(id) && one.layout.epoch > 0) {
+            let mut layout = std::mem::take(&mut replica.layout);
+            if is_successor || replica.end().offset == 0 && directory.named(&layout.name).is_some() {
+                self.deleted.push(*id);
+                continue;
+            }
+            if layout.chain.contains(&self.own) && (voters != [self.own] || layout.chain.len() > 1) {
+                layout.close(None, vec![self.own]); // the old directory may live on elsewhere
+            }
+            self.orphans.push(layout);
+        }
+        self.replicas.retain(|id, _| !self.deleted.contains(id));
+        self.orphans.retain(|orphan| !listed.contains(&orphan.id));
+        for layout in &directory.logs {
+            let replica =
+                self.replicas.entry(layout.id).or_insert_with(|| Replica::new(self.own, StoredReplica::default()));
+            replica.adopt(now_ms, layout);
+        }
+        self.touched.extend(listed);
+    }
+}

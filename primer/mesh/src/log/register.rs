@@ -1,0 +1,112 @@
+//! Register for the directory: each version is one decision of single-decree Paxos (Lamport, "Paxos Made Simple")
+//! among the voters that the version before names (V1).
+//!
+//! The caller makes [`Register::voter`] durable before it sends any vote (V2), and spreads decisions.
+
+use std::collections::BTreeSet;
+
+use super::wire::{Ballot, Directory, Life, Rank, Vote, Voter};
+
+/// Voter and proposer at one node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Register {
+    voter: Voter,
+    /// Last ballot of this process, with the highest round seen.
+    ballot: Ballot,
+    attempt: Option<Attempt>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Attempt {
+    value: Directory,
+    /// Ballot in which a voter has accepted `value` earlier.
+    accepted_in: Ballot,
+    is_second_phase: bool,
+    answered: BTreeSet<Life>,
+}
+
+impl Register {
+    /// Creates the register of a process. `start` differs from that of all earlier processes of this life.
+    #[must_use]
+    pub const fn new(life: Life, start: u64, voter: Voter) -> Self {
+        Self { voter, ballot: Ballot { round: 0, life, start }, attempt: None }
+    }
+
+    /// Takes over a decision, unless a later one is known.
+    pub fn learn(&mut self, decided: Directory) {
+        if decided.rank > self.voter.decided.rank {
+            self.voter = Voter { decided, ..Voter::default() };
+            self.attempt = None;
+        }
+    }
+
+    /// Begins an attempt to decide the next version, and ends any earlier attempt. Returns the votes to send.
+    pub fn propose(&mut self, mut value: Directory) -> Vec<(Life, Vote)> {
+        value.rank.version = self.rank().version.saturating_add(1);
+        self.ballot.round = self.ballot.round.max(self.voter.promised.round).saturating_add(1);
+        self.attempt =
+            Some(Attempt { value, accepted_in: Ballot::default(), is_second_phase: false, answered: BTreeSet::new() });
+        self.ask_voters(None)
+    }
+
+    /// Handles a vote, also one of this node. Returns the votes to send.
+    pub fn handle(&mut self, from: Life, vote: Vote) -> Vec<(Life, Vote)> {
+        if vote.base != self.rank() {
+            return Vec::new(); // V5
+        }
+        if vote.is_answer { self.on_answer(from, vote) } else { vec![(from, self.on_request(vote))] }
+    }
+
+    /// Returns the durable state.
+    #[must_use]
+    pub const fn voter(&self) -> &Voter {
+        &self.voter
+    }
+
+    /// Returns the rank of the latest known decision.
+    #[must_use]
+    pub const fn rank(&self) -> Rank {
+        self.voter.decided.rank
+    }
+
+    fn on_request(&mut self, request: Vote) -> Vote {
+        let voter = &mut self.voter;
+        voter.promised = voter.promised.max(request.ballot);
+        let answer = Vote { ballot: voter.promised, is_answer: true, value: None, ..request };
+        if request.is_second_phase && request.ballot == voter.promised {
+            (voter.accepted_in, voter.accepted) = (request.ballot, request.value);
+            return answer;
+        }
+        // A refusal is a promise for the higher ballot, and may reach the proposer of that ballot.
+        Vote { is_second_phase: false, value: voter.accepted.clone(), accepted_in: voter.accepted_in, ..answer }
+    }
+
+    fn on_answer(&mut self, from: Life, answer: Vote) -> Vec<(Life, Vote)> {
+        if answer.ballot > self.ballot {
+            (self.ballot.round, self.attempt) = (answer.ballot.round, None);
+        }
+        let is_awaited =
+            |attempt: &&mut Attempt| answer.ballot == self.ballot && answer.is_second_phase == attempt.is_second_phase;
+        let Some(attempt) = self.attempt.as_mut().filter(is_awaited) else { return Vec::new() };
+        if let Some(value) = answer.value.filter(|_| answer.accepted_in > attempt.accepted_in) {
+            (attempt.value, attempt.accepted_in) = (value, answer.accepted_in); // V4
+        }
+        attempt.answered.insert(from);
+        if !self.voter.decided.is_majority(|voter| attempt.answered.contains(&voter)) {
+            return Vec::new();
+        }
+        let value = attempt.value.clone();
+        if attempt.is_second_phase {
+            self.learn(value);
+            return Vec::new();
+        }
+        (attempt.is_second_phase, attempt.answered) = (true, BTreeSet::new());
+        self.ask_voters(Some(value))
+    }
+
+    fn ask_voters(&self, value: Option<Directory>) -> Vec<(Life, Vote)> {
+        let vote =
+            Vote { base: self.rank(), ballot: self.ballot, is_second_phase: value.is_some(), value, ..Vote::default() };
+        self.voter.decided.voters.iter().map(|voter| (*voter, vote.clone())).collect()
+    }
+}

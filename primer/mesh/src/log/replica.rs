@@ -1,0 +1,282 @@
+//! Replica of one log at one node: its entries, and the batches that are not committed. Each node has a replica of
+//! each log, which is idle while the node is not in the chain.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::{
+    entries::{Entries, GAP},
+    head::Followers,
+    sealer::Sealer,
+    wire::{Batch, Checkpoint, Entry, Layout, Life, LogId, Mark, Part},
+};
+
+/// Durable state of a replica.
+#[derive(Debug, Clone, Default)]
+pub struct StoredReplica {
+    /// Position.
+    pub checkpoint: Checkpoint,
+    /// Entries at the watermark.
+    pub entries: Entries,
+    /// Batches in the order in which they were written. The host may have removed those up to the watermark.
+    pub batches: Vec<Batch>,
+}
+
+/// Changes of a [`StoredReplica`]. The batches may be written after the rest, which is atomic.
+#[derive(Debug, Default)]
+pub struct ReplicaWrite {
+    /// Log.
+    pub log: LogId,
+    /// New position.
+    pub checkpoint: Checkpoint,
+    /// Changed entries.
+    pub entries: Vec<Entry>,
+    /// Index above which the stored batches are removed.
+    pub discard_above: Option<u64>,
+    /// New batches.
+    pub batches: Vec<Batch>,
+}
+
+/// Replica of a log.
+#[derive(Debug, Default)]
+pub struct Replica {
+    pub(super) own: Life,
+    pub(super) layout: Layout,
+    pub(super) checkpoint: Checkpoint,
+    pub(super) entries: Entries,
+    pub(super) tail: VecDeque<Batch>,
+    pub(super) followers: Followers,
+    pub(super) sealer: Sealer,
+    /// Index of the last batch that was passed on.
+    forwarded: u64,
+    must_confirm: bool,
+    /// Sealers that wait for an answer.
+    sealers: BTreeSet<Life>,
+    pub(super) write: Option<ReplicaWrite>,
+    /// Keys that have changed since the last write.
+    changed: BTreeSet<String>,
+    pub(super) commits: Vec<Batch>,
+    /// True if the replica lacks batches that it has confirmed, so that its life has to end.
+    pub(super) is_broken: bool,
+}
+
+impl Replica {
+    pub(super) fn new(own: Life, StoredReplica { checkpoint, entries, batches }: StoredReplica) -> Self {
+        let mut replica = Self { own, checkpoint, entries, must_confirm: true, ..Self::default() };
+        let last = batches.iter().map(|batch| batch.end.index).max().unwrap_or(0);
+        replica.take_batches(batches);
+        replica.write = None;
+        if last > replica.end().index {
+            replica.write.get_or_insert_default().discard_above = Some(replica.end().index);
+        }
+        replica
+    }
+
+    /// Returns the definition and the ranges.
+    #[must_use]
+    pub const fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// Returns the watermark.
+    #[must_use]
+    pub const fn committed(&self) -> Mark {
+        self.checkpoint.committed
+    }
+
+    /// Returns the mark behind the last batch.
+    #[must_use]
+    pub fn end(&self) -> Mark {
+        self.tail.back().map_or(self.committed(), |batch| batch.end)
+    }
+
+    /// Returns the entries at the watermark.
+    #[must_use]
+    pub const fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    /// Returns true if the replica is in the chain of the open range.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.checkpoint.epoch == self.layout.epoch && self.layout.chain.contains(&self.own) && !self.is_broken
+    }
+
+    /// Returns true if the replica is in the chain, and has not been fenced.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.is_member() && self.checkpoint.fence < self.layout.epoch
+    }
+
+    /// Carries out a decision: cuts the tail at its agreed end (R5), and joins the open range if the chain says so.
+    pub(super) fn adopt(&mut self, now_ms: u64, layout: &Layout) {
+        if layout.epoch != self.layout.epoch {
+            (self.followers, self.forwarded) = (Followers::default(), 0);
+            self.sealers.clear();
+            self.sealer.begin_range(now_ms);
+        }
+        self.layout.clone_from(layout);
+        if layout.epoch == self.checkpoint.epoch {
+            return;
+        }
+        self.close_tail();
+        if !layout.chain.contains(&self.own) {
+            return;
+        }
+        let committed = self.committed();
+        if let Some(offset) = layout.forced_offset() {
+            let offset = offset.max(committed.offset);
+            self.apply(&Entry::of(format!("{GAP}{}", committed.offset), &offset));
+            self.checkpoint.committed = Mark { index: offset.max(committed.index), offset, ..committed };
+        } else if layout.chain.len() > 1
+            && layout.closed.last().and_then(|last| last.end).unwrap_or_default() != committed
+        {
+            self.is_broken = true;
+            return;
+        }
+        // A fence from a directory that has lost may be higher than this epoch.
+        (self.checkpoint.epoch, self.checkpoint.fence) = (layout.epoch, layout.epoch.saturating_sub(1));
+        self.write.get_or_insert_default();
+    }
+
+    fn close_tail(&mut self) {
+        if self.tail.is_empty() {
+            return;
+        }
+        match self.layout.closed.iter().find(|range| range.epoch == self.checkpoint.epoch).map(|range| range.end) {
+            Some(Some(end)) if !self.differs_at(end) => self.commit(end.index),
+            Some(None) => self.commit(u64::MAX),
+            _ => {}
+        }
+        let (index, write) = (self.committed().index, self.write.get_or_insert_default());
+        write.batches.retain(|batch| batch.end.index <= index);
+        write.discard_above.get_or_insert(index);
+        self.tail.clear();
+    }
+
+    pub(super) fn handle(&mut self, from: Life, part: Part) {
+        if part.epoch != self.layout.epoch || self.is_broken {
+            return;
+        }
+        match (part.is_seal, part.confirmed) {
+            (true, None) => self.on_hand_over(from, part),
+            (true, Some(_)) if part.committed.index > self.end().index => self.is_broken = true,
+            (true, Some(end)) => self.sealer.on_answer(from, end),
+            (false, None) if self.is_open() => self.on_append(part),
+            (false, Some(end)) if self.is_open() => self.on_confirm(from, end, part.committed),
+            _ => {} // R3
+        }
+    }
+
+    fn on_append(&mut self, part: Part) {
+        self.must_confirm |= part.asks || !part.batches.is_empty();
+        self.is_broken = part.committed.index > self.end().index;
+        if !self.differs_at(part.committed) {
+            self.commit(part.committed.index);
+            self.take_batches(part.batches);
+        }
+    }
+
+    /// Makes the replica a fenced copy of the sealer's replica, or leaves it longer than that (R6, R10).
+    fn on_hand_over(&mut self, from: Life, part: Part) {
+        if self.differs_at(part.committed) && self.checkpoint.epoch == part.epoch {
+            return;
+        }
+        self.commit(part.committed.index);
+        if self.checkpoint.epoch != part.epoch || self.committed().index <= part.committed.index {
+            let old = std::mem::take(&mut self.entries);
+            part.entries.iter().for_each(|entry| self.entries.apply(entry));
+            let keys = old.to_vec().into_iter().chain(part.entries).map(|entry| entry.key);
+            self.changed.extend(keys.filter(|key| old.get(key) != self.entries.get(key)));
+            (self.checkpoint.epoch, self.checkpoint.committed) = (part.epoch, part.committed);
+        }
+        self.fence();
+        self.take_batches(part.batches);
+        self.sealers.insert(from);
+    }
+
+    pub(super) fn fence(&mut self) {
+        self.checkpoint.fence = self.layout.epoch;
+        self.write.get_or_insert_default();
+    }
+
+    /// Returns true if the replica has another batch at the index of `mark`.
+    pub(super) fn differs_at(&self, mark: Mark) -> bool {
+        self.tail
+            .iter()
+            .map(|batch| batch.end)
+            .chain([self.committed()])
+            .any(|own| own.index == mark.index && own != mark)
+    }
+
+    /// Takes the batches that continue the tail (R1, R8).
+    fn take_batches(&mut self, batches: Vec<Batch>) {
+        for batch in batches {
+            let end = self.end();
+            if batch.end.index > end.index && batch.end == end.after(batch.end.unix_ms, &batch.records, &batch.entries)
+            {
+                self.push(batch);
+            }
+        }
+    }
+
+    pub(super) fn push(&mut self, batch: Batch) {
+        self.write.get_or_insert_default().batches.push(batch.clone());
+        self.tail.push_back(batch);
+    }
+
+    pub(super) fn commit(&mut self, index: u64) {
+        while let Some(batch) = self.tail.pop_front_if(|batch| batch.end.index <= index) {
+            assert!(batch.end.index > self.committed().index, "the tail follows the watermark");
+            batch.entries.iter().for_each(|entry| self.apply(entry));
+            self.checkpoint.committed = batch.end;
+            self.commits.push(batch);
+        }
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        self.entries.apply(entry);
+        self.changed.insert(entry.key.clone());
+    }
+
+    pub(super) fn take_write(&mut self, log: LogId) -> Option<ReplicaWrite> {
+        let write = self.write.take()?;
+        let entries =
+            std::mem::take(&mut self.changed).into_iter().map(|key| Entry { value: self.entries.get(&key), key });
+        Some(ReplicaWrite { log, checkpoint: self.checkpoint, entries: entries.collect(), ..write })
+    }
+
+    /// Returns a part with the watermark, and with the batches above an index.
+    pub(super) fn part(&self, above: u64) -> Part {
+        let batches = self.tail.iter().filter(|batch| batch.end.index > above).cloned().collect();
+        Part { log: self.layout.id, epoch: self.layout.epoch, committed: self.committed(), batches, ..Part::default() }
+    }
+
+    /// Forwards and confirms batches, which are durable by now (R2).
+    pub(super) fn send(&mut self, now_ms: u64, out: &mut Vec<(Life, Part)>) {
+        if self.is_open() && self.layout.chain.get(1..) == Some(&[self.own]) {
+            self.commit(u64::MAX); // the second of two replicas knows that both have a batch
+        }
+        let answer = Part { confirmed: Some(self.end()), ..self.part(u64::MAX) };
+        out.extend(
+            std::mem::take(&mut self.sealers).into_iter().map(|to| (to, Part { is_seal: true, ..answer.clone() })),
+        );
+        if !self.is_open() {
+            return self.hand_over(now_ms, out);
+        }
+        let (is_head, new) = (self.layout.head() == self.own, self.part(self.forwarded));
+        self.forwarded = self.end().index;
+        let fanout = match (self.layout.is_parallel, is_head) {
+            _ if new.batches.is_empty() => 0,
+            (true, true) => usize::MAX,
+            (true, false) => 0,
+            (false, _) => 1,
+        };
+        let successors = self.layout.chain.iter().skip_while(|life| **life != self.own).skip(1);
+        out.extend(successors.take(fanout).map(|to| (*to, new.clone())));
+        if is_head {
+            self.lead(now_ms, out);
+        } else if std::mem::take(&mut self.must_confirm) {
+            out.push((self.layout.head(), answer));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Roll from one range to the next. Any replica can be the sealer.
+//!
+//! The sealer fences itself, so that nothing beyond its own end can be committed any more (R3, R4). It then hands its
+//! tail and its entries to all replicas of the next chain (R6, R10), and only then proposes to close the range (R5).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    directory::Amendment,
+    limits::{RESEND_MS, ROLL_PAUSE_MS, SHUN_MS, STALL_MS},
+    replica::Replica,
+    view::LogView,
+    wire::{ClosedRange, Life, Mark, Part},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Sealer {
+    opened_ms: u64,
+    due_since_ms: Option<u64>,
+    seal: Option<Seal>,
+    /// Nodes that have not answered a hand-over, each with the time until which it is left out.
+    shunned: BTreeMap<Life, u64>,
+}
+
+#[derive(Debug, Default)]
+struct Seal {
+    end: Mark,
+    chain: Vec<Life>,
+    /// Times of the first hand-over to a node, and of the next one.
+    asked: BTreeMap<Life, (u64, u64)>,
+    copied: BTreeSet<Life>,
+}
+
+impl Sealer {
+    pub(super) fn begin_range(&mut self, now_ms: u64) {
+        (self.opened_ms, self.due_since_ms, self.seal) = (now_ms, None, None);
+    }
+
+    pub(super) fn on_answer(&mut self, from: Life, end: Mark) {
+        if let Some(seal) = self.seal.as_mut().filter(|seal| end == seal.end || end.index > seal.end.index) {
+            seal.copied.insert(from);
+        }
+    }
+
+    /// Gives all nodes another chance, because the view has changed.
+    pub(super) fn forgive(&mut self) {
+        self.shunned.clear();
+        self.seal.iter_mut().for_each(|seal| seal.asked.clear());
+    }
+}
+
+impl Replica {
+    /// Begins or continues a roll if one is due. Returns the amendment once the next chain has the range.
+    pub(super) fn roll(&mut self, now_ms: u64, view: &LogView) -> Option<Amendment> {
+        if !self.is_member() {
+            return None;
+        }
+        let Sealer { shunned, seal, .. } = &mut self.sealer;
+        shunned.retain(|_, until_ms| now_ms < *until_ms);
+        if let Some(Seal { asked, copied, .. }) = seal {
+            let silent =
+                asked.extract_if(.., |life, (since_ms, _)| !copied.contains(life) && now_ms >= *since_ms + STALL_MS);
+            shunned.extend(silent.map(|(life, _)| (life, now_ms + SHUN_MS)));
+        }
+        let chain = view.chain(&self.layout, |life| !shunned.contains_key(&life));
+        if chain.is_empty() {
+            return None;
+        }
+        if self.sealer.seal.is_none() && self.is_turn_to_seal(now_ms, view, &chain) {
+            self.fence();
+            self.sealer.seal = Some(Seal { end: self.end(), ..Seal::default() });
+        }
+        let seal = self.sealer.seal.as_mut()?;
+        seal.chain = chain;
+        let range = ClosedRange { epoch: self.layout.epoch, end: Some(seal.end) };
+        seal.chain
+            .iter()
+            .all(|life| seal.copied.contains(life))
+            .then(|| Amendment::Close(self.layout.id, range, seal.chain.clone()))
+    }
+
+    /// Replicas take turns in the order of the chain, so that sealers rarely compete.
+    fn is_turn_to_seal(&mut self, now_ms: u64, view: &LogView, best: &[Life]) -> bool {
+        let chain = &self.layout.chain;
+        if !view.is_settled && chain.iter().any(|life| view.get(*life).is_none()) {
+            return false;
+        }
+        let is_urgent = chain.iter().any(|life| view.get(*life).is_none_or(|peer| peer.is_draining));
+        let can_improve = best != chain && (is_urgent || now_ms >= self.sealer.opened_ms + ROLL_PAUSE_MS);
+        if !can_improve && self.is_open() && !self.followers.is_stalled(now_ms) {
+            self.sealer.due_since_ms = None;
+            return false;
+        }
+        let before =
+            chain.iter().take_while(|life| **life != self.own).filter(|life| view.get(**life).is_some()).count();
+        now_ms >= *self.sealer.due_since_ms.get_or_insert(now_ms) + before as u64 * ROLL_PAUSE_MS
+    }
+
+    pub(super) fn hand_over(&mut self, now_ms: u64, out: &mut Vec<(Life, Part)>) {
+        let Some(mut seal) = self.sealer.seal.take() else { return };
+        seal.copied.insert(self.own); // only now is the own tail durable
+        for life in seal.chain.iter().filter(|life| !seal.copied.contains(life)) {
+            let (_, due_ms) = seal.asked.entry(*life).or_insert((now_ms, now_ms));
+            if now_ms >= *due_ms {
+                *due_ms = now_ms + RESEND_MS;
+                out.push((*life, Part { is_seal: true, entries: self.entries.to_vec(), ..self.part(0) }));
+            }
+        }
+        self.sealer.seal = Some(seal);
+    }
+}

@@ -1,0 +1,257 @@
+//! Way of records from this node to the head of a log.
+//!
+//! An appender numbers its records and has one request under way, so that the head can recognise a repeated request.
+//! Records that arrive meanwhile form the next request.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use primer_core::{address::Address, commit::Refused, message::Parts};
+use primer_mesh::log::wire::{Append, Receipt, Submission};
+
+use super::{
+    error::LogError,
+    limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
+    logs::{Logs, random},
+    outbox, record,
+    wire::Query,
+};
+use crate::{
+    budget::{Budget, Charge},
+    cluster::Confirmation,
+    drops::reason_of,
+    journal::Draft,
+    log_port::Origin,
+    node::Node,
+};
+
+/// Entrance of a log at one node. For faces.
+#[derive(Debug)]
+pub struct Appender {
+    pub(super) log: String,
+    id: u64,
+    has_outbox: bool,
+    record_bytes_max: Arc<AtomicUsize>,
+    state: Mutex<AppenderState>,
+    /// Locked by the task that empties the outbox.
+    pub(super) draining: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct AppenderState {
+    chunks: VecDeque<Chunk>,
+    bytes: usize,
+    number: u64,
+    is_running: bool,
+    is_closed: bool,
+}
+
+/// Records of one request.
+#[derive(Debug)]
+struct Chunk {
+    request: Append,
+    charge: (Arc<Budget>, Charge),
+    confirmations: Vec<Arc<Confirmation>>,
+    receipt: Arc<OnceLock<Receipt>>,
+    result: Result<(), Refused>,
+}
+
+/// Record on its way into a log.
+#[derive(Debug)]
+pub struct Appending {
+    /// Complete once all replicas have the record, or the outbox has it.
+    pub confirmation: Arc<Confirmation>,
+    /// True if so many records wait that the publisher should pause until this one is confirmed.
+    pub is_congested: bool,
+    receipt: Arc<OnceLock<Receipt>>,
+    place: usize,
+}
+
+impl Appending {
+    /// Returns the offset, and false for a retry.
+    pub(super) async fn offset(self) -> Result<(u64, bool), Refused> {
+        self.confirmation.wait().await?;
+        self.receipt
+            .get()
+            .map(|receipt| {
+                (
+                    receipt.offset_of(self.place),
+                    receipt.duplicates.binary_search_by_key(&self.place, |one| one.place as usize).is_err(),
+                )
+            })
+            .ok_or(Refused::LogBlocked)
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.charge.1.set(&self.charge.0, 0);
+        // The last one first, so that a connection that wakes up finds all of its answers.
+        self.confirmations.iter().rev().for_each(|confirmation| confirmation.confirm(self.result));
+    }
+}
+
+/// # For faces
+impl Node {
+    /// Returns true if any log is bound to topics.
+    #[inline]
+    #[must_use]
+    pub fn has_bound_logs(&self) -> bool {
+        self.inner.has_bound_logs.load(Ordering::Acquire)
+    }
+
+    /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
+    /// topic.
+    ///
+    /// # Errors
+    /// The named log does not exist.
+    pub fn appenders_of(&self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
+        let logs = self.logs();
+        match Address::of(topic) {
+            Address::Log(name) if logs.knows(name) => Ok(vec![logs.appender(name, false)]),
+            Address::Log(_) => Err(Refused::NoSuchLog),
+            _ if topic.starts_with('$') || !self.has_bound_logs() => Ok(Vec::new()),
+            _ => Ok(logs.bound_to(topic)),
+        }
+    }
+}
+
+impl Appender {
+    pub(super) fn new(log: &str, has_outbox: bool, record_bytes_max: Arc<AtomicUsize>) -> Arc<Self> {
+        Arc::new(Self {
+            log: log.to_owned(),
+            id: random(),
+            has_outbox,
+            record_bytes_max,
+            state: Mutex::default(),
+            draining: Default::default(),
+        })
+    }
+
+    /// Returns the name of the log.
+    #[must_use]
+    pub fn log(&self) -> &str {
+        &self.log
+    }
+
+    /// Begins to append a message. Records are appended in the order of the calls.
+    ///
+    /// # Errors
+    /// Fails if the record is invalid, or if memory or disk have no room. The refusal is counted.
+    pub fn append(
+        self: &Arc<Self>,
+        node: &Node,
+        message: &Parts<'_>,
+        origin: Origin<'_>,
+    ) -> Result<Appending, Refused> {
+        self.prepare(message, origin)
+            .and_then(|one| self.submit(node, one))
+            .inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+    }
+
+    /// Appends a message at least once, through the outbox, which has it as soon as `draft` is durable. For wills and
+    /// delayed messages, which leave their old place in that draft.
+    ///
+    /// # Errors
+    /// Fails as [`append`](Self::append) does.
+    pub fn append_with(
+        &self,
+        node: &Node,
+        (message, origin): (&Parts<'_>, Origin<'_>),
+        draft: &mut Draft,
+    ) -> Result<(), Refused> {
+        let request = self.prepare(message, origin).map(|record| Append { records: vec![record], ..Append::default() });
+        request
+            .and_then(|request| outbox::push_in_draft(node, &self.log, &request, draft))
+            .inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+    }
+
+    pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
+        Some(record::submission(message, origin)?)
+            .filter(|one| one.record.len() <= self.record_bytes_max.load(Ordering::Relaxed))
+            .ok_or(Refused::RecordTooLarge)
+    }
+
+    pub(crate) fn submit(self: &Arc<Self>, node: &Node, submission: Submission) -> Result<Appending, Refused> {
+        let (logs, bytes) = (node.logs(), submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES);
+        node.journal().map_or(Ok(()), |journal| journal.admits())?;
+        let mut state = self.state.lock();
+        let limits = [
+            (state.is_closed || node.is_stopping(), Refused::Stopping),
+            (logs.budget.is_spent(), Refused::MemoryFull),
+            (state.bytes > BACKLOG_BYTES_MAX || logs.budget.excess(state.bytes) > 0, Refused::Overloaded),
+        ];
+        limits.into_iter().try_for_each(|(is_so, why)| if is_so { Err(why) } else { Ok(()) })?;
+        let open = state.chunks.pop_back_if(|chunk| chunk.charge.1.bytes() + bytes <= self.request_bytes());
+        let mut chunk = open.unwrap_or_else(|| Chunk {
+            request: Append { appender: self.id, number: state.number, ..Append::default() },
+            charge: (Arc::clone(&logs.budget), Charge::default()),
+            confirmations: Vec::new(),
+            receipt: Arc::default(),
+            result: Err(Refused::Stopping),
+        });
+        let appending = Appending {
+            confirmation: Confirmation::of(1),
+            is_congested: state.chunks.len() >= CONGESTED_REQUESTS,
+            receipt: Arc::clone(&chunk.receipt),
+            place: chunk.confirmations.len(),
+        };
+        chunk.charge.1.set(&logs.budget, chunk.charge.1.bytes() + bytes);
+        chunk.confirmations.push(Arc::clone(&appending.confirmation));
+        chunk.request.records.push(submission);
+        state.chunks.push_back(chunk);
+        (state.number, state.bytes) = (state.number + 1, state.bytes + bytes);
+        if !std::mem::replace(&mut state.is_running, true) {
+            logs.spawn(Arc::clone(self).run(node.clone(), Arc::clone(&logs.unfinished)));
+        }
+        Ok(appending)
+    }
+
+    /// Refuses the records that wait.
+    pub(super) fn close(&self) {
+        let waiting =
+            std::mem::replace(&mut *self.state.lock(), AppenderState { is_closed: true, ..AppenderState::default() });
+        drop(waiting);
+    }
+
+    pub(super) fn request_bytes(&self) -> usize {
+        REQUEST_BYTES.min(self.record_bytes_max.load(Ordering::Relaxed))
+    }
+
+    /// Returns once all replicas have the records of a request.
+    pub(super) async fn send(&self, logs: &Arc<Logs>, request: Append) -> Result<Receipt, LogError> {
+        let log = logs.find(&self.log).await?;
+        logs.ask_head(&log, Query { append: Some(request), ..Query::default() }).await?.receipt.ok_or(LogError::Blocked)
+    }
+
+    async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {
+        while let Some(mut chunk) = self.next_chunk() {
+            let is_behind = self.has_outbox && !outbox::catch_up(&node, &self).await;
+            let sent =
+                if is_behind { Err(LogError::Blocked) } else { self.send(node.logs(), chunk.request.clone()).await };
+            chunk.result = match sent {
+                Ok(receipt) => chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked),
+                Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(()), // deleted
+                Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
+                Err(_) if self.has_outbox => outbox::push(&node, &self, &chunk.request).await,
+                Err(_) => node.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked)),
+            };
+            if let Err(why) = chunk.result {
+                node.inner.drops.add(reason_of(why), chunk.confirmations.len() as u64);
+            }
+        }
+    }
+
+    fn next_chunk(&self) -> Option<Chunk> {
+        let mut state = self.state.lock();
+        let chunk = state.chunks.pop_front();
+        state.is_running = chunk.is_some();
+        chunk.inspect(|chunk| state.bytes -= chunk.charge.1.bytes())
+    }
+}

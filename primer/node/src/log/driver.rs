@@ -1,0 +1,389 @@
+//! Task that runs the state machine of the logs: takes inputs, writes, waits for the disk, sends, and publishes the
+//! commits. Inputs that arrive meanwhile share the next commit of the store.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+use primer_mesh::log::{
+    Admitted, LogNode, Rejection,
+    limits::STALL_MS,
+    wire::{Batch, LogId, Message, Standing},
+};
+use primer_storage::history::{self, History, MemoryDisk};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+
+use super::{
+    definition::LogDefinition,
+    limits::{BACKLOG_BYTES_MAX, BEAT, BLOCKED_MS, MOVE_BYTES, TICK},
+    lives::Lives,
+    logs::{Catalog, Input, Logs},
+    outbox,
+    shared_log::SharedLog,
+    stored::{Commit, Places, Restored},
+    wire::{Answer, Frame, Query, fault},
+};
+use crate::{
+    clock::millis,
+    definition::Keeping,
+    journal::{Disk, Journal, Sync},
+    node::Node,
+};
+
+#[derive(Debug)]
+pub(crate) struct Driver {
+    logs: Arc<Logs>,
+    disk: Arc<dyn Disk>,
+    machine: LogNode,
+    lives: Lives,
+    places: Places,
+    /// All logs of the machine, including those that the directory does not name.
+    shared: BTreeMap<LogId, Arc<SharedLog>>,
+    waiting: Vec<(LogId, Admitted, oneshot::Sender<Answer>)>,
+    /// Logs of a cluster that the node has left.
+    abandoned: Option<Vec<LogId>>,
+    flushes: Vec<oneshot::Sender<()>>,
+    tick_at_ms: u64,
+    /// Number of bytes that were acknowledged without a write, with `sync = "never"`.
+    deferred_bytes: usize,
+    /// True while the files do not take the records of the store.
+    is_backlogged: bool,
+}
+
+impl Driver {
+    /// Opens the files of the logs, and publishes the logs.
+    pub(super) fn new(node: &Node, Restored { identity, standing, replicas, places }: Restored) -> Box<Self> {
+        let logs = Arc::clone(node.logs());
+        let disk =
+            node.journal().map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
+        let (names, mut shared) = (disk.list().unwrap_or_default(), BTreeMap::new());
+        for id in
+            names.iter().filter_map(|name| history::read_name(name)).map(|(id, _)| id).chain(replicas.keys().copied())
+        {
+            shared.entry(id).or_insert_with(|| SharedLog::new(id, History::open(Arc::clone(&disk), id, &names)));
+        }
+        for (id, log) in &shared {
+            if let Some(replica) = replicas.get(id) {
+                let is_committed = |batch: &&Batch| batch.end.index <= replica.checkpoint.committed.index;
+                log.state.lock().add(replica.batches.iter().filter(is_committed).cloned().collect());
+            } else {
+                tracing::warn!(
+                    "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
+                );
+            }
+        }
+        let mut lives = Lives::new(&logs, identity);
+        if standing.voter.decided.rank.is_shared && node.journal().is_some_and(|journal| journal.is_damaged) {
+            lives.renew();
+        }
+        let machine = LogNode::new(logs.clock.now_ms(), (lives.own.life, lives.own.start), standing, replicas);
+        let (waiting, abandoned, flushes) = Default::default();
+        let mut driver = Box::new(Self {
+            logs,
+            disk,
+            machine,
+            lives,
+            places,
+            shared,
+            waiting,
+            abandoned,
+            flushes,
+            tick_at_ms: 0,
+            deferred_bytes: 0,
+            is_backlogged: false,
+        });
+        driver.look(node);
+        // The state is durable, so that a chain of one has its records even if the disk takes no more writes.
+        let _nobody_is_connected = driver.machine.send(0);
+        driver.publish();
+        driver
+    }
+
+    pub(super) async fn run(mut self: Box<Self>) {
+        while let Some(node) = self.logs.node() {
+            self.turn(&node).await;
+            let is_idle = node.cluster().is_none() && self.deferred_bytes == 0;
+            drop(node);
+            let _time_for_a_tick = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
+        }
+    }
+
+    async fn turn(&mut self, node: &Node) {
+        let (now_ms, inputs) = (self.logs.clock.now_ms(), std::mem::take(&mut *self.logs.inputs.lock()));
+        let deferred = inputs.iter().map(|input| self.deferrable_bytes(node, input)).sum::<Option<usize>>();
+        let is_known = |life| self.logs.reach.borrow().nodes.contains_key(&life);
+        let is_stranger = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
+        self.lives.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
+        self.lives.own.wants_directory &= self.machine.directory().voters.is_empty();
+        let must_write = deferred.is_none_or(|bytes| self.deferred_bytes + bytes > MOVE_BYTES);
+        let is_tick = now_ms >= self.tick_at_ms
+            || must_write && self.deferred_bytes > 0
+            || self.lives.own.wants_directory
+            || inputs.iter().any(is_stranger);
+        if is_tick {
+            self.tick(node, now_ms);
+        }
+        inputs.into_iter().for_each(|input| self.handle(now_ms, input));
+        if is_tick || must_write {
+            self.machine.decide(now_ms);
+            self.write(node).await;
+        } else {
+            self.deferred_bytes += deferred.unwrap_or(0);
+        }
+        let packets = self.machine.send(self.logs.clock.now_ms());
+        // Readers see no record that a crash can take back.
+        if self.deferred_bytes == 0 {
+            self.publish(); // before other nodes hear that this one knows a log
+        }
+        for (to, packet) in packets {
+            self.logs.send(Frame { to, packet: Some(packet), ..Frame::default() });
+        }
+        self.answer();
+    }
+
+    /// Returns the size of an input that may be answered before it is written.
+    fn deferrable_bytes(&self, node: &Node, input: &Input) -> Option<usize> {
+        let Input::Request(query, _) = input else { return None };
+        let (log, append) = (&query.log, query.append.as_ref()?);
+        let is_lazy = node.journal()?.options.sync == Sync::Never
+            || self.shared.get(log)?.state.lock().definition.sync == Keeping::Never;
+        let may_wait = is_lazy
+            && node.cluster().is_none()
+            && !append.records.is_empty()
+            && !self.logs.is_flushing.load(Ordering::Relaxed);
+        may_wait.then(|| append.records.iter().map(|one| one.record.len()).sum())
+    }
+
+    fn tick(&mut self, node: &Node, now_ms: u64) {
+        self.tick_at_ms = now_ms + millis(TICK);
+        self.is_backlogged = node.cluster().is_some()
+            && self.shared.values().any(|log| log.state.lock().recent_bytes >= BACKLOG_BYTES_MAX);
+        if self.machine.is_broken() {
+            self.begin_life();
+        }
+        self.look(node);
+        self.machine.handle_tick(self.logs.reach.borrow().view.clone());
+        if self.lives.must_found && self.machine.is_spread() {
+            self.machine.found(now_ms, self.logs.clock.unix_ms());
+        }
+    }
+
+    fn look(&mut self, node: &Node) {
+        let reach = self.lives.look(node);
+        self.logs.reach.send_if_modified(|known| std::mem::replace(known, reach) != *known);
+    }
+
+    fn begin_life(&mut self) {
+        tracing::warn!(
+            "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
+        );
+        self.machine.begin_life(self.lives.renew(), self.lives.own.start);
+        self.logs.reach.send_modify(|reach| reach.own = self.lives.own.life);
+    }
+
+    fn handle(&mut self, now_ms: u64, input: Input) {
+        match input {
+            Input::Frame(frame) if frame.to != self.lives.own.life => {}
+            Input::Frame(frame) if frame.is_outdated && frame.number == self.lives.own.start => self.begin_life(),
+            Input::Frame(frame) => {
+                let Frame { from, packet, .. } = *frame;
+                if let Some(mut packet) = packet.filter(|_| self.logs.reach.borrow().nodes.contains_key(&from)) {
+                    // The store would refuse such a batch for ever. The chain goes on without this node instead.
+                    packet.parts.retain(|part| part.batches.iter().all(|batch| self.fits(batch)));
+                    self.machine.handle_packet(now_ms, from, packet);
+                }
+            }
+            Input::Request(query, asker) => match self.admit(&query) {
+                Ok(admitted) => self.waiting.push((query.log, admitted, asker)),
+                Err(Rejection::NotNow) => {}
+                Err(Rejection::Conflict) => drop(asker.send(Answer::failed(fault::CONFLICT))),
+                Err(Rejection::TooManyGroups) => drop(asker.send(Answer::failed(fault::TOO_MANY))),
+            },
+            Input::Amend(amendment) => self.machine.amend(now_ms, amendment),
+            Input::Moved(log, index) => {
+                self.places.release(log, index);
+                self.machine.checkpoint(log);
+            }
+            Input::Found => {}
+            Input::Promote => self.machine.promote(now_ms, self.logs.clock.unix_ms()),
+            Input::Leave => {
+                self.abandoned = Some(self.machine.directory().logs.iter().map(|layout| layout.id).collect());
+                self.lives = Lives::new(&self.logs, None);
+                self.machine = LogNode::new(
+                    now_ms,
+                    (self.lives.own.life, self.lives.own.start),
+                    Standing::default(),
+                    BTreeMap::new(),
+                );
+            }
+            Input::Flush(done) => {
+                self.shared
+                    .iter()
+                    .filter(|(_, log)| log.state.lock().is_member)
+                    .for_each(|(id, _)| self.machine.checkpoint(*id));
+                self.flushes.push(done);
+            }
+        }
+    }
+
+    fn fits(&self, content: &impl Message) -> bool {
+        content.encoded_len() <= self.lives.own.record_bytes_max / 4 * 7
+    }
+
+    fn admit(&mut self, query: &Query) -> Result<Admitted, Rejection> {
+        let has_room = self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes < BACKLOG_BYTES_MAX);
+        let fits = self.fits(query);
+        let entry_bytes_max = self.logs.record_bytes_max() / 4;
+        match (self.machine.replica_mut(query.log), &query.append, &query.put) {
+            (Some(replica), Some(append), _) if has_room && fits => {
+                replica.append(self.logs.clock.unix_ms(), append, entry_bytes_max)
+            }
+            (Some(replica), _, Some(put)) => replica.put(put),
+            _ => Err(Rejection::NotNow),
+        }
+    }
+
+    async fn write(&mut self, node: &Node) {
+        let mut writes = self.machine.take_writes();
+        let has_left = self.abandoned.is_some();
+        if let Some(abandoned) = self.abandoned.take() {
+            writes.standing = Some(Standing::default());
+            writes.deleted.extend(abandoned);
+        }
+
+        if let Some(journal) = node.journal() {
+            // A node without logs writes nothing, and has a new life at each start.
+            let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
+            let identity = (has_logs && std::mem::take(&mut self.lives.has_changed)).then_some(&self.lives.identity);
+            for commit in self.places.plan(journal.store(), identity, &writes) {
+                self.commit(node, journal, commit).await;
+            }
+        }
+        self.deferred_bytes = 0;
+        if !self.lives.is_durable || self.lives.own.is_stuck != self.is_backlogged {
+            (self.lives.is_durable, self.lives.own.is_stuck) = (true, self.is_backlogged);
+            self.look(node);
+        }
+        for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
+            log.state.lock().is_deleted = true;
+            if !has_left && self.machine.directory().named(&log.name()).is_none() {
+                outbox::delete(node, &log.name());
+            }
+            if let Err(error) = log.with_files(|_| Ok(())).await {
+                tracing::warn!("Cannot delete the files log-{:016x}-*.log of a removed log: {error}", log.id);
+            }
+        }
+    }
+
+    /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
+    async fn commit(&mut self, node: &Node, journal: &Journal, mut commit: Commit) {
+        let (store, began_ms) = (journal.store(), self.logs.clock.now_ms());
+        let mut id = store.submit(self.places.draft(&mut commit));
+        loop {
+            match timeout(TICK, store.ended(id)).await {
+                Ok(true) => return,
+                Ok(false) => {
+                    self.note_stuck(node, 0);
+                    sleep(BEAT / 2).await;
+                    if journal.admits().is_ok() || commit.has_no_batches() {
+                        id = store.submit(self.places.draft(&mut commit));
+                    }
+                }
+                // A lone node has nobody to take over, and waits for a slow disk.
+                Err(_) if node.cluster().is_some() && self.logs.clock.now_ms() >= began_ms + STALL_MS => {
+                    self.note_stuck(node, BLOCKED_MS);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Lets requests fail after `patience_ms`.
+    fn note_stuck(&mut self, node: &Node, patience_ms: u64) {
+        self.lives.own.is_stuck = true;
+        self.look(node);
+        self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..) | Input::Leave));
+        for log in self.shared.values() {
+            let mut state = log.state.lock();
+            state.blocked_from_ms.get_or_insert(self.logs.clock.now_ms() + patience_ms);
+            // The chain may go on without this node, so that readers have to ask the others.
+            state.is_member &= self.logs.reach.borrow().nodes.is_empty();
+        }
+    }
+
+    /// Shows the commits and the directory to readers.
+    fn publish(&mut self) {
+        let now_ms = self.logs.clock.now_ms();
+        for (id, batches) in self.machine.take_commits() {
+            let Some(replica) = self.machine.replica(id).filter(|replica| replica.layout().epoch > 0) else { continue };
+            let log = self
+                .shared
+                .entry(id)
+                .or_insert_with(|| SharedLog::new(id, History::open(Arc::clone(&self.disk), id, &[])));
+            let (mut state, layout, reach) = (log.state.lock(), replica.layout(), self.logs.reach.borrow());
+            if state.layout.epoch > 0 && layout.epoch > state.layout.epoch && layout.head() == reach.own {
+                let names: Vec<_> = layout.chain.iter().map(|life| reach.name_of(*life)).collect();
+                tracing::info!(
+                    "The log {:?} continues at offset {} on {}",
+                    layout.name,
+                    replica.committed().offset,
+                    names.join(", ")
+                );
+            }
+            state.add(batches);
+            if state.follow(replica, reach.own) {
+                log.changed.notify_waiters();
+            }
+
+            if state.recent_bytes > state.move_bytes {
+                self.logs.has_records_to_move.notify_one();
+            }
+            let is_whole = layout.chain.iter().all(|life| reach.view.get(*life).is_some())
+                && replica.is_open() == replica.is_member();
+            state.blocked_from_ms = (!is_whole).then(|| state.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
+        }
+        self.publish_directory();
+    }
+
+    fn publish_directory(&self) {
+        let is_spread = self.machine.is_spread();
+        if self.logs.catalog.borrow().directory.rank != self.machine.directory().rank {
+            let mut directory = self.machine.directory().clone();
+            // A log that waits to be taken in is out of reach, and not gone.
+            for orphan in
+                self.machine.orphans().iter().filter(|orphan| self.machine.directory().named(&orphan.name).is_none())
+            {
+                let Some(mut state) = self.shared.get(&orphan.id).map(|log| log.state.lock()) else { continue };
+                (state.layout, state.definition) = (orphan.clone(), Arc::new(LogDefinition::of(orphan)));
+                state.blocked_from_ms = Some(self.logs.clock.now_ms() + BLOCKED_MS);
+                directory.logs.push(orphan.clone());
+            }
+            let listed = directory
+                .logs
+                .iter()
+                .filter_map(|layout| Some((layout.id, Arc::clone(self.shared.get(&layout.id)?))))
+                .collect();
+            self.logs.catalog.send_replace(Catalog { directory, logs: listed, is_spread: false });
+            self.logs.bind();
+        }
+        self.logs.catalog.send_if_modified(|catalog| std::mem::replace(&mut catalog.is_spread, is_spread) != is_spread);
+    }
+
+    fn answer(&mut self) {
+        for (log, admitted, asker) in std::mem::take(&mut self.waiting) {
+            if let Some((shared, replica)) = self.shared.get(&log).zip(self.machine.replica(log)) {
+                shared.state.lock().last_index = replica.end().index;
+            }
+            match self.machine.replica(log).map(|replica| replica.outcome(&admitted)) {
+                Some(Some(true)) => drop(asker.send(Answer { receipt: Some(admitted.receipt), ..Answer::default() })),
+                Some(None) if !asker.is_closed() => self.waiting.push((log, admitted, asker)),
+                _ => {}
+            }
+        }
+        self.flushes.clear();
+    }
+}

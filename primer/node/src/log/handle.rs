@@ -1,0 +1,185 @@
+//! The [`Log`] that a program uses.
+
+use std::sync::Arc;
+
+use primer_core::address::{LOG, Start};
+use primer_mesh::log::wire::Append;
+
+use super::{
+    appender::Appending,
+    error::LogError,
+    group::LogGroup,
+    info::LogInfo,
+    logs::Logs,
+    reader::{Bookmark, Reader},
+    upkeep,
+};
+use crate::{message::Message, node::Node};
+
+/// A log: records in one order, which any number of readers can replay. Cheap to clone.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use primer::{LogDefinition, Node, Start};
+/// let node = Node::builder().start().await?;
+/// let log = node.create_log("telemetry", LogDefinition::default()).await?;
+/// let offset = log.append("21.5").await?;
+///
+/// let mut reader = log.read(Start::Earliest).await?;
+/// while let Some(record) = reader.next().await.transpose()? {
+///     assert_eq!((record.offset, record.payload()), (offset, &b"21.5"[..]));
+/// }
+///
+/// let mut exports = log.group("export").consume(100)?;
+/// exports.next().await.expect("a record").ack();
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Log {
+    pub(super) node: Node,
+    pub(super) name: Arc<str>,
+}
+
+impl Log {
+    /// Returns the name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Appends a message, and returns its offset once all replicas have it.
+    ///
+    /// A message with the headers `primer-producer` and `primer-seq` is stored only if its number is higher than the
+    /// producer's last one. Otherwise the result is the offset of the producer's latest record.
+    ///
+    /// # Errors
+    /// Fails if the message is invalid or refused. If the log was out of reach or the disk has failed, the record may
+    /// still appear.
+    pub async fn append(&self, message: impl Into<Message>) -> Result<u64, LogError> {
+        Ok(self.begin(&message.into())?.offset().await?.0)
+    }
+
+    /// Appends messages in order, and waits for all of them together. Returns one result for each message.
+    pub async fn append_all(&self, messages: &[Message]) -> Vec<Result<u64, LogError>> {
+        let mut offsets = Vec::with_capacity(messages.len());
+        for begun in messages.iter().map(|message| self.begin(message)).collect::<Vec<_>>() {
+            offsets.push(async { Ok(begun?.offset().await?.0) }.await);
+        }
+        offsets
+    }
+
+    /// Returns the offset of the next record, and proves it with a commit at all replicas.
+    ///
+    /// # Errors
+    /// Fails if the log is out of reach.
+    pub async fn sync(&self) -> Result<u64, LogError> {
+        Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default()).await?.offset)
+    }
+
+    /// Returns the offset that a start stands for now.
+    ///
+    /// # Errors
+    /// Fails if no replica answers.
+    pub async fn offset_of(&self, start: Start) -> Result<u64, LogError> {
+        self.logs().resolve(&*self.logs().find(&self.name).await?, start).await
+    }
+
+    /// Reads from `start` to the present end of the log.
+    ///
+    /// # Errors
+    /// Fails if no replica answers.
+    pub async fn read(&self, start: Start) -> Result<Reader, LogError> {
+        self.read_between(start, Start::Latest).await
+    }
+
+    /// Reads from `start` to before `end`, or to the present end of the log if that is earlier.
+    ///
+    /// # Errors
+    /// Fails if no replica answers.
+    pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
+        let end = self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?);
+        Ok(Reader::new(self.logs(), &self.name, Bookmark { log: None, start }, Some(end)))
+    }
+
+    /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.
+    ///
+    /// # Errors
+    /// Fails if the log has been deleted.
+    pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
+        let reader = self.node.log(&self.name)?.resume(Bookmark { log: None, start });
+        let _a_stopped_node_never_says = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
+        Ok(reader)
+    }
+
+    /// Follows the log from a stored position.
+    #[must_use]
+    pub fn resume(&self, bookmark: Bookmark) -> Reader {
+        Reader::new(self.logs(), &self.name, bookmark, None)
+    }
+
+    /// Returns a position for `start` that means the same later. Asks no other node.
+    #[must_use]
+    pub fn bookmark(&self, start: Start) -> Bookmark {
+        let log = self.logs().catalog.borrow().named(&self.name);
+        let end = log
+            .as_ref()
+            .map(|log| log.state.lock())
+            .filter(|state| state.is_member && start == Start::Latest)
+            .map(|state| state.committed.offset);
+        Bookmark { log: log.map(|log| log.id), start: end.map_or_else(|| self.logs().fix(start), Start::Offset) }
+    }
+
+    /// Returns a consumer group, which need not exist yet.
+    #[must_use]
+    pub fn group(&self, name: &str) -> LogGroup {
+        LogGroup {
+            logs: Arc::clone(self.logs()),
+            log: Arc::clone(&self.name),
+            name: name.to_owned(),
+            start: Start::Earliest,
+            options: None,
+        }
+    }
+
+    /// Removes the records before `start`, and returns the new first offset.
+    ///
+    /// # Errors
+    /// Fails if the log is shorter or out of reach. If this node is the head, its files are deleted nevertheless.
+    pub async fn trim(&self, start: Start) -> Result<u64, LogError> {
+        let log = self.logs().find(&self.name).await?;
+        let status = self.logs().status(&log).await?;
+        let offset = self.logs().resolve_within(&log, start).await?.max(status.first);
+        if log.state.lock().is_head {
+            let _the_upkeep_reports_errors = log.trim(offset).await; // first, so that a full disk has room again
+        }
+        upkeep::announce_trim(self.logs(), &log, offset).await.map(|()| offset)
+    }
+
+    /// Returns the state of the log, as its replicas have it.
+    ///
+    /// # Errors
+    /// Fails if the log does not exist.
+    pub async fn info(&self) -> Result<LogInfo, LogError> {
+        let log = self.logs().find(&self.name).await?;
+        let (chain, mut answers) = (log.state.lock().layout.chain.clone(), Vec::new());
+        for life in chain {
+            answers.extend(self.logs().status_at(&log, life).await.map(|status| (life, status)));
+        }
+        Ok(LogInfo::of(&self.node, &log, &answers))
+    }
+
+    /// Returns true if this node is the head of the log, as far as it knows.
+    #[must_use]
+    pub fn is_head(&self) -> bool {
+        self.logs().catalog.borrow().named(&self.name).is_some_and(|log| log.state.lock().is_head)
+    }
+
+    pub(super) fn logs(&self) -> &Arc<Logs> {
+        self.node.logs()
+    }
+
+    pub(super) fn begin(&self, message: &Message) -> Result<Appending, LogError> {
+        let built = message.build(0, &format!("{LOG}{}", self.name))?;
+        Ok(self.logs().appender(&self.name, false).append(&self.node, &built.parts(), message.origin())?)
+    }
+}

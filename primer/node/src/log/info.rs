@@ -1,0 +1,154 @@
+//! State and figures of logs, for people.
+
+use primer_mesh::log::wire::{Message, Progress};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    definition::LogDefinition,
+    limits::MOVE_MS,
+    outbox,
+    shared_log::SharedLog,
+    wire::{GroupStatus, Status},
+};
+use crate::node::Node;
+
+/// State of a log.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogInfo {
+    /// Name.
+    pub name: String,
+    /// Identifier, as in the names of the files.
+    pub id: String,
+    /// Definition.
+    pub definition: LogDefinition,
+    /// True while the log takes no records from this node.
+    pub is_blocked: bool,
+    /// True if the figures are those of a current replica.
+    pub is_current: bool,
+    /// True if the disk limit of this node has removed records in the last ten minutes.
+    pub lacks_room: bool,
+    /// Offset of the oldest record.
+    pub first_offset: u64,
+    /// Offset of the next record.
+    pub next_offset: u64,
+    /// Number of records.
+    pub messages: u64,
+    /// Bytes in the files and in the store of one replica.
+    pub bytes: u64,
+    /// Time of the oldest record, in milliseconds since 1970.
+    pub first_unix_ms: Option<u64>,
+    /// Time of the latest append.
+    pub last_unix_ms: Option<u64>,
+    /// Bytes in the outbox of this node.
+    pub outbox_bytes: u64,
+    /// Number of damaged blocks that this node has found since its start.
+    pub damaged: u64,
+    /// Number of the open range.
+    pub epoch: u64,
+    /// Chain, the head first.
+    pub replicas: Vec<ReplicaInfo>,
+    /// Consumer groups.
+    pub groups: Vec<LogGroupInfo>,
+}
+
+/// Replica of a log, or a voter.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaInfo {
+    /// Name of the node.
+    pub node: String,
+    /// True if the node answers, and its disk takes writes.
+    pub is_up: bool,
+    /// Number of older records that the replica lacks, if known.
+    pub missing: Option<u64>,
+}
+
+/// Consumer group of a log, as last committed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogGroupInfo {
+    /// Name.
+    pub name: String,
+    /// Offset below which all records are acknowledged.
+    pub offset: u64,
+    /// Number of records that are not acknowledged.
+    pub lag: u64,
+    /// Number of consumers at all nodes. Only the head knows it.
+    pub consumers: u32,
+    /// True if the group gets each record at most once.
+    pub at_most_once: bool,
+    /// True if the group gets the records of each key one after another.
+    pub by_key: bool,
+}
+
+impl Node {
+    /// Returns the state of all logs as this node has it, in the order of their names. Asks no other node.
+    #[must_use]
+    pub fn log_infos(&self) -> Vec<LogInfo> {
+        let mut infos: Vec<LogInfo> = self.logs().all().iter().map(|log| LogInfo::of(self, log, &[])).collect();
+        infos.sort_by(|a, b| a.name.cmp(&b.name));
+        infos
+    }
+
+    /// Returns the nodes that vote about logs; none before the first log. Also returns true if all nodes that answer
+    /// know them, so that an earlier voter may be switched off for good.
+    #[must_use]
+    pub fn voters(&self) -> (Vec<ReplicaInfo>, bool) {
+        let catalog = self.logs().catalog.borrow();
+        (catalog.directory.voters.iter().map(|life| ReplicaInfo::of(self, *life, None)).collect(), catalog.is_spread)
+    }
+}
+
+impl ReplicaInfo {
+    fn of(node: &Node, life: u64, status: Option<&Status>) -> Self {
+        let reach = node.logs().reach.borrow();
+        Self { node: reach.name_of(life), is_up: reach.view.get(life).is_some(), missing: status.map(Status::missing) }
+    }
+}
+
+impl LogInfo {
+    /// `answers` are the statuses of replicas, in the order of the chain.
+    pub(super) fn of(node: &Node, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
+        let (outbox_bytes, own_life) = (outbox::bytes(node, &log.name()) as u64, node.logs().reach.borrow().own);
+        let (state, now_ms) = (log.state.lock(), node.inner.clock.now_ms());
+        let own = (own_life, state.status());
+        let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
+        let status_of = |life| answers.iter().chain([&own]).find(|one| one.0 == life).map(|one| &one.1);
+        let messages = status.count(status.first, status.end);
+        Self {
+            name: state.layout.name.clone(),
+            id: format!("{:016x}", log.id),
+            definition: LogDefinition::clone(&state.definition),
+            is_blocked: state.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms),
+            is_current: status.is_member,
+            lacks_room: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
+            first_offset: status.first,
+            next_offset: status.end,
+            messages,
+            bytes: status.bytes,
+            first_unix_ms: status.first_unix_ms.filter(|_| messages > 0),
+            last_unix_ms: (messages > 0).then_some(status.last_unix_ms),
+            outbox_bytes,
+            damaged: state.damaged,
+            epoch: state.layout.epoch,
+            replicas: state.layout.chain.iter().map(|life| ReplicaInfo::of(node, *life, status_of(*life))).collect(),
+            groups: status.groups.iter().map(|group| LogGroupInfo::of(group, status)).collect(),
+        }
+    }
+}
+
+impl LogGroupInfo {
+    fn of(group: &GroupStatus, status: &Status) -> Self {
+        let progress = Progress::decode(&*group.progress).unwrap_or_default();
+        let lag = status.count(progress.next.max(status.first), status.end) + progress.pending.len() as u64;
+        Self {
+            name: group.name.clone(),
+            offset: progress.committed(),
+            lag,
+            consumers: group.consumers,
+            at_most_once: progress.is_at_most_once,
+            by_key: progress.is_by_key,
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Logs: records in one order, replicated by chains, which any number of readers can replay. Begin with [`Log`].
+
+mod appender;
+mod commands;
+mod dealing;
+mod definition;
+mod driver;
+mod error;
+mod group;
+mod handle;
+mod info;
+mod limits;
+mod lives;
+mod logs;
+pub mod offline;
+mod operating;
+mod outbox;
+mod queries;
+mod reader;
+mod record;
+mod repair;
+mod shared_log;
+pub(crate) mod stored;
+mod upkeep;
+mod wire;
+
+use std::sync::Arc;
+
+pub use primer_core::address::Start;
+
+pub use crate::log_port::Origin;
+
+pub use self::{
+    appender::{Appender, Appending},
+    definition::{LogDefinition, Replication, WhenBlocked},
+    error::LogError,
+    group::{LogConsumer, LogDelivery, LogGroup},
+    handle::Log,
+    info::{LogGroupInfo, LogInfo, ReplicaInfo},
+    reader::{Bookmark, Reader},
+    record::Record,
+    stored::FoundBatches,
+};
+pub(crate) use self::{commands::LogCommands, queries::TOPIC};
+use self::{driver::Driver, stored::Restored};
+use crate::{journal::StoreState, node::Node};
+
+/// Restores the logs from the store.
+pub(crate) fn restore(node: &Node, found: FoundBatches, state: &StoreState) {
+    *node.logs().restored.lock() = Some(Driver::new(node, found.restore(state)));
+}
+
+/// Starts the tasks of the logs.
+pub(crate) fn run(node: &Node) {
+    let logs = node.logs();
+    let restored = logs.restored.lock().take();
+    logs.spawn(restored.unwrap_or_else(|| Driver::new(node, Restored::default())).run());
+    logs.spawn(upkeep::run(Arc::clone(logs)));
+}

@@ -1,0 +1,229 @@
+//! Logs of a data directory that no node uses, for dumps.
+//!
+//! Restored logs have their old offsets and new identifiers, and belong to a new directory with one node. They can
+//! therefore never be mistaken for the logs of a cluster that has gone on.
+
+use std::{io, sync::Arc};
+
+use primer_core::message::Parts;
+use primer_mesh::log::{
+    ReplicaWrite, Writes,
+    wire::{Bytes, Checkpoint, Directory, Entry, Layout, Mark, Message, Standing, Voter},
+};
+use primer_storage::history::History;
+
+use super::{
+    definition::LogDefinition,
+    error::LogError,
+    limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
+    logs::random,
+    record::{self, Record},
+    shared_log,
+    stored::{FoundBatches, Places},
+    wire::{Identity, Page},
+};
+use crate::{
+    journal::{Disk, Draft, Store, StoreState},
+    log_port::Origin,
+};
+
+/// Log without its records.
+#[derive(Debug, Clone)]
+pub struct LogHeader {
+    /// Name.
+    pub name: String,
+    /// Definition.
+    pub definition: LogDefinition,
+    /// Offset of the next record.
+    pub next_offset: u64,
+    /// Positions of groups, numbers of producers and the trim point, in their stored form.
+    pub entries: Vec<(String, Vec<u8>)>,
+}
+
+/// Log as a data directory has it. Includes the records whose commit the node has not heard of.
+#[derive(Debug)]
+pub struct StoredLog {
+    /// Everything but the records.
+    pub header: LogHeader,
+    /// False if the node was no replica, so that the latest records are elsewhere.
+    pub is_current: bool,
+    first: u64,
+    recent: Vec<(u64, u64, Bytes)>,
+    history: History,
+}
+
+impl FoundBatches {
+    /// Returns the logs of a store.
+    ///
+    /// # Errors
+    /// Fails if the folder cannot be listed.
+    pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
+        let (mut restored, names) = (self.restore(state), disk.list()?);
+        let log = |layout: &Layout| {
+            let mut replica = restored.replicas.remove(&layout.id).unwrap_or_default();
+            let mut end = replica.checkpoint.committed;
+            for batch in replica.batches.iter().filter(|batch| batch.end.index > replica.checkpoint.committed.index) {
+                batch.entries.iter().for_each(|entry| replica.entries.apply(entry));
+                end = batch.end;
+            }
+            let entries = replica.entries.to_vec().into_iter().map(|entry| (entry.key, entry.value.into())).collect();
+            StoredLog {
+                header: LogHeader {
+                    name: layout.name.clone(),
+                    definition: LogDefinition::of(layout),
+                    next_offset: end.offset,
+                    entries,
+                },
+                // A node that stops hands its place in the chain on.
+                is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
+                first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
+                recent: shared_log::rows(replica.batches.iter()).collect(),
+                history: History::open(Arc::clone(disk), layout.id, &names),
+            }
+        };
+        Ok(restored.standing.voter.decided.logs.iter().map(log).collect())
+    }
+}
+
+impl StoredLog {
+    /// Shows all records in their order. Returns the number of records that the log keeps and the directory lacks.
+    ///
+    /// # Errors
+    /// Fails if a file does not open.
+    pub fn visit(&mut self, visit: &mut dyn FnMut(&Record)) -> io::Result<u64> {
+        let (mut offset, mut missing) = (self.first, 0);
+        while offset < self.header.next_offset {
+            let recent = self.recent.get(self.recent.partition_point(|row| row.0 < offset)).cloned();
+            let rows: Vec<_> = match self.history.read(offset)? {
+                Some(body) => Page::decode(Bytes::from(body))?.rows().filter(|row| row.0 >= offset).collect(),
+                None => recent.iter().filter(|row| row.0 == offset).cloned().collect(),
+            };
+            offset = rows.last().map(|row| row.0 + 1).unwrap_or_else(|| {
+                let later = self
+                    .history
+                    .held()
+                    .iter()
+                    .map(|(first, _)| first)
+                    .chain(recent.map(|row| row.0))
+                    .filter(|first| *first > offset)
+                    .min();
+                let next = later.unwrap_or(self.header.next_offset);
+                missing += (next - offset).min(next % primer_mesh::log::limits::FORCED_OFFSET_STEP);
+                next
+            });
+            rows.into_iter().filter_map(Record::decode).for_each(|record| visit(&record));
+        }
+        Ok(missing)
+    }
+
+    /// Returns true if [`visit`](Self::visit) has met a damaged block.
+    #[must_use]
+    pub const fn is_damaged(&self) -> bool {
+        self.history.damaged() > 0
+    }
+
+    /// Deletes the files, after the store has been replaced.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be deleted.
+    pub fn delete(mut self) -> io::Result<()> {
+        self.history.trim(u64::MAX)
+    }
+}
+
+/// Writer of logs for a new store. Deletes its files when it is dropped before [`keep`](Self::keep).
+#[derive(Debug)]
+pub struct LogImport {
+    disk: Arc<dyn Disk>,
+    directory: Directory,
+    logs: Vec<(History, ReplicaWrite)>,
+    /// Records of the last log that are not written, with their size.
+    rows: (Vec<(u64, u64, Bytes)>, usize),
+    next_offset: u64,
+}
+
+impl LogImport {
+    /// Creates a writer of files on a disk.
+    #[must_use]
+    pub fn new(disk: Arc<dyn Disk>) -> Self {
+        let directory = Directory::founded(random(), crate::clock::unix_ms_of(std::time::SystemTime::now()));
+        Self { disk, directory, logs: Vec::new(), rows: Default::default(), next_offset: 0 }
+    }
+
+    /// Begins a log. [`write`](Self::write) the records of the one before first.
+    ///
+    /// # Errors
+    /// Fails if the name or the definition is invalid, or if the name is taken.
+    pub fn begin(&mut self, LogHeader { name, definition, next_offset, entries }: LogHeader) -> Result<(), LogError> {
+        let epoch = (next_offset / primer_mesh::log::limits::FORCED_OFFSET_STEP) << 32 | 1;
+        let layout = Layout { epoch, chain: self.directory.voters.clone(), ..definition.layout(random(), &name)? };
+        if self.directory.named(&name).is_some() {
+            return Err(LogError::Exists(name));
+        }
+        let entries = entries
+            .into_iter()
+            .filter(|(key, _)| !key.is_empty())
+            .map(|(key, value)| Entry { key, value: value.into() })
+            .collect();
+        let checkpoint = Checkpoint { epoch, fence: 0, committed: Mark { offset: next_offset, ..Mark::default() } };
+        self.logs.push((
+            History::open(Arc::clone(&self.disk), layout.id, &[]),
+            ReplicaWrite { log: layout.id, checkpoint, entries, ..ReplicaWrite::default() },
+        ));
+        self.directory.logs.push(layout);
+        self.next_offset = 0;
+        Ok(())
+    }
+
+    /// Adds a record to the last log. Returns false if there is none, or if the offset is out of order.
+    #[must_use]
+    pub fn add(&mut self, (offset, unix_ms): (u64, u64), message: &Parts<'_>, origin: Origin<'_>) -> bool {
+        let end = self.logs.last_mut().map(|(_, write)| &mut write.checkpoint.committed);
+        let Some(end) = end.filter(|end| (self.next_offset..end.offset).contains(&offset)) else { return false };
+        (end.unix_ms, self.next_offset) = (end.unix_ms.max(unix_ms), offset + 1);
+        let record = record::encode(message, origin);
+        self.rows.1 += record.len();
+        self.rows.0.push((offset, end.unix_ms, record));
+        true
+    }
+
+    /// Writes the added records if they are many, or if `is_due`.
+    ///
+    /// # Errors
+    /// Fails if the disk does.
+    pub fn write(&mut self, is_due: bool) -> io::Result<()> {
+        let last = self.logs.last_mut().zip(self.directory.logs.last());
+        let Some(((history, _), layout)) = last.filter(|_| is_due || self.rows.1 >= MOVE_BYTES) else { return Ok(()) };
+        let file_bytes = (LogDefinition::of(layout).bytes_max / RETENTION_STEPS).min(FILE_BYTES_MAX);
+        let pages = Page::gather(std::mem::take(&mut self.rows).0.into_iter(), BLOCK_BYTES.min(file_bytes as usize));
+        history.append(&pages.map(|page| page.to_block()).collect::<Vec<_>>(), file_bytes)
+    }
+
+    /// Returns the drafts that add the logs to the new store.
+    pub fn drafts(&mut self, store: &Store) -> Vec<Draft> {
+        if self.logs.is_empty() {
+            return Vec::new();
+        }
+        let standing =
+            Standing { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
+        let replicas = self.logs.iter_mut().map(|(_, write)| std::mem::take(write)).collect();
+        let (identity, mut places) =
+            (Identity { life: self.directory.founder, ..Identity::default() }, Places::default());
+        let mut commits =
+            places.plan(store, Some(&identity), &Writes { standing: Some(standing), replicas, deleted: Vec::new() });
+        commits.iter_mut().map(|commit| places.draft(commit)).collect()
+    }
+
+    /// Leaves the files on the disk.
+    pub fn keep(mut self) {
+        self.logs.clear();
+    }
+}
+
+impl Drop for LogImport {
+    fn drop(&mut self) {
+        for (history, _) in &mut self.logs {
+            let _the_next_start_names_them = history.trim(u64::MAX);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Outbox of a log: a local queue with the requests of its appender while the log is out of reach. The requests keep
+//! their numbers, so that each record is appended once, also after a crash.
+
+use std::sync::Arc;
+
+use primer_core::{
+    commit::Refused,
+    queue::name::{DEFAULT_GROUP, OUTBOX},
+};
+use primer_mesh::log::wire::{Append, Message};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    appender::Appender,
+    limits::{BEAT, RETRY, TICK},
+};
+use crate::{
+    journal::Draft,
+    node::Node,
+    queue::{ConsumeOptions, Delivery, PushError, PushInDraft, Queue},
+};
+
+/// Maximum number of requests that are read from the queue at a time.
+const PREFETCH: usize = 256;
+
+fn find(node: &Node, log: &str) -> Option<Queue> {
+    node.find_queue(&format!("{OUTBOX}{log}"))
+}
+
+/// Returns the number of bytes that wait for a log.
+pub(super) fn bytes(node: &Node, log: &str) -> usize {
+    find(node, log).map_or(0, |queue| queue.info().bytes)
+}
+
+pub(super) fn delete(node: &Node, log: &str) {
+    let _most_logs_have_none = find(node, log).map(|queue| node.delete_queue(queue.name()));
+}
+
+/// Returns true if the outbox is empty. Waits a moment while the log takes records, so that steady publishers cannot
+/// keep the outbox in use for ever.
+pub(super) async fn catch_up(node: &Node, appender: &Appender) -> bool {
+    let is_open = || {
+        node.logs().catalog.borrow().named(&appender.log).is_some_and(|log| log.state.lock().blocked_from_ms.is_none())
+    };
+    let emptied = async {
+        while bytes(node, &appender.log) > 0 && is_open() {
+            sleep(RETRY).await;
+        }
+    };
+    timeout(BEAT / 2, emptied).await.is_ok() && bytes(node, &appender.log) == 0
+}
+
+pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append) -> Result<(), Refused> {
+    if bytes(node, &appender.log) == 0 {
+        tracing::warn!("The log {:?} is out of reach. Publishes wait in the outbox of this node", appender.log);
+    }
+    match get_or_add(node, &appender.log)?.push(request.encode_to_vec()).await {
+        Ok(_) => resume(node, &appender.log),
+        Err(PushError::Refused { why, .. }) => return Err(why),
+        Err(PushError::Message(_)) => return Err(Refused::RecordTooLarge),
+    }
+    Ok(())
+}
+
+/// Adds a request whose record in the store is part of `draft`.
+pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mut Draft) -> Result<(), Refused> {
+    let (queue, now_ms, message) =
+        (get_or_add(node, log)?, node.inner.clock.now_ms(), crate::message::Message::new(request.encode_to_vec()));
+    let built = message.build(now_ms, queue.name()).map_err(|_| Refused::RecordTooLarge)?;
+    let push = PushInDraft {
+        message: &built,
+        wishes: &message.wishes(&built, &queue.definition()),
+        time_unix_ms: None,
+        is_own: false,
+        is_held: false,
+    };
+    queue.shared_queue().push_in_draft(&node.inner, now_ms, push, draft).map(|_| resume(node, log))
+}
+
+fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
+    Ok(Queue::new(
+        node.clone(),
+        node.inner.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)?,
+    ))
+}
+
+/// Starts the task that empties the outbox of a log, if needed.
+pub(super) fn resume(node: &Node, log: &str) {
+    if bytes(node, log) > 0 {
+        let (own, appender) = (node.clone(), node.logs().appender(log, true));
+        node.logs().spawn(async move {
+            drain(&own, &appender).await;
+        });
+    }
+}
+
+async fn drain(node: &Node, appender: &Appender) -> Option<()> {
+    let (_alone, logs) = (appender.draining.try_lock().ok()?, node.logs());
+    let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
+    let mut consumer = find(node, &appender.log)?.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;
+    while bytes(node, &appender.log) > 0 && !consumer.is_deleted() {
+        let deliveries = timeout(BEAT, consumer.next_batch(PREFETCH)).await.unwrap_or_default();
+        let mut requests: Vec<_> = deliveries
+            .iter()
+            .filter_map(|one| {
+                Some((Append { is_late: true, ..Append::decode(one.payload()).ok()? }, one.payload().len()))
+            })
+            .collect();
+        requests.dedup_by(|(next, more), (last, bytes)| {
+            let follows = (next.appender, next.number)
+                == (last.appender, if last.appender == 0 { 0 } else { last.number + last.records.len() as u64 })
+                && *bytes + *more <= appender.request_bytes();
+            if follows {
+                last.records.append(&mut next.records);
+                *bytes += *more;
+            }
+            follows
+        });
+        for (request, _) in requests {
+            while !consumer.is_deleted() && appender.send(logs, request.clone()).await.is_err() {
+                sleep(TICK).await;
+            }
+        }
+        Delivery::ack_all(deliveries);
+        tokio::task::yield_now().await;
+    }
+    Some(())
+}

@@ -1,0 +1,205 @@
+//! Queries to a replica, at this node or at another, and their answers.
+
+use std::sync::Arc;
+
+use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_mesh::log::wire::{Bytes, Entry, Life, Message as _, Put};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+
+use super::{
+    dealing,
+    error::LogError,
+    limits::{BEAT, PATIENCE, RETRY, TICK},
+    logs::{Input, Logs, Reach, random},
+    shared_log::SharedLog,
+    wire::{Answer, Frame, Query, Status, fault},
+};
+use crate::cluster::NodeId;
+
+/// Topic of the frames between nodes.
+pub(crate) const TOPIC: &str = "$cluster/logs";
+
+/// Query that is forgotten when nobody waits for it any more.
+struct Asked<'l>(&'l Logs, u64);
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        self.0.asked.lock().remove(&self.1);
+    }
+}
+
+impl Logs {
+    /// Handles a frame of another node.
+    pub(crate) fn receive(self: &Arc<Self>, bytes: &[u8]) {
+        let Ok(mut frame) = Frame::decode(Bytes::copy_from_slice(bytes)) else {
+            return tracing::warn!("Ignored a damaged packet about logs: run the same version of Primer on all nodes");
+        };
+        let Frame { from, to, number, start, .. } = frame;
+        if let Some(answer) = frame.answer {
+            let _nobody_may_wait = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
+        } else if let Some(query) = frame.query.take() {
+            let logs = Arc::clone(self);
+            self.spawn(async move {
+                // The sender may have seen this node a moment before this node sees the sender.
+                let is_known = timeout(
+                    BEAT,
+                    logs.reach.subscribe().wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from)),
+                )
+                .await
+                .is_ok();
+                if is_known && [0, logs.reach.borrow().start].contains(&start) {
+                    logs.send(Frame { to: from, number, answer: Some(logs.answer(query).await), ..Frame::default() });
+                }
+            });
+        } else {
+            self.tell(Input::Frame(frame.into()));
+        }
+    }
+
+    /// Sends a frame. Returns false if the frame never arrives.
+    pub(super) fn send(&self, frame: Frame) -> bool {
+        let node = self.reach.borrow().nodes.get(&frame.to).copied();
+        node.is_some_and(|node| self.send_to(node, frame))
+    }
+
+    pub(super) fn send_to(&self, to: NodeId, frame: Frame) -> bool {
+        let from = self.reach.borrow().own;
+        let message = Message::new(&Parts {
+            topic: TOPIC,
+            properties: &[],
+            payload: &Frame { from, ..frame }.encode_to_vec(),
+            expires_at_ms: NEVER_MS,
+        });
+        self.node().is_some_and(|node| node.cluster().and_then(|cluster| cluster.try_send(to, &message)).is_some())
+    }
+
+    /// Asks one node. Returns `None` if the node does not answer, or cannot now.
+    pub(super) async fn ask(self: &Arc<Self>, to: Life, query: Query) -> Option<Answer> {
+        let mut reach = self.reach.subscribe();
+        if to == reach.borrow().own {
+            return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
+        }
+        let (asked, (asker, answer), peer) =
+            (Asked(self, random()), oneshot::channel(), reach.borrow().view.get(to).cloned());
+        self.asked.lock().insert(asked.1, asker);
+        let start = peer.map(|peer| peer.start);
+        self.send(Frame { to, number: asked.1, start: start.unwrap_or(0), query: Some(query), ..Frame::default() })
+            .then_some(())?;
+
+        let is_gone =
+            |reach: &Reach| !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start;
+        tokio::select! {
+            answer = timeout(PATIENCE / 2, answer) => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
+            _ = reach.wait_for(is_gone) => None,
+        }
+    }
+
+    /// Repeats a query until the head of the log answers.
+    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: Query) -> Result<Answer, LogError> {
+        let asking = async {
+            loop {
+                let head = log.state.lock().layout.head();
+                if let Some(answer) = self.ask(head, Query { log: log.id, ..query.clone() }).await {
+                    return answer;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            error = self.until_blocked(log) => Err(error),
+            answer = timeout(PATIENCE, asking) => answer.map_err(|_| LogError::Blocked),
+        }
+    }
+
+    /// Changes an entry. Returns false if the entry does not have the expected value.
+    pub(super) async fn put(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        entry: Entry,
+        expected: Option<Bytes>,
+    ) -> Result<bool, LogError> {
+        match self.ask_head(log, Query { put: Some(Put { entry, expected }), ..Query::default() }).await?.fault {
+            fault::TOO_MANY => Err(LogError::TooMany("groups")),
+            fault => Ok(fault == 0),
+        }
+    }
+
+    /// Returns the status of the head, or else of the next replica that answers.
+    pub(super) async fn status(self: &Arc<Self>, log: &SharedLog) -> Result<Status, LogError> {
+        let chain = log.state.lock().layout.chain.clone();
+        for life in chain {
+            let answer = self.ask(life, Query { log: log.id, waits: true, ..Query::default() }).await;
+            if let Some(status) = answer.and_then(|answer| answer.status).filter(|status| status.is_member) {
+                return Ok(status);
+            }
+        }
+        Err(LogError::Blocked)
+    }
+
+    /// Returns the status of one node.
+    pub(super) async fn status_at(self: &Arc<Self>, log: &SharedLog, life: Life) -> Option<Status> {
+        self.ask(life, Query { log: log.id, ..Query::default() }).await?.status
+    }
+
+    /// Returns the nodes that may have records: the replicas first, and among equals this node.
+    pub(super) fn sources(&self, log: &SharedLog) -> Vec<Life> {
+        let chain = log.state.lock().layout.chain.clone();
+        let reach = self.reach.borrow();
+        let mut all: Vec<Life> = std::iter::once(reach.own).chain(reach.nodes.keys().copied()).collect();
+        all.sort_by_key(|life| !chain.contains(life));
+        all
+    }
+
+    async fn until_blocked(&self, log: &SharedLog) -> LogError {
+        loop {
+            match &*log.state.lock() {
+                state if state.is_deleted => return LogError::Unknown(state.layout.name.clone()),
+                state
+                    if self.is_stopped()
+                        || state.blocked_from_ms.is_some_and(|from_ms| self.clock.now_ms() >= from_ms) =>
+                {
+                    return LogError::Blocked;
+                }
+                _ => {}
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
+        let (log, (asker, answer)) = (self.catalog.borrow().logs.get(&query.log).cloned(), oneshot::channel());
+        match (log, query.pull.take()) {
+            (None, _) => drop(asker),
+            (Some(log), Some(pull)) => dealing::pass_on(self, &log, pull, asker),
+            _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
+            (Some(log), None) => return look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW)),
+        }
+        timeout(PATIENCE, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
+    }
+}
+
+/// Answers with records, or else with the status.
+async fn look_up(log: &Arc<SharedLog>, query: &Query) -> std::io::Result<Answer> {
+    if query.waits {
+        let index = log.state.lock().last_index;
+        let is_ready = log.until(|state| {
+            !state.is_member
+                || query.read.map_or(state.committed.index >= index, |offset| offset < state.committed.offset)
+        });
+        let _the_status_tells = timeout(BEAT, is_ready).await;
+    }
+    if let Some(offset) = query.read.filter(|offset| *offset >= log.state.lock().first)
+        && let Some(page) = log.read(offset).await?
+    {
+        return Ok(Answer { page: Some(page), ..Answer::default() });
+    }
+    let mut answer = Answer { status: Some(log.state.lock().status()), ..Answer::default() };
+    if let Some(unix_ms) = query.seek {
+        answer.found = log.seek(unix_ms).await?;
+    }
+    Ok(answer)
+}

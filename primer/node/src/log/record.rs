@@ -1,0 +1,103 @@
+//! Records of a log, from a message and back to one.
+
+use std::time::SystemTime;
+
+use primer_core::{
+    commit::Refused,
+    message::{Message, NEVER_MS, Parts},
+    message_bytes,
+    properties::Properties,
+};
+use primer_mesh::log::wire::{Bytes, Message as _, Submission};
+
+use super::{limits::NAME_BYTES_MAX, wire::Content};
+use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
+
+/// Record of a log.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// Place in the log, from 0.
+    pub offset: u64,
+    /// Time at which the head has taken the record. Times of a log never go back.
+    pub time: SystemTime,
+    message: Message,
+    publisher: Option<String>,
+    key: Option<Box<[u8]>>,
+    hops: u8,
+}
+
+impl Record {
+    pub(super) fn decode((offset, unix_ms, bytes): (u64, u64, Bytes)) -> Option<Self> {
+        let Content { message, publisher, key, hops } = Content::decode(bytes).ok()?;
+        let (message, key) = (message_bytes::message(&message, NEVER_MS)?, key.as_deref().map(Box::from));
+        Some(Self { offset, time: time_of(unix_ms), message, publisher, key, hops: hops as u8 })
+    }
+
+    /// Returns the topic that the message was published to.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        self.message.topic()
+    }
+
+    /// Returns the payload.
+    #[must_use]
+    pub fn payload(&self) -> &[u8] {
+        self.message.payload()
+    }
+
+    /// Returns the value of a header, which is a user property in MQTT 5.0.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        Properties::of(self.message.properties()).user(name)
+    }
+
+    /// Returns the publisher and the key.
+    #[must_use]
+    pub fn origin(&self) -> Origin<'_> {
+        Origin { publisher: self.publisher.as_deref(), key: self.key.as_deref(), user: None, hops: self.hops }
+    }
+
+    /// Returns the message with its encoded properties.
+    #[must_use]
+    pub const fn message(&self) -> &Message {
+        &self.message
+    }
+
+    pub(super) fn key(&self, of: &KeyOf) -> Option<&[u8]> {
+        let derived = || match of {
+            KeyOf::Nothing => None,
+            KeyOf::Topic => Some(self.topic()),
+            KeyOf::Publisher => self.publisher.as_deref(),
+            KeyOf::Property(name) => self.header(name),
+        };
+        self.key.as_deref().or_else(|| self.header(KEY).or_else(derived).map(str::as_bytes))
+    }
+}
+
+pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Origin<'_>) -> Bytes {
+    let message =
+        [&message_bytes::head(parts.topic, parts.properties), parts.topic.as_bytes(), parts.properties, parts.payload]
+            .concat()
+            .into();
+    Content {
+        message,
+        publisher: publisher.map(str::to_owned),
+        key: key.map(Bytes::copy_from_slice),
+        hops: hops.into(),
+    }
+    .encode_to_vec()
+    .into()
+}
+
+/// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.
+pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
+    let header = |name| Properties::of(parts.properties).user(name);
+    let producer = header("primer-producer").filter(|_| origin.hops == 0).unwrap_or_default();
+    let sequence = if producer.is_empty() { Some(0) } else { header("primer-seq").and_then(|text| text.parse().ok()) };
+    let sequence = sequence.filter(|_| producer.len() <= NAME_BYTES_MAX).ok_or(Refused::InvalidProducer)?;
+    let producer = origin
+        .user
+        .filter(|_| !producer.is_empty())
+        .map_or_else(|| producer.to_owned(), |user| format!("{user:.NAME_BYTES_MAX$}\0{producer}"));
+    Ok(Submission { record: encode(parts, origin), producer, sequence })
+}

@@ -1,0 +1,58 @@
+//! Repair: a replica fetches the records that it lacks from any node. A node that has left the chain keeps its records
+//! until retention removes them, so that little has to be copied when the node is needed again.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    error::LogError,
+    limits::{BEAT, MOVE_BYTES},
+    logs::Logs,
+    shared_log::SharedLog,
+    upkeep,
+};
+use crate::node::Node;
+
+pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
+    while let Some(node) = logs.node() {
+        let (status, epoch) = {
+            let state = log.state.lock();
+            (state.status(), state.layout.epoch)
+        };
+        if status.is_member {
+            fill(&node, &log).await;
+        } else if status.next_held(status.first).is_some()
+            && let Ok(of_head) = logs.status(&log).await
+        {
+            let _the_upkeep_reports_errors = log.trim(of_head.first).await;
+        }
+        drop(node);
+        let _time_for_a_round =
+            timeout(BEAT * if status.is_member { 2 } else { 30 }, log.until(|state| state.layout.epoch != epoch)).await;
+    }
+}
+
+/// Fetches missing records while the disk has room, using half of the time at most.
+async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
+    let (logs, mut offset) = (node.logs(), 0);
+    loop {
+        let (status, began) = (log.state.lock().status(), Instant::now());
+        offset = Some(status.next_missing(offset)).filter(|offset| status.is_member && *offset < status.end)?;
+        Some(upkeep::room(node)).filter(|(used, allowed)| *used < allowed / 16 * 15)?;
+        let (end, mut rows, mut bytes) = (status.next_held(offset).unwrap_or(status.end), Vec::new(), 0);
+        while offset < end && bytes < MOVE_BYTES {
+            match logs.fetch(log, offset).await {
+                Ok(Some(page)) => {
+                    (offset, bytes) =
+                        (page.end(), bytes + page.records.iter().map(|record| record.len()).sum::<usize>());
+                    rows.extend(page.rows().take_while(|row| row.0 < end));
+                }
+                Err(LogError::Skipped { next, .. }) => offset = next,
+                _ => offset = end,
+            }
+        }
+        upkeep::write(node, log, rows).await.ok()?;
+        sleep(began.elapsed()).await;
+    }
+}

@@ -1,0 +1,235 @@
+//! Logs in the store. Values are encoded as in `primer_mesh::log::wire`.
+//!
+//! ```text
+//! queue "L"          entries "i" `Identity`, "s" `Standing`
+//! queue "l" u64 id   entry "" `Checkpoint`, the entries of the log, a message for each recent `Batch`
+//! ```
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use primer_mesh::log::{
+    ReplicaWrite, StoredReplica, Writes,
+    wire::{Batch, Bytes, Entry, LogId, Message, Standing},
+};
+use primer_storage::{
+    Change, Draft, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
+};
+
+use super::wire::Identity;
+
+const COMMON: &[u8] = b"L";
+const LOG: &[u8] = b"l";
+const IDENTITY: &[u8] = b"i";
+const STANDING: &[u8] = b"s";
+
+/// Batches of logs, collected while the store is opened.
+#[derive(Debug, Default)]
+pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Whereabouts, Batch)>>);
+
+/// All that the store has about logs.
+#[derive(Debug, Default)]
+pub(super) struct Restored {
+    pub(super) identity: Option<Identity>,
+    pub(super) standing: Standing,
+    pub(super) replicas: BTreeMap<LogId, StoredReplica>,
+    pub(super) places: Places,
+}
+
+/// Places of the logs in the store.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    common: Option<QueueId>,
+    logs: BTreeMap<LogId, LogPlace>,
+}
+
+#[derive(Debug)]
+struct LogPlace {
+    queue: QueueId,
+    next: u64,
+    /// Index, position and place of each batch.
+    batches: VecDeque<(u64, u64, Whereabouts)>,
+    /// Index up to which the records are in files.
+    moved: u64,
+}
+
+/// Content of one commit, which is repeated until the disk takes it.
+#[derive(Debug, Default)]
+pub(super) struct Commit {
+    changes: Vec<Change>,
+    /// Log, index and bytes of each batch.
+    batches: Vec<(LogId, u64, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl FoundBatches {
+    /// Adds a message of the store. Returns false if the message does not belong to a log.
+    pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
+        let is_of_log = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
+        if is_of_log {
+            let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
+            self.0
+                .entry(stored.queue)
+                .or_default()
+                .insert(stored.position, (at, Batch::decode(stored.content).unwrap_or_default()));
+        }
+        is_of_log
+    }
+
+    pub(super) fn restore(mut self, state: &StoreState) -> Restored {
+        let mut restored = Restored::default();
+        for (queue, known) in state.queues() {
+            let value = |key: &[u8]| known.entries.get(key).map_or(&[][..], |value| value);
+            if *known.name == *COMMON {
+                restored.places.common = Some(queue);
+                restored.identity = Identity::decode(value(IDENTITY)).ok().filter(|identity| identity.life != 0);
+                restored.standing = Standing::decode(value(STANDING)).unwrap_or_default();
+            }
+            let Some(id) = known.name.strip_prefix(LOG).and_then(|id| id.try_into().ok()).map(u64::from_le_bytes)
+            else {
+                continue;
+            };
+            let mut replica = StoredReplica {
+                checkpoint: Message::decode(value(&[])).unwrap_or_default(),
+                ..StoredReplica::default()
+            };
+            for (key, value) in known.entries.iter().filter(|(key, _)| !key.is_empty()) {
+                replica
+                    .entries
+                    .apply(&Entry { key: String::from_utf8_lossy(key).into(), value: Bytes::copy_from_slice(value) });
+            }
+            let mut place = LogPlace { queue, next: known.next_free(), batches: VecDeque::new(), moved: 0 };
+            for (position, (at, batch)) in self.0.remove(&queue).unwrap_or_default() {
+                place.next = place.next.max(position + 1);
+                place.batches.push_back((batch.end.index, position, at));
+                replica.batches.push(batch);
+            }
+            // A commit that was reported as failed, and then repeated, may be there twice.
+            replica.batches.sort_by_key(|batch| batch.end.index);
+            replica.batches.dedup();
+            restored.replicas.insert(id, replica);
+            restored.places.logs.insert(id, place);
+        }
+        restored
+    }
+}
+
+impl Commit {
+    pub(super) const fn has_no_batches(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    fn put(&mut self, queue: QueueId, key: &[u8], value: &[u8]) {
+        self.bytes += key.len() + value.len() + 16;
+        let key = key.into();
+        self.changes.push(if value.is_empty() {
+            Change::Remove { queue, key }
+        } else {
+            Change::Put { queue, key, value: value.into() }
+        });
+    }
+
+    fn define(&mut self, store: &Store, name: &[u8]) -> QueueId {
+        let queue = store.new_queue();
+        self.changes.push(Change::Define { queue, name: name.into() });
+        queue
+    }
+}
+
+impl Places {
+    /// Lets the next write of a log remove the batches up to an index.
+    pub(super) fn release(&mut self, log: LogId, index: u64) {
+        self.logs.entry(log).and_modify(|place| place.moved = index);
+    }
+
+    /// Returns the commits for the writes of a turn: usually one. Each has to be durable before the next begins.
+    pub(super) fn plan(&mut self, store: &Store, identity: Option<&Identity>, writes: &Writes) -> Vec<Commit> {
+        let mut first = Commit::default();
+        for (key, value) in [
+            (IDENTITY, identity.map(Message::encode_to_vec)),
+            (STANDING, writes.standing.as_ref().map(Message::encode_to_vec)),
+        ] {
+            let Some(value) = value else { continue };
+            let queue = *self.common.get_or_insert_with(|| first.define(store, COMMON));
+            first.put(queue, key, &value);
+        }
+        for place in writes.deleted.iter().filter_map(|log| self.logs.remove(log)) {
+            first.changes.extend(
+                place.batches.into_iter().map(|(.., at)| Change::Release(at)).chain([Change::Drop(place.queue)]),
+            );
+        }
+        let mut commits = vec![first];
+        for write in &writes.replicas {
+            commits.push(self.plan_state(store, write));
+            for (index, bytes) in write.batches.iter().map(|batch| (batch.end.index, batch.encode_to_vec())) {
+                commits.push(Commit {
+                    bytes: bytes.len() + 64,
+                    batches: vec![(write.log, index, bytes)],
+                    changes: Vec::new(),
+                });
+            }
+        }
+        commits.retain(|commit| !commit.changes.is_empty() || !commit.batches.is_empty());
+        commits.dedup_by(|next, last| {
+            let fits = last.bytes + next.bytes <= store.draft_bytes_max() / 2;
+            if fits {
+                last.bytes += next.bytes;
+                last.changes.append(&mut next.changes);
+                last.batches.append(&mut next.batches);
+            }
+            fits
+        });
+        commits
+    }
+
+    fn plan_state(&mut self, store: &Store, write: &ReplicaWrite) -> Commit {
+        let mut commit = Commit::default();
+        let LogPlace { queue, batches, moved, .. } = self.logs.entry(write.log).or_insert_with(|| LogPlace {
+            queue: commit.define(store, &[LOG, &write.log.to_le_bytes()].concat()),
+            next: 0,
+            batches: VecDeque::new(),
+            moved: 0,
+        });
+        let queue = *queue;
+        commit.put(queue, &[], &write.checkpoint.encode_to_vec());
+        write.entries.iter().for_each(|entry| commit.put(queue, entry.key.as_bytes(), &entry.value));
+        while let Some((_, position, at)) = batches.pop_front_if(|(index, ..)| *index <= *moved) {
+            commit.changes.push(Change::Gone { queue, position, floor: position, at });
+        }
+        while let Some((_, position, at)) =
+            batches.pop_back_if(|(index, ..)| write.discard_above.is_some_and(|last| *index > last))
+        {
+            commit.changes.push(Change::Gone { queue, position, floor: 0, at });
+        }
+        commit
+    }
+
+    /// Returns the draft for one attempt at a commit.
+    pub(super) fn draft(&mut self, commit: &mut Commit) -> Draft {
+        let mut draft = Draft::default();
+        draft.asks_for(Some(Sync::Group));
+        for change in &mut commit.changes {
+            draft.change(change.clone());
+            if let Change::Gone { at, .. } | Change::Release(at) = change {
+                *at = Whereabouts::Nowhere; // also a commit that fails releases the record
+            }
+        }
+        let is_refused =
+            |(.., at): &mut (u64, u64, Whereabouts)| matches!(at, Whereabouts::With(ticket) if ticket.is_withdrawn());
+        for (log, index, bytes) in &commit.batches {
+            let Some(place) = self.logs.get_mut(log) else { continue };
+            while let Some((_, position, _)) = place.batches.pop_back_if(is_refused) {
+                draft.change(Change::Gone { queue: place.queue, position, floor: 0, at: Whereabouts::Nowhere });
+            }
+            let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+            ticket.add();
+            destinations.push(place.queue, place.next, &[]);
+            draft.message(Arc::clone(&ticket), &destinations, None, &[bytes]);
+            place.batches.push_back((*index, place.next, Whereabouts::With(ticket)));
+            place.next += 1;
+        }
+        draft
+    }
+}

@@ -1,0 +1,97 @@
+//! Logs on a simulated disk: power cuts at any write, and disks that fail.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+#[path = "../../../storage/tests/sim/mod.rs"]
+mod sim;
+
+use std::{sync::Arc, time::Duration};
+
+use primer::{Keeping, Log, LogDefinition, Message, Node, Start, journal::Disk, log::LogError};
+use sim::{Crashes, Error, Fault, SimDisk, What};
+
+async fn open(disk: &SimDisk, sync: Keeping) -> (Node, Log) {
+    let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
+    let log =
+        node.create_log("l", LogDefinition { bytes_max: 32 << 10, sync, ..LogDefinition::default() }).await.unwrap();
+    (node, log)
+}
+
+fn message(number: u64) -> Message {
+    Message::new(format!("{number:600}")).header("primer-producer", "p").header("primer-seq", &number.to_string())
+}
+
+/// Returns the number of records, each of which has to have its offset as its payload.
+async fn count(log: &Log) -> u64 {
+    let (mut reader, mut count) = (log.read(Start::Earliest).await.unwrap(), 0);
+    while let Some(record) = reader.next().await.transpose().unwrap() {
+        assert_eq!((record.offset, record.payload().trim_ascii()), (count, count.to_string().as_bytes()));
+        count += 1;
+    }
+    count
+}
+
+#[tokio::test]
+async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
+    let disk = SimDisk::new().record();
+    let (node, log) = open(&disk, Keeping::Group).await;
+    let mut acknowledged_at = Vec::new();
+    for number in 0..60 {
+        assert_eq!(log.append(message(number)).await, Ok(number));
+        acknowledged_at.push(disk.log().len());
+    }
+    node.shutdown(Duration::ZERO).await;
+    assert!(disk.list().unwrap().iter().any(|name| name.ends_with(".log")), "records have moved");
+    let mut crashes = Crashes::default();
+    for (step, op) in disk.log().iter().enumerate() {
+        crashes.pass(op);
+        let (node, log) = open(&SimDisk::of(crashes.cut(sim::seed(step as u64 % 7))), Keeping::Group).await;
+        let acknowledged = acknowledged_at.partition_point(|at| *at <= step + 1) as u64;
+        assert_eq!(log.append(message(acknowledged)).await, Ok(acknowledged), "step {step}");
+        assert_eq!(count(&log).await, acknowledged + 1, "step {step}");
+        node.shutdown(Duration::ZERO).await;
+    }
+}
+
+#[tokio::test]
+async fn a_failing_disk_refuses_appends_and_deletes_nothing() {
+    let disk = SimDisk::new();
+    let (node, log) = open(&disk, Keeping::Group).await;
+    for (round, what, error) in [(0, What::Write, Error::NoSpace), (1, What::Sync, Error::Eio)] {
+        let next = round * 21 + 20;
+        log.append_all(&(next - 20..next).map(message).collect::<Vec<_>>()).await;
+        disk.set_fault(Some(Fault { what, after: 0, times: u64::MAX, error }));
+        assert!(matches!(log.append(message(next)).await, Err(LogError::Refused(_))));
+        assert_eq!(count(&log).await, next);
+        disk.set_fault(None);
+        let again = async {
+            while log.append(message(next)).await != Ok(next) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), again).await.unwrap();
+    }
+    assert_eq!(count(&open(&SimDisk::of(disk.snapshot()), Keeping::Group).await.1).await, 42);
+    node.shutdown(Duration::ZERO).await;
+}
+
+#[tokio::test]
+async fn a_stop_writes_lazy_appends_and_acknowledgements() {
+    let disk = SimDisk::new();
+    let (node, log) = open(&disk, Keeping::Never).await;
+    let mut consumer = log.group("g").consume(10).unwrap();
+    for number in 0..3 {
+        node.publish(message(number).topic("$log/l")).await.unwrap();
+        consumer.next().await.unwrap().ack();
+    }
+    log.append(message(3)).await.unwrap();
+    node.shutdown(Duration::from_secs(10)).await;
+    assert!(log.append("late").await.is_err());
+
+    let (_node, log) = open(&disk, Keeping::Never).await;
+    assert_eq!((log.sync().await, log.group("g").consume(1).unwrap().next().await.unwrap().offset), (Ok(4), 3));
+    log.trim(Start::Offset(2)).await.unwrap();
+    let mut reader = log.follow(Start::Offset(0)).await.unwrap();
+    assert_eq!(reader.next().await.unwrap().unwrap_err(), LogError::Skipped { wanted: 0, next: 2, missing: 2 });
+    assert_eq!(reader.next().await.unwrap().unwrap().offset, 2);
+}

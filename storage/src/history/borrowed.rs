@@ -1,0 +1,50 @@
+//! Disk of a store, as histories use it.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+};
+
+use redb::StorageBackend;
+
+use crate::Disk;
+
+/// Disk that works for as long as its store is open. Does not keep the folder locked after that.
+#[derive(Debug)]
+pub struct BorrowedDisk(pub Weak<dyn Disk>);
+
+impl BorrowedDisk {
+    fn disk(&self) -> io::Result<Arc<dyn Disk>> {
+        self.0.upgrade().ok_or_else(|| io::Error::other("the store is closed"))
+    }
+}
+
+impl Disk for BorrowedDisk {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.disk()?.list()
+    }
+
+    fn open(&self, name: &str, create: bool) -> io::Result<Box<dyn StorageBackend>> {
+        self.disk()?.open(name, create)
+    }
+
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+        self.disk()?.open_to_read(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.disk()?.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.disk()?.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.disk()?.sync()
+    }
+
+    fn probe(&self, name: &str) -> Result<(), String> {
+        self.0.upgrade().map_or(Ok(()), |disk| disk.probe(name))
+    }
+}

@@ -1,0 +1,127 @@
+//! File of a log's history: blocks, and once the file is complete an index. Numbers are little-endian.
+//!
+//! ```text
+//! block    header, body compressed with LZ4
+//! header   "PLG" and the format 1, u32 CRC32C of the log's identifier and the rest of the header, then u64 each:
+//!          position in the file, first offset, offset behind the last record, first time, last time (milliseconds
+//!          since 1970), length of the body, its length before the compression, its CRC32C
+//! index    the headers of all blocks again, and a header without records whose position and length are the index's
+//! ```
+
+use std::io;
+
+use redb::StorageBackend;
+
+use super::Block;
+
+const MAGIC: &[u8; 4] = b"PLG\x01";
+const HEADER_BYTES: usize = 72;
+/// Maximum number of bytes that are written before a sync, apart from one long block. A start verifies this many.
+pub(super) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Header {
+    position: u64,
+    pub(super) first: u64,
+    pub(super) end: u64,
+    pub(super) first_unix_ms: u64,
+    pub(super) last_unix_ms: u64,
+    len: u64,
+    plain_len: u64,
+    checksum: u64,
+}
+
+impl Header {
+    /// Appends a block to `out`, whose first byte has the position `base` in the file.
+    pub(super) fn write_block(log: u64, base: u64, block: &Block, out: &mut Vec<u8>) -> Self {
+        let body = lz4_flex::compress(&block.body);
+        let header = Self {
+            position: base + out.len() as u64,
+            first: block.offsets.start,
+            end: block.offsets.end,
+            first_unix_ms: block.first_unix_ms,
+            last_unix_ms: block.last_unix_ms,
+            len: body.len() as u64,
+            plain_len: block.body.len() as u64,
+            checksum: crc32c::crc32c(&body).into(),
+        };
+        out.extend(header.encode(log));
+        out.extend(body);
+        header
+    }
+
+    /// Returns the body of the block; `None` if the block is damaged.
+    pub(super) fn read_body(&self, file: &dyn StorageBackend) -> io::Result<Option<Vec<u8>>> {
+        if self.next_position() > file.len()? || self.plain_len / 255 > self.len {
+            return Ok(None);
+        }
+        let body = Some(read(file, self.position + HEADER_BYTES as u64, self.len)?)
+            .filter(|body| u64::from(crc32c::crc32c(body)) == self.checksum);
+        Ok(body.and_then(|body| lz4_flex::decompress(&body, self.plain_len as usize).ok()))
+    }
+
+    const fn next_position(&self) -> u64 {
+        self.position.saturating_add(self.len).saturating_add(HEADER_BYTES as u64)
+    }
+
+    fn encode(&self, log: u64) -> Vec<u8> {
+        let Self { position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum } = *self;
+        let fields = [position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum]
+            .map(u64::to_le_bytes)
+            .concat();
+        let checksum = crc32c::crc32c_append(crc32c::crc32c(&log.to_le_bytes()), &fields);
+        [&MAGIC[..], &checksum.to_le_bytes(), &fields].concat()
+    }
+
+    fn decode(log: u64, bytes: &[u8]) -> Option<Self> {
+        let fields: [[u8; 8]; 8] = bytes.strip_prefix(MAGIC)?.get(4..)?.as_chunks().0.try_into().ok()?;
+        let [position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum] =
+            fields.map(u64::from_le_bytes);
+        Some(Self { position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum })
+            .filter(|header| header.encode(log) == bytes)
+    }
+}
+
+/// Returns the index of a file, to be written at `position`.
+pub(super) fn index(log: u64, position: u64, blocks: &[Header]) -> Vec<u8> {
+    let last = Header { position, len: (blocks.len() * HEADER_BYTES) as u64, ..Header::default() };
+    blocks.iter().chain([&last]).flat_map(|header| header.encode(log)).collect()
+}
+
+/// Returns the blocks in the index; `None` without a sound index.
+pub(super) fn read_index(log: u64, file: &dyn StorageBackend) -> io::Result<Option<Vec<Header>>> {
+    let len = file.len()?;
+    let Some(at) = len.checked_sub(HEADER_BYTES as u64) else { return Ok(None) };
+    let last = Header::decode(log, &read(file, at, HEADER_BYTES as u64)?);
+    let Some(last) = last.filter(|last| last.end == 0 && last.next_position() == len) else { return Ok(None) };
+    Ok(read(file, last.position, last.len)?.chunks(HEADER_BYTES).map(|bytes| Header::decode(log, bytes)).collect())
+}
+
+/// Finds the blocks of a file without an index. Also returns true if the file has nothing else.
+pub(super) fn scan(log: u64, file: &dyn StorageBackend) -> io::Result<(Vec<Header>, bool)> {
+    const SEARCH_BYTES: u64 = 64 << 10;
+    let (len, mut at, mut blocks, mut is_clean) = (file.len()?, 0, Vec::new(), true);
+    while at + HEADER_BYTES as u64 <= len {
+        let bytes = read(file, at, if is_clean { HEADER_BYTES as u64 } else { SEARCH_BYTES.min(len - at) })?;
+        let header_at = |(at, bytes)| {
+            Header::decode(log, bytes).filter(|header| header.position == at && header.first < header.end)
+        };
+        let Some(header) = (at..).zip(bytes.windows(HEADER_BYTES)).find_map(header_at) else {
+            (at, is_clean) = (at + (bytes.len() - HEADER_BYTES + 1) as u64, false);
+            continue;
+        };
+        at = header.next_position();
+        if at.saturating_add(UNSYNCED_BYTES_MAX) < len || header.read_body(file)?.is_some() {
+            blocks.push(header);
+        } else {
+            is_clean = false;
+        }
+    }
+    Ok((blocks, is_clean && at == len))
+}
+
+fn read(file: &dyn StorageBackend, position: u64, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    file.read(position, &mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,257 @@
+//! History of a log: committed records in compressed files beside the store, named `log-ID-NUMBER.log`.
+//!
+//! Files only grow, and are deleted whole. The history may have holes, which later files fill. A block that is found
+//! damaged becomes a hole. All functions block.
+
+mod borrowed;
+mod file;
+mod memory;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
+
+use self::file::{Header, UNSYNCED_BYTES_MAX};
+pub use self::{borrowed::BorrowedDisk, memory::MemoryDisk};
+use crate::{Disk, Intervals};
+
+/// Consecutive records, which are compressed and read together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Block {
+    /// Offsets of the records; not empty.
+    pub offsets: Range<u64>,
+    /// Time of the first record, in milliseconds since 1970.
+    pub first_unix_ms: u64,
+    /// Time of the last record.
+    pub last_unix_ms: u64,
+    /// Records in the encoding of the owner.
+    pub body: Vec<u8>,
+}
+
+/// Files of one log.
+#[derive(Debug)]
+pub struct History {
+    disk: Arc<dyn Disk>,
+    log: u64,
+    files: BTreeMap<u64, HistoryFile>,
+    next_number: u64,
+    damaged: u64,
+}
+
+#[derive(Debug, Default)]
+struct HistoryFile {
+    len: u64,
+    blocks: Vec<Header>,
+    /// Offset behind the last block that the file has had; 0 if no block could be read.
+    end: u64,
+    /// True if blocks may be appended.
+    is_open: bool,
+}
+
+/// Returns the log and the number of a file of a history.
+#[must_use]
+pub fn read_name(name: &str) -> Option<(u64, u64)> {
+    let (log, number) = name.strip_prefix("log-")?.strip_suffix(".log")?.split_once('-')?;
+    Some((u64::from_str_radix(log, 16).ok()?, number.parse().ok()?))
+}
+
+impl History {
+    /// Opens the files of a log among `names`. Reads their indexes, and the end of files without one. Files that cannot
+    /// be read are logged and left alone.
+    #[must_use]
+    pub fn open(disk: Arc<dyn Disk>, log: u64, names: &[String]) -> Self {
+        let mut history = Self { disk, log, files: BTreeMap::new(), next_number: 1, damaged: 0 };
+        for (_, number) in names.iter().filter_map(|name| read_name(name)).filter(|(of, _)| *of == log) {
+            let file = history.open_file(number).unwrap_or_else(|error| {
+                tracing::error!(
+                    "Cannot read {}, so that its records are missing: {error}. Check the disk",
+                    history.name(number)
+                );
+                history.damaged += 1;
+                HistoryFile::default()
+            });
+            history.files.insert(number, file);
+            history.next_number = history.next_number.max(number.saturating_add(1));
+        }
+        history
+    }
+
+    /// Writes blocks in ascending order, and makes them durable. A file is complete at `file_bytes` bytes.
+    ///
+    /// # Errors
+    /// Fails if the disk does. [`held`](Self::held) then tells which blocks are durable.
+    pub fn append(&mut self, mut blocks: &[Block], file_bytes: u64) -> io::Result<()> {
+        while let Some(mut end) = blocks.first().map(|block| block.offsets.start) {
+            let open = self.files.iter().find(|(_, file)| file.is_open && file.end == end);
+            let (number, len) = open.map_or((self.next_number, 0), |(number, file)| (*number, file.len));
+            let (mut bytes, mut headers) = (Vec::new(), Vec::new());
+            while let [block, rest @ ..] = blocks
+                && block.offsets.start == end
+                && (bytes.is_empty()
+                    || len + (bytes.len() as u64) < file_bytes
+                        && ((bytes.len() + block.body.len()) as u64) < UNSYNCED_BYTES_MAX * 9 / 10)
+            {
+                headers.push(Header::write_block(self.log, len, block, &mut bytes));
+                (blocks, end) = (rest, block.offsets.end);
+            }
+            self.next_number = self.next_number.max(number.saturating_add(1));
+            let file = self.extend(number, &bytes)?;
+            file.blocks.extend(headers);
+            (file.end, file.is_open) = (end, true);
+            if file.len >= file_bytes || self.locate(end).is_some() {
+                self.close(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the body of the block with an offset; `None` in a hole.
+    ///
+    /// # Errors
+    /// Fails if a file does not open, for example for lack of file descriptors. The call may be repeated.
+    pub fn read(&mut self, offset: u64) -> io::Result<Option<Vec<u8>>> {
+        while let Some((number, header)) = self.locate(offset) {
+            let name = self.name(number);
+            match self.open_to_read(&name).map(|file| header.read_body(&*file)) {
+                Ok(Ok(Some(body))) => return Ok(Some(body)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            tracing::error!("The records {} to {} in {name} are damaged. Check the disk", header.first, header.end - 1);
+            self.damaged += 1;
+            self.files.entry(number).or_default().blocks.retain(|block| *block != header);
+        }
+        Ok(None)
+    }
+
+    /// Deletes the files whose records are all below `offset`. `u64::MAX` also deletes files that cannot be read.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be deleted.
+    pub fn trim(&mut self, offset: u64) -> io::Result<()> {
+        let old = self.files.iter().filter(|(_, file)| (1..=offset).contains(&file.end) || offset == u64::MAX);
+        for number in old.map(|(number, _)| *number).collect::<Vec<_>>() {
+            match self.disk.remove(&self.name(number)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => self.files.remove(&number),
+            };
+        }
+        // A file that kept growing could never be deleted.
+        let cut = self
+            .files
+            .iter()
+            .find(|(_, file)| file.is_open && file.blocks.first().is_some_and(|block| block.first < offset));
+        cut.map(|(number, _)| *number).map_or(Ok(()), |number| self.close(number))
+    }
+
+    /// Returns the offsets of all records.
+    #[must_use]
+    pub fn held(&self) -> Intervals {
+        let mut held = Intervals::default();
+        for run in self.files.values().flat_map(|file| file.blocks.chunk_by(|a, b| a.end == b.first)) {
+            if let Some((first, last)) = run.first().zip(run.last()) {
+                held.insert(first.first, last.end.saturating_sub(1));
+            }
+        }
+        held
+    }
+
+    /// Returns the first offset of the first block with a record of this time or a later one.
+    #[must_use]
+    pub fn seek(&self, unix_ms: u64) -> Option<u64> {
+        let blocks = self
+            .files
+            .values()
+            .filter_map(|file| file.blocks.get(file.blocks.partition_point(|block| block.last_unix_ms < unix_ms)));
+        blocks.map(|block| block.first).min()
+    }
+
+    /// Returns the offset at which [`trim`](Self::trim) leaves at most `bytes` bytes.
+    #[must_use]
+    pub fn offset_to_keep(&self, bytes: u64) -> u64 {
+        let mut files: Vec<_> = self.files.values().map(|file| (file.end, file.len)).collect();
+        files.sort_unstable();
+        let mut kept = 0;
+        let first_to_go = files.iter().rfind(|(_, len)| {
+            kept += len;
+            kept > bytes
+        });
+        first_to_go.map_or(0, |(end, _)| *end)
+    }
+
+    /// Returns the offset at which [`trim`](Self::trim) deletes the oldest file.
+    #[must_use]
+    pub fn oldest_end(&self) -> Option<u64> {
+        self.files.values().map(|file| file.end).filter(|end| *end > 0).min()
+    }
+
+    /// Returns the length of all files in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.files.values().map(|file| file.len).sum()
+    }
+
+    /// Returns the number of damaged blocks and files that were found.
+    #[must_use]
+    pub const fn damaged(&self) -> u64 {
+        self.damaged
+    }
+
+    fn name(&self, number: u64) -> String {
+        format!("log-{:016x}-{number:08}.log", self.log)
+    }
+
+    /// Prefers later files, which may repair earlier ones.
+    fn locate(&self, offset: u64) -> Option<(u64, Header)> {
+        self.files.iter().rev().find_map(|(number, file)| {
+            let block = file.blocks.get(file.blocks.partition_point(|block| block.end <= offset))?;
+            (block.first <= offset).then_some((*number, *block))
+        })
+    }
+
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn redb::StorageBackend>> {
+        self.disk.open(name, false).or_else(|error| self.disk.open_to_read(name).map_err(|_| error))
+    }
+
+    fn open_file(&self, number: u64) -> io::Result<HistoryFile> {
+        let file = self.open_to_read(&self.name(number))?;
+        let (blocks, is_open) = match file::read_index(self.log, &*file)? {
+            Some(blocks) => (blocks, false),
+            None => {
+                // A process that was killed may have left blocks that are not durable yet.
+                let is_synced = file.sync_data().and_then(|()| self.disk.sync()).is_ok();
+                file::scan(self.log, &*file).map(|(blocks, is_clean)| (blocks, is_clean && is_synced))?
+            }
+        };
+        Ok(HistoryFile { len: file.len()?, end: blocks.last().map_or(0, |block| block.end), blocks, is_open })
+    }
+
+    fn close(&mut self, number: u64) -> io::Result<()> {
+        let file = self.files.entry(number).or_default();
+        let index = file::index(self.log, file.len, &file.blocks);
+        self.extend(number, &index).map(drop)
+    }
+
+    /// Appends durable bytes to a file, which is not open afterwards.
+    fn extend(&mut self, number: u64, bytes: &[u8]) -> io::Result<&mut HistoryFile> {
+        let (name, known) = (self.name(number), self.files.entry(number).or_default());
+        let (at, disk) = (known.len, &self.disk);
+        known.is_open = false;
+        let written = disk.open(&name, at == 0).and_then(|file| {
+            let written = file
+                .set_len(at + bytes.len() as u64)
+                .and_then(|()| file.write(at, bytes))
+                .and_then(|()| file.sync_data());
+            written.inspect_err(|_| drop(file.set_len(at)))?;
+            if at == 0 { disk.sync() } else { Ok(()) }
+        });
+        if written.is_err() && at == 0 {
+            self.files.remove(&number);
+            let _it_has_no_blocks = disk.remove(&name);
+        }
+        written?;
+        let known = self.files.entry(number).or_default();
+        known.len += bytes.len() as u64;
+        Ok(known)
+    }
+}

@@ -1,0 +1,276 @@
+//! Logs in a cluster, one failure at a time.
+
+use std::{collections::BTreeSet, process::Command};
+
+use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
+
+use super::{await_chain, damage, header, log, numbered, produce, records};
+use crate::fixture::{
+    Cluster, DATA, Sites, await_ready, cluster_args, eventually, expect_numbers, json, publish_numbers, resume,
+    status_of, worker,
+};
+
+/// Creates the log `l`, and returns its chain.
+fn create(nodes: &[Broker], options: &str) -> Vec<usize> {
+    log(&nodes[0], format!("create l --bind t {options}").trim());
+    await_voters(&nodes[0], (nodes.len() - 1) | 1);
+    await_chain(&nodes[0], if options.contains("--copies 1") { 1 } else { 2 })
+}
+
+pub(super) fn await_voters(node: &Broker, count: usize) {
+    eventually("all nodes know the voters", || {
+        let status = json(node, &["cluster", "status"]);
+        status["are_voters_known"] == true
+            && status["voters"]
+                .as_array()
+                .is_some_and(|all| all.len() == count && all.iter().all(|one| one["is_up"] == true))
+    });
+}
+
+fn lone(at: usize, more: &[&str]) -> Broker {
+    let own = cluster_args(&format!("node{at}"), free_port());
+    Broker::with_args(&[&own.iter().map(String::as_str).collect::<Vec<_>>(), DATA, more].concat())
+}
+
+fn invite(node: &Broker) -> String {
+    json(node, &["cluster", "create"])["join"].as_str().expect("an invitation").to_owned()
+}
+
+#[test]
+fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
+    let mut nodes = Cluster::start_with(3, DATA).nodes;
+    log(&nodes[1], "create l --copies 3");
+    assert_eq!(produce(&nodes[2], 0), 0);
+    nodes.iter_mut().for_each(Broker::kill9);
+    nodes.iter_mut().for_each(Broker::start_again);
+    await_chain(&nodes[0], 3);
+    nodes.iter().for_each(|node| expect_numbers(&mut worker(node, "$log/l/from/0"), 0..1));
+}
+
+#[test]
+fn history_producers_and_positions_outlive_both_first_replicas() {
+    let mut nodes = Cluster::start_with(3, DATA).nodes;
+    let chain = create(&nodes, "--max-bytes 1M");
+    let (head, tail, spare) = (chain[0], chain[1], 3 - chain[0] - chain[1]);
+    let mut reader = resume(&nodes[head], "reader");
+    reader.subscribe("$log/l", 1);
+    publish_numbers(&nodes[spare], "t", 0..5_000);
+    expect_numbers(&mut reader, 0..5_000);
+    reader.disconnect();
+    let mut reader = resume(&nodes[spare], "reader");
+    assert_eq!(produce(&nodes[head], 5_000), 0);
+
+    nodes[head].kill9();
+    assert_eq!([5_000, 5_001].map(|number| produce(&nodes[spare], number)), [0; 2]);
+    assert_eq!(await_chain(&nodes[spare], 2), [tail, spare]);
+    std::fs::remove_dir_all(nodes[head].dir().join("data")).expect("a data directory");
+    nodes[head].start_again();
+    await_voters(&nodes[spare], 3);
+    nodes[tail].kill9();
+    assert_eq!([5_001, 5_002].map(|number| produce(&nodes[head], number)), [0; 2]);
+    expect_numbers(&mut reader, 5_000..5_003);
+    assert_eq!(records(&nodes[head]), numbered(0..5_003));
+}
+
+#[test]
+fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
+    let mut sites = Sites::start(2);
+    create(&sites.nodes, "");
+    log(&sites.nodes[1], "create strict --bind s --when-blocked reject");
+    publish_numbers(&sites.nodes[1], "t", 0..10);
+
+    sites.split(&[0, 1]);
+    publish_numbers(&sites.nodes[0], "t", 10..20);
+    publish_numbers(&sites.nodes[1], "t", 20..1_000);
+    assert_eq!(["s", "$log/l"].map(|topic| Client::v5(sites.nodes[1].addr(), "").publish(topic, "x", 1)), [0x97; 2]);
+    assert_eq!(records(&sites.nodes[1]), numbered(0..10));
+    against(&sites.nodes[1], "log ls").printed(0, &["out of reach", "in the outbox", "node0 (down)"]);
+    sites.nodes[1].kill9();
+    sites.nodes[1].start_again();
+    publish_numbers(&sites.nodes[1], "t", 1_000..1_500);
+    assert_eq!(records(&sites.nodes[1]), numbered(0..10), "a restart takes no record from readers");
+    sites.heal();
+    publish_numbers(&sites.nodes[1], "t", 1_500..2_000);
+    expect_numbers(&mut worker(&sites.nodes[1], "$log/l/from/0"), 0..2_000);
+    assert_eq!(records(&sites.nodes[0]), numbered(0..2_000));
+}
+
+#[test]
+fn a_promoted_node_goes_on_and_the_old_voter_follows() {
+    let mut nodes = Cluster::start_with(2, DATA).nodes;
+    create(&nodes, "");
+    publish_numbers(&nodes[0], "t", 0..10);
+    against(&nodes[1], "cluster promote --accept-loss").failed(1, &["enough voters answer"]);
+    nodes[0].kill9();
+    publish_numbers(&nodes[1], "t", 10..20);
+    json(&nodes[1], &["cluster", "promote", "--accept-loss"]);
+    expect_numbers(&mut worker(&nodes[1], "$share/g/$log/l"), 0..20);
+    nodes[0].start_again();
+    await_chain(&nodes[1], 2);
+    assert!(records(&nodes[0]).into_iter().map(|(_, text)| text).eq((0..20).map(|number| number.to_string())));
+    assert!(log(&nodes[0], "info l")["next_offset"].as_u64() >= Some(1_000_000_000_000));
+    assert_eq!(log(&nodes[0], "info l")["messages"], 20);
+}
+
+#[test]
+fn a_log_without_replicas_waits_for_the_operator() {
+    let mut nodes = Cluster::start_with(3, DATA).nodes;
+    let head = create(&nodes, "--copies 1")[0];
+    let other = (head + 1) % 3;
+    publish_numbers(&nodes[other], "t", 0..10);
+    nodes[head].kill9();
+    assert_eq!(produce(&nodes[other], 10), 0x97);
+    log(&nodes[other], "force-close l --accept-loss");
+    assert_eq!(produce(&nodes[other], 10), 0);
+    assert!(header(&worker(&nodes[other], "$log/l/from/0").recv(), "primer-skipped").is_some());
+    nodes[head].start_again();
+    eventually("the old records are back", || records(&nodes[other]).len() == 11);
+}
+
+#[test]
+fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
+    let (mut first, second) = (lone(0, &[]), lone(1, &[]));
+    for (node, name) in [(&first, "l"), (&second, "l"), (&second, "own")] {
+        log(node, &format!("create {name}"));
+        publish_numbers(node, &format!("$log/{name}"), 0..100);
+    }
+    let invitation = invite(&first);
+    json(&second, &["cluster", "join", &invitation]);
+    let witness = lone(2, &["--witness", "--join", &invitation]);
+    await_voters(&first, 3);
+    assert_eq!(await_chain(&first, 2), [0, 1]);
+    eventually("no log is lost", || log(&first, "ls")["logs"][2]["name"] == "own");
+    expect_numbers(&mut worker(&first, "$log/own/from/0"), 0..100);
+    publish_numbers(&first, "$queue/jobs", 0..10);
+    first.kill9();
+    publish_numbers(&second, "$log/l", 100..200);
+    assert_eq!((records(&second), await_chain(&second, 1)), (numbered(0..200), vec![1]));
+    assert_eq!(json(&witness, &["queue", "stats"])["messages"], 0);
+    assert_eq!(produce(&witness, 0), 0x97);
+}
+
+#[test]
+fn the_only_voter_hands_over_before_it_leaves() {
+    let nodes = Cluster::start_with(2, DATA).nodes;
+    create(&nodes, "");
+    publish_numbers(&nodes[0], "t", 0..100);
+    await_ready(&nodes[0]);
+    json(&nodes[0], &["cluster", "leave"]);
+    publish_numbers(&nodes[1], "$log/l", 100..200);
+    assert_eq!(records(&nodes[1]), numbered(0..200));
+    // Devices that stay with the broker once published into nothing.
+    publish_numbers(&nodes[0], "t", 0..1);
+    expect_numbers(&mut worker(&nodes[0], "$log/l/from/0"), 0..1);
+    assert_eq!(records(&nodes[0]), numbered(0..1));
+}
+
+#[test]
+fn a_damaged_block_and_an_old_disk_are_repaired() {
+    let mut nodes = Cluster::start_with(2, DATA).nodes;
+    create(&nodes, "--max-bytes 256k");
+    publish_numbers(&nodes[0], "t", 0..10_000);
+    damage(&mut nodes[1]);
+    await_chain(&nodes[0], 2);
+    assert_eq!(records(&nodes[1]), numbered(0..10_000));
+    for (script, number) in [("cp -a data old", 10_000), ("rm -r data && mv old data", 10_001)] {
+        nodes[1].kill9();
+        assert!(
+            Command::new("sh").args(["-c", script]).current_dir(nodes[1].dir()).status().expect("a shell").success()
+        );
+        nodes[1].start_again();
+        eventually("the node appends", || produce(&nodes[1], number) == 0);
+    }
+    let _line = nodes[1].wait_for_line("counts as a new disk");
+    await_chain(&nodes[0], 2);
+    expect_numbers(&mut worker(&nodes[1], "$log/l/from/0"), 0..10_002);
+    await_chain(&nodes[0], 2);
+    nodes[0].kill9();
+    eventually("the node is alone", || status_of(&nodes[1], 0)["state"] != "connected");
+    assert_eq!(records(&nodes[1]), numbered(0..10_002));
+}
+
+#[test]
+fn groups_have_consumers_anywhere_and_outlive_the_head() {
+    let mut nodes = Cluster::start_with(3, DATA).nodes;
+    let head = create(&nodes, "")[0];
+    let [left, right] = [1, 2].map(|step| (head + step) % 3);
+    log(&nodes[left], "reset l keyed --to earliest --by-key");
+    log(&nodes[left], "reset l once --to earliest --at-most-once");
+    let join = |at: usize, group: &str, window| {
+        let mut client =
+            Client::v5_with(nodes[at].addr(), "", |connect| connect.props(&[prop::receive_maximum(window)]));
+        client.manual_ack();
+        client.subscribe(&format!("$share/{group}/$log/l"), 1);
+        client
+    };
+    let (mut keyed, mut once) = ([left, right].map(|at| join(at, "keyed", 1)), join(left, "once", 10));
+    for text in ["a1", "a2", "b1"] {
+        Client::v5(nodes[head].addr(), "").publish_with("t", text, 1, &[prop::user_property("primer-key", &text[..1])]);
+    }
+    let held = keyed.each_mut().map(Client::recv);
+    assert_eq!(held.iter().map(|one| one.text()).collect::<BTreeSet<_>>(), ["a1", "b1"].map(str::to_owned).into());
+    once.recv_publishes(3);
+    let group = &log(&nodes[right], "groups l")["groups"][0];
+    assert_eq!((&group["lag"], &group["consumers"]), (&3.into(), &2.into()));
+
+    nodes[head].kill9();
+    keyed.into_iter().for_each(Client::abort);
+    let again = worker(&nodes[right], "$share/keyed/$log/l").recv_publishes(3);
+    let of_a: Vec<_> = again.iter().filter(|one| one.text() != "b1").collect();
+    assert_eq!((&*of_a[0].text(), &*of_a[1].text()), ("a1", "a2"));
+    assert!(header(of_a[0], "primer-attempt") > Some(1));
+    once.expect_no_publish(SILENCE);
+    publish_numbers(&nodes[right], "t", 3..4);
+    expect_numbers(&mut once, 3..4);
+}
+
+/// The outbox once lost both: the record as a retry of a lower number, and the delayed message as refused.
+#[test]
+fn acknowledged_publishes_wait_for_a_log_while_their_producer_goes_on_elsewhere() {
+    let sites = Sites::start(2);
+    create(&sites.nodes, "");
+    sites.split(&[0, 1]);
+    let mut client = Client::v5(sites.nodes[1].addr(), "");
+    assert_eq!(
+        client.publish_with(
+            "t",
+            "1",
+            1,
+            &[prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", "1")]
+        ),
+        0
+    );
+    assert_eq!(client.publish("$delayed/1/$log/l", "3", 1), 0);
+    crate::fixture::await_messages(&sites.nodes[1], "$outbox/l", 2);
+    assert_eq!(produce(&sites.nodes[0], 2), 0);
+    sites.heal();
+    let all = worker(&sites.nodes[0], "$log/l/from/0").recv_publishes(3);
+    assert_eq!(all.iter().map(|one| one.text()).collect::<Vec<_>>(), ["2", "1", "3"]);
+}
+
+/// The smaller store once tried to write such a record for ever, and all logs of its node stood still.
+#[test]
+fn a_record_has_to_fit_the_smallest_store() {
+    let small = lone(0, &["--disk-limit", "36M"]);
+    let large = lone(1, &["--join", &invite(&small)]);
+    let nodes = [small, large];
+    create(&nodes, "");
+    assert_eq!(Client::v5(nodes[1].addr(), "").publish("t", vec![0; 900_000], 1), 0x99);
+    assert_eq!(produce(&nodes[1], 0), 0);
+}
+
+/// Such a node once left, and deleted its outbox.
+#[test]
+fn a_node_with_an_outbox_is_not_ready_to_go() {
+    let mut nodes = Cluster::start_with(4, DATA).nodes;
+    let head = create(&nodes, "--copies 1")[0];
+    let voters = json(&nodes[0], &["cluster", "status"])["voters"].to_string();
+    let other = (0..4).filter(|at| *at != head).min_by_key(|at| voters.contains(&format!("node{at}"))).expect("a node");
+    nodes[head].kill9();
+    await_ready(&nodes[other]);
+    publish_numbers(&nodes[other], "t", 0..100);
+    against(&nodes[other], "cluster ready").failed(1, &["records of logs"]);
+    nodes[head].start_again();
+    json(&nodes[other], &["cluster", "leave"]);
+    assert_eq!(records(&nodes[head]), numbered(0..100));
+}

@@ -1,0 +1,130 @@
+//! Kills, pauses, cuts and removals at random, while clients append at all nodes. `PRIMER_SEED` chooses the faults, and
+//! `PRIMER_FAULTS` their number.
+
+use std::{
+    net::SocketAddr,
+    panic::catch_unwind,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_harness::{Client, wire::prop};
+
+use super::{await_chain, chains::await_voters, header, log, records};
+use crate::fixture::{Sites, eventually, json, status_of};
+
+/// Ends the clients, also when the test fails.
+struct Running<'r>(&'r AtomicBool);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// Appends `PRODUCER:NUMBER`, and repeats each number until it is acknowledged.
+fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_over: &AtomicBool) {
+    while !is_over.load(Relaxed) {
+        let _the_node_has_died = catch_unwind(|| {
+            let mut client = Client::v5(address, "");
+            while !is_over.load(Relaxed) {
+                let number = acknowledged.load(Relaxed);
+                let headers = [
+                    prop::user_property("primer-producer", &producer.to_string()),
+                    prop::user_property("primer-seq", &number.to_string()),
+                ];
+                acknowledged.fetch_add(
+                    (client.publish_with("$log/l", format!("{producer}:{number}"), 1, &headers) == 0).into(),
+                    Relaxed,
+                );
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Follows the log at one node, and returns all that was read.
+fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
+    let mut seen = Vec::new();
+    while !is_over.load(Relaxed) {
+        let _the_node_has_died = catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let mut client = Client::v5(address, "");
+            assert_eq!(client.subscribe(&format!("$log/l/from/{}", seen.len()), 1), 1);
+            while let Some(one) = client.recv_publish(Duration::from_secs(2)).filter(|_| !is_over.load(Relaxed)) {
+                seen.push((header(&one, "primer-offset").unwrap_or(u64::MAX), one.text()));
+            }
+        }));
+        thread::sleep(Duration::from_millis(200));
+    }
+    seen
+}
+
+/// Causes a fault and ends it. Prints the time until another node appends again.
+fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64]) {
+    let (other, began) = ((victim + 1) % 3, Instant::now());
+    let await_appends = || {
+        thread::sleep(Duration::from_millis(100));
+        let before = acknowledged[other].load(Relaxed);
+        eventually("appends go on", || acknowledged[other].load(Relaxed) > before + 1);
+        println!("{kind} of node{victim}: next append after {} ms", began.elapsed().as_millis());
+    };
+    thread::scope(|scope| {
+        scope.spawn(await_appends);
+        match kind {
+            "pause" => sites.nodes[victim].pause(),
+            "cut" => sites.split(&[0, 1, 2].map(|at| u8::from(at == victim))),
+            _ => sites.nodes[victim].kill9(),
+        }
+    });
+    if kind == "removal" {
+        eventually("the node is lost", || status_of(&sites.nodes[other], victim)["state"] == "lost");
+        json(&sites.nodes[other], &["cluster", "forget", &format!("node{victim}")]);
+        std::fs::remove_dir_all(sites.nodes[victim].dir().join("data")).expect("a data directory");
+    }
+    match kind {
+        "pause" => sites.nodes[victim].resume(),
+        "cut" => {}
+        _ => sites.nodes[victim].start_again(),
+    }
+    sites.heal();
+    thread::sleep(Duration::from_secs(1));
+}
+
+#[test]
+fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
+    let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
+    let (mut sites, mut random) = (Sites::start(3), setting("PRIMER_SEED", 1_usize));
+    let (acknowledged, is_over) = (&[const { AtomicU64::new(0) }; 3], &AtomicBool::new(false));
+    log(&sites.nodes[0], "create l");
+    let seen = thread::scope(|scope| {
+        let running = Running(is_over);
+        let readers = [0, 1, 2].map(|at| {
+            let address = sites.nodes[at].addr();
+            scope.spawn(move || append(address, at, &acknowledged[at], is_over));
+            scope.spawn(move || follow(address, is_over))
+        });
+        for kind in
+            ["kill", "pause", "cut", "removal"].into_iter().cycle().skip(random % 4).take(setting("PRIMER_FAULTS", 6))
+        {
+            sites.nodes.iter().for_each(|node| await_voters(node, 3));
+            random = random.wrapping_mul(1_103_515_245).wrapping_add(12_345);
+            let victim = await_chain(&sites.nodes[0], 2)[random >> 16 & 1];
+            fault(&mut sites, kind, victim, acknowledged);
+        }
+        drop(running);
+        readers.map(|reader| reader.join().expect("a reader"))
+    });
+    await_chain(&sites.nodes[0], 2);
+    log(&sites.nodes[0], "append l end");
+    let all = records(&sites.nodes[0]);
+    for (at, node) in sites.nodes.iter().enumerate() {
+        let numbers: Vec<u64> =
+            all.iter().filter_map(|(_, text)| text.strip_prefix(&format!("{at}:"))?.parse().ok()).collect();
+        assert!(numbers.iter().copied().eq(0..numbers.len() as u64), "doubled or out of order");
+        assert!(numbers.len() as u64 >= acknowledged[at].load(Relaxed), "lost");
+        assert!(records(node) == all && all.starts_with(&seen[at]) && !seen[at].is_empty(), "node{at} differs");
+    }
+    println!("{acknowledged:?} acknowledged, {} records", all.len());
+}

@@ -1,0 +1,79 @@
+//! Logs, at one node and at several.
+
+mod chains;
+mod faults;
+mod operating;
+mod reading;
+
+use std::ops::Range;
+
+use primer_harness::{Broker, Client, Publish, ran::against, wire::prop};
+use serde_json::Value;
+
+use crate::fixture::eventually;
+
+/// Runs `primer log`, and returns its JSON.
+#[track_caller]
+fn log(node: &Broker, words: &str) -> Value {
+    against(node, &format!("log {words} --json")).json()
+}
+
+/// Returns offset and payload of all records of the log `l`.
+#[track_caller]
+fn records(node: &Broker) -> Vec<(u64, String)> {
+    let row =
+        |one: Value| (one["offset"].as_u64().expect("an offset"), one["text"].as_str().expect("a text").to_owned());
+    let ran = against(node, "log read l --json");
+    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
+    ran.stdout.lines().map(|line| row(serde_json::from_str(line).expect("JSON"))).collect()
+}
+
+fn numbered(offsets: Range<u64>) -> Vec<(u64, String)> {
+    offsets.map(|offset| (offset, offset.to_string())).collect()
+}
+
+fn header(message: &Publish, name: &str) -> Option<u64> {
+    prop::user_properties(&message.props).iter().find(|one| one.0 == name)?.1.parse().ok()
+}
+
+/// Appends a number as a producer. Returns the reason code.
+fn produce(node: &Broker, number: u64) -> u8 {
+    let headers = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", &number.to_string())];
+    Client::v5(node.addr(), "").publish_with("$log/l", number.to_string(), 1, &headers)
+}
+
+/// Waits until the log `l` has `copies` complete replicas. Returns their nodes, the head first.
+#[track_caller]
+fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
+    let mut chain = None;
+    eventually("the chain is whole", || {
+        let node_of =
+            |one: &Value| one["node"].as_str().filter(|_| one["missing"] == 0)?.strip_prefix("node")?.parse().ok();
+        let logs = log(node, "ls");
+        chain = logs["logs"][0]["replicas"]
+            .as_array()
+            .filter(|all| all.len() == copies)
+            .and_then(|all| all.iter().map(node_of).collect());
+        chain.is_some()
+    });
+    chain.unwrap_or_default()
+}
+
+/// Returns the files of all logs, sorted.
+fn files(node: &Broker) -> Vec<std::path::PathBuf> {
+    let all = std::fs::read_dir(node.dir().join("data")).expect("a data directory").flatten().map(|entry| entry.path());
+    let mut files: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
+    files.sort();
+    files
+}
+
+/// Stops a node, flips a bit in the first block of its log, and starts the node.
+fn damage(node: &mut Broker) {
+    eventually("a file is complete", || files(node).len() > 1);
+    node.kill9();
+    let path = files(node).remove(0);
+    let mut bytes = std::fs::read(&path).expect("a file");
+    bytes[80] ^= 1;
+    std::fs::write(path, bytes).expect("written");
+    node.start_again();
+}

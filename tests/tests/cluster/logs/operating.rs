@@ -1,0 +1,132 @@
+//! Commands, retention, damage and dumps at a lone broker.
+
+use primer_harness::{
+    Broker, Client, ScratchDir,
+    http::Http,
+    ran::{against, run},
+};
+
+use super::{damage, files, header, log, numbered, produce, records};
+use crate::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
+
+#[test]
+fn commands_say_what_they_did_and_what_is_wrong() {
+    let broker = Broker::start();
+    against(&broker, "log create l --max-age 1h").printed(0, &["l, open", "next 0"]);
+    assert_eq!(run(&["log", "append", "l", "-p", &broker.port().to_string()], b"a\nb\nc").text(), "0\n1\n2\n");
+    assert_eq!(against(&broker, "log read l --from 1 --to 2 --raw").text(), "b\n");
+    assert_eq!(against(&broker, "log follow l --from 1h -n 2 --raw").text(), "a\nb\n");
+    against(&broker, "log reset l g --to 1").printed(0, &["at least once"]);
+    let http = Http::as_role(&broker, "operator");
+    http.await_words("/metrics", &[r#"primer_log_lag{log="l"} 2"#, r#"primer_log_messages{log="l"} 3"#]);
+    http.await_words("/api/v5/logs/l/records?last=true&limit=1", &[r#""payload":"Yw==""#]);
+    for (words, error) in [
+        ("create l", "another definition"),
+        ("create a/from", "reserved"),
+        ("update l --copies 9", "1 to 5 copies"),
+        ("trim l --before 20261201", "ends at the offset 3"),
+        ("reset l g --to 4", "ends at the offset 3"),
+        ("read none", "there is no log"),
+        ("read l --from then", "an age such as"),
+        ("rm l --group none", "there is no group"),
+        ("force-close l --accept-loss", "nothing is lost"),
+    ] {
+        against(&broker, &format!("log {words}")).failed(1, &[error]);
+    }
+    against(&broker, "log append l --producer p --seq 1 d").printed(0, &["3"]);
+    assert_eq!(against(&broker, "log append l --producer p --seq 1 d e").text(), "duplicate\n4\n");
+    against(&broker, "log info").printed(0, &["the log level is info"]);
+    let scratch = ScratchDir::new("logs");
+    scratch.write("p.toml", "[logs.l]\nage = 1\ncopies = 0");
+    run(&["serve", "-c", &scratch.arg("p.toml")], b"").said(1, &["p.toml:2", "no such key", "p.toml:3", "1 to 5"]);
+}
+
+#[test]
+fn retention_removes_the_oldest_records_and_their_files() {
+    let mut broker = Broker::with_args(DATA);
+    log(&broker, "create l --max-bytes 32k");
+    publish_numbers(&broker, "$log/l", 0..20_000);
+    let size = |broker: &Broker| files(broker).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum::<u64>();
+    eventually("the files are at their limit", || (24 << 10..=32 << 10).contains(&size(&broker)));
+    log(&broker, "update l --max-messages 100");
+    eventually("a hundred are left", || log(&broker, "info l")["messages"] == 100);
+    assert_eq!(records(&broker), numbered(19_900..20_000));
+    log(&broker, "update l --max-age 1s");
+    eventually("all are too old", || files(&broker).is_empty());
+    broker.restart();
+    assert_eq!(log(&broker, "append l x")["offsets"][0], 20_000);
+}
+
+#[test]
+fn logs_give_way_at_the_disk_limit() {
+    let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
+    log(&broker, "create l");
+    let (mut client, mut noise) = (Client::v5(broker.addr(), ""), 1_u64);
+    let mut word = || {
+        noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        noise.to_le_bytes()
+    };
+    let payload: Vec<u8> = (0..25_000).flat_map(|_| word()).collect();
+    (0..200).for_each(|_| assert_eq!(client.publish("$log/l", &payload, 1), 0));
+    let _line = broker.wait_for_line("loses its oldest records for lack of room");
+    let all =
+        || std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().flat_map(|file| file.metadata());
+    eventually("the limit holds", || all().map(|file| file.len()).sum::<u64>() <= 36 << 20);
+    assert_eq!(worker(&broker, "$log/l/from/190").recv().payload, payload);
+}
+
+#[test]
+fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
+    let mut broker = Broker::with_args(DATA);
+    log(&broker, "create l --max-bytes 256k");
+    publish_numbers(&broker, "$log/l", 0..10_000);
+    damage(&mut broker);
+    let mut reader = worker(&broker, "$log/l/from/earliest");
+    let skipped = header(&reader.recv(), "primer-skipped").expect("a gap");
+    expect_numbers(&mut reader, skipped as u32 + 1..10_000);
+    let _line = broker.wait_for_line("are damaged");
+
+    broker.kill9();
+    run(&["store", "check", "--data", &broker.dir().join("data").display().to_string()], b"")
+        .printed(1, &[&format!("{skipped} records cannot")]);
+    let before = files(&broker);
+    let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
+    all.filter(|path| path.extension().is_some_and(|end| end == "redb"))
+        .for_each(|path| std::fs::write(path, "junk").expect("written"));
+    broker.start_again();
+    let _line = broker.wait_for_line("belong to no known log");
+    log(&broker, "create l");
+    log(&broker, "rm l");
+    assert_eq!(files(&broker), before);
+}
+
+#[test]
+fn a_dump_has_records_groups_producers_and_positions() {
+    let (mut old, mut new) = (Broker::with_args(DATA), Broker::with_args(DATA));
+    for (broker, name) in [(&old, "l"), (&new, "kept")] {
+        log(broker, &format!("create {name} --max-bytes 1M"));
+        publish_numbers(broker, &format!("$log/{name}"), 0..5_000);
+    }
+    subscribe_and_leave(&old, "reader", "$log/l");
+    log(&old, "trim l --before 10");
+    log(&old, "reset l g --to 4998");
+    produce(&old, 5_000);
+    old.kill9();
+    new.kill9();
+    let [from, file, to] =
+        [old.dir().join("data"), old.dir().join("dump"), new.dir().join("data")].map(|path| path.display().to_string());
+    run(&["store", "check", "--data", &from], b"").text();
+    run(&["store", "compact", "--data", &from], b"").text();
+    run(&["dump", "--data", &from, &file], b"").text();
+    run(&["restore", "--merge", "--data", &to, &file], b"").text();
+    let before = files(&new);
+    run(&["restore", "--merge", "--data", &to, &file], b"").failed(1, &["both have a log"]);
+    assert_eq!(files(&new), before);
+    new.start_again();
+    assert_eq!([5_000, 5_001].map(|number| produce(&new, number)), [0; 2]);
+    assert_eq!(records(&new), numbered(10..5_002));
+    expect_numbers(&mut resume(&new, "reader"), 5_000..5_002);
+    expect_numbers(&mut worker(&new, "$share/g/$log/l"), 4_998..5_002);
+    expect_numbers(&mut worker(&new, "$log/kept/from/0"), 0..5_000);
+    assert!(!new.stderr().contains("no known log"));
+}
