@@ -49,6 +49,12 @@ fn push(broker: &Broker, texts: &[&str]) {
     publisher.disconnect();
 }
 
+/// Checks that the queue is empty. A second node hears of an acknowledgement a moment later.
+#[track_caller]
+fn expect_empty(broker: &Broker) {
+    if primer_harness::has_twins() { await_empty(broker) } else { assert_eq!(info(broker)["messages"], 0) }
+}
+
 /// Waits until the queue is empty. The broker notices the end of a connection on another thread, a moment later.
 #[track_caller]
 fn await_empty(broker: &Broker) {
@@ -115,7 +121,7 @@ fn acknowledgements_to_a_deleted_queue_are_let_be() {
         assert_eq!(c.text(), "c");
         client.ack(&c);
         client.ping();
-        assert_eq!(info(&broker)["messages"], 0);
+        expect_empty(&broker);
     }
 }
 
@@ -198,7 +204,7 @@ fn one_at_a_time() {
             client.ack(&message);
         }
         client.ping();
-        assert_eq!(info(&broker)["messages"], 0);
+        expect_empty(&broker);
     }
 }
 
@@ -234,7 +240,7 @@ fn large_messages_wait_for_who_reads() {
         }
     }
     fast.ping();
-    assert_eq!(info(&broker)["messages"], 0);
+    expect_empty(&broker);
 }
 
 #[test]
@@ -302,7 +308,7 @@ fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
         assert_eq!(info(&broker)["messages"], 1, "the other one has it");
         other.ack(&again);
         other.ping();
-        assert_eq!(info(&broker)["messages"], 0);
+        expect_empty(&broker);
         // Both consumers still get new messages.
         push(&broker, &["b", "c"]);
         let got = [slow.recv().text(), other.recv().text()];

@@ -24,10 +24,10 @@ fn rank(method: &str, path: &str) -> usize {
     match method {
         _ if !has("/api/") || has("/login /status /prometheus") => 0,
         "get" if has("/config /users /keys") => 3,
-        "get" if has("_messages }/messages /message/ /scripts /state /history /trace") => 2,
+        "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records") => 2,
         "get" => 1,
         _ if has("/logout") => 1,
-        _ if has("/clients /publish /retainer /pause /resume /move /purge") => 2,
+        _ if has("/clients /publish /retainer /pause /resume /move /purge /trim") => 2,
         _ => 3,
     }
 }

@@ -26,10 +26,16 @@ use crate::{
 
 pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(list_logs), routes!(get_log)]);
-    all.add(Role::Operator, [routes!(read_records), routes!(reset_log_group), routes!(trim_log)]);
+    all.add(Role::Operator, [routes!(read_records), routes!(trim_log)]);
     all.add(
         Role::Administrator,
-        [routes!(create_log), routes!(update_log), routes!(delete_log), routes!(delete_log_group)],
+        [
+            routes!(create_log),
+            routes!(update_log),
+            routes!(delete_log),
+            routes!(reset_log_group),
+            routes!(delete_log_group),
+        ],
     );
 }
 
@@ -104,8 +110,8 @@ struct Reading {
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-struct Records {
-    records: Vec<Record>,
+struct LogRecords {
+    records: Vec<LogRecord>,
     /// Offset for the next page. There is none once it has reached `end`.
     next: u64,
     end: u64,
@@ -114,7 +120,7 @@ struct Records {
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-struct Record {
+struct LogRecord {
     offset: u64,
     time_unix_ms: u64,
     topic: String,
@@ -178,8 +184,8 @@ async fn trim_log(app: AppState, name: Path<String>, body: Json<LogPosition>) ->
 }
 
 /// Returns a page of records.
-#[utoipa::path(get, path = "/api/v5/logs/{name}/records", params(Reading), responses((status = 200, body = Records)))]
-async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) -> Answer<Records> {
+#[utoipa::path(get, path = "/api/v5/logs/{name}/records", params(Reading), responses((status = 200, body = LogRecords)))]
+async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
     let Reading { from, to, limit, last, payload_max } = query.0;
     let fields = json!({"name": *name, "from": from, "to": to, "max": limit, "last": last, "payload_max": payload_max});
     app.ask("log", "read", fields).await

@@ -53,8 +53,7 @@ function Log({ query }) {
     request('put', '/logs/{name}/groups/{group}', { name, group }, { to });
   const forget = (group) => () => request('delete', '/logs/{name}/groups/{group}', { name, group });
   const mode = ({ at_most_once, by_key }) => `at ${at_most_once ? 'most' : 'least'} once${by_key ? ', by key' : ''}`;
-  const replica = ({ node, is_up, missing }) =>
-    node + (is_up ? '' : ' (down)') + (missing ? ` (lacks ${count(missing)})` : '');
+  const replica = (one) => one.node + (one.is_up ? '' : ' (down)') + (one.missing ? ` (lacks ${one.missing})` : '');
   return html`
     <h1>${name}</h1>
     <p class="muted">on ${log.replicas.map(replica).join(' → ')} ${state(log)}</p>
@@ -72,7 +71,7 @@ function Log({ query }) {
       ['Lag', (one) => count(one.lag), 'right'],
       ['', (one) => action('administrator', 'Remove', forget(one.name), `Remove the group ${one.name}?`), 'right'],
     ], { empty: 'No group consumes this log.' })}
-    ${may('operator') && log.groups[0] && form('Move', reset,
+    ${may('administrator') && log.groups[0] && form('Move', reset,
       choice('Group', 'group', log.groups.map((one) => one.name)),
       field('Position', 'to', { required: true, placeholder: START }))}
     <h2>Records</h2>

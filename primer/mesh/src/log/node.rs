@@ -85,10 +85,8 @@ impl LogNode {
     pub fn begin_life(&mut self, own: Life, start: u64) {
         (self.own, self.register) = (own, Register::new(own, start, self.register.voter().clone()));
         self.packets.clear();
-        for replica in self.replicas.values_mut() {
-            (replica.own, replica.is_broken) = (own, false);
-            replica.sealer.begin_range(0);
-        }
+        self.replicas.values_mut().for_each(|replica| replica.begin_life(own));
+        self.touched.extend(self.replicas.keys());
     }
 
     /// Begins a directory with this node as its voter, unless the node knows one.

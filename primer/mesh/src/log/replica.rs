@@ -147,6 +147,17 @@ impl Replica {
             Some(None) => self.commit(u64::MAX),
             _ => {}
         }
+        self.discard_tail();
+    }
+
+    /// Continues as a new life. A head on an old disk may have made other batches than those that the log has.
+    pub(super) fn begin_life(&mut self, own: Life) {
+        (self.own, self.is_broken, self.checkpoint.epoch) = (own, false, 0);
+        self.sealer.begin_range(0);
+        self.discard_tail();
+    }
+
+    fn discard_tail(&mut self) {
         let (index, write) = (self.committed().index, self.write.get_or_insert_default());
         write.batches.retain(|batch| batch.end.index <= index);
         write.discard_above.get_or_insert(index);
@@ -278,5 +289,24 @@ impl Replica {
         } else if std::mem::take(&mut self.must_confirm) {
             out.push((self.layout.head(), answer));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::wire::Append;
+
+    /// The head came back on an old disk, and took a record before it heard of that. Its new life then refused each
+    /// hand-over, because its tail differed.
+    #[test]
+    fn a_new_life_drops_the_tail_of_an_old_disk() {
+        let mut replica = Replica::new(1, StoredReplica::default());
+        replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
+        replica.append(9, &Append::default(), usize::MAX).unwrap();
+        replica.begin_life(3);
+        let committed = Mark::default().after(5, &["real".into()], &[]);
+        replica.handle(2, Part { epoch: 1, is_seal: true, committed, ..Part::default() });
+        assert_eq!((replica.end(), replica.commits.len()), (committed, 0));
     }
 }

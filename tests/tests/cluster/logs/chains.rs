@@ -39,7 +39,7 @@ fn invite(node: &Broker) -> String {
 #[test]
 fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
-    log(&nodes[1], "create l --copies 3");
+    log(&nodes[1], "create l --copies 3 --replication parallel");
     assert_eq!(produce(&nodes[2], 0), 0);
     nodes.iter_mut().for_each(Broker::kill9);
     nodes.iter_mut().for_each(Broker::start_again);
