@@ -184,7 +184,10 @@ async fn trim_log(app: AppState, name: Path<String>, body: Json<LogPosition>) ->
 }
 
 /// Returns a page of records.
-#[utoipa::path(get, path = "/api/v5/logs/{name}/records", params(Reading), responses((status = 200, body = LogRecords)))]
+#[utoipa::path(
+    get, path = "/api/v5/logs/{name}/records", params(Reading),
+    responses((status = 200, body = LogRecords))
+)]
 async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
     let Reading { from, to, limit, last, payload_max } = query.0;
     let fields = json!({"name": *name, "from": from, "to": to, "max": limit, "last": last, "payload_max": payload_max});
