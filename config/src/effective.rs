@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use crate::{
+    bridges::BridgeRule,
     layers::{Layers, Shortcuts},
     limits::LISTENERS_MAX,
     logs::LogRule,
@@ -34,6 +35,7 @@ pub struct Effective {
     listeners: BTreeMap<(Transport, String), Origin>,
     queues: BTreeMap<String, QueueRule>,
     pub(crate) logs: BTreeMap<String, LogRule>,
+    pub(crate) bridges: BTreeMap<String, BridgeRule>,
 }
 
 impl Effective {
@@ -44,6 +46,7 @@ impl Effective {
             listeners: BTreeMap::new(),
             queues: BTreeMap::new(),
             logs: layers.logs.iter().cloned().collect(),
+            bridges: layers.bridges.iter().cloned().collect(),
         };
         for (name, key) in named_keys() {
             effective.add(name, key);
@@ -91,6 +94,12 @@ impl Effective {
     /// Returns the rules for queues, sorted by pattern.
     pub fn queues(&self) -> impl Iterator<Item = &QueueRule> {
         self.queues.values()
+    }
+
+    /// Returns the place of a key of a bridge, or the place of the bridge if the key is not given.
+    #[must_use]
+    pub fn bridge_origin(&self, bridge: &str, key: &str) -> Origin {
+        self.bridges.get(bridge).map(|rule| rule.places.get(key).unwrap_or(&rule.origin).clone()).unwrap_or_default()
     }
 
     /// Returns the origin of a key's value.

@@ -1,14 +1,14 @@
 //! Describes the effective configuration: single keys with their origins, and the whole as TOML.
 
+use primer_core::quantity::{size_text, time_text};
 use std::fmt::Write;
 
 use crate::{
-    Settings,
+    Settings, bridges,
     effective::Entry,
     mosquitto,
     nearest::nearest,
     problem::Origin,
-    quantity::{size_text, time_text},
     queues::{key_of, table_key},
     schema::{Default, LISTENER_KEYS, Takes, variable_of},
     settings::definition_toml,
@@ -52,6 +52,9 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
 #[must_use]
 pub fn unknown(settings: &Settings, name: &str) -> String {
     let names: Vec<String> = settings.effective.entries().map(|(name, _)| name).collect();
+    if name.split('.').next() == Some("bridges") {
+        return "the configuration has no such bridge, or no such key; docs/guides/bridges.md has all keys".to_owned();
+    }
     if let Some(why) = mosquitto::why_none(name) {
         return format!("it is mosquitto's, and there is no such key: {why}");
     }
@@ -98,7 +101,26 @@ pub fn show(settings: &Settings) -> String {
     for rule in settings.effective.queues() {
         let _ = writeln!(text, "\n[{}]\n{}", key_of(&rule.pattern), definition_toml(rule));
     }
+    for (name, definition) in &settings.bridges {
+        let _ = write!(text, "\n{}", bridges::to_toml(name, &definition.without_secrets()));
+    }
     text
+}
+
+/// Returns the full name, the value and the origin of each key of each bridge.
+fn bridge_keys(settings: &Settings) -> Vec<(String, String, Origin)> {
+    let mut all = Vec::new();
+    for (name, rule) in &settings.effective.bridges {
+        let shown = rule.definition.without_secrets();
+        let Ok(serde_json::Value::Object(mut keys)) = serde_json::to_value(&shown) else { continue };
+        keys.extend(shown.to_keys());
+        let unset = keys.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| (key.as_str(), "-".to_owned()));
+        for (key, value) in bridges::pairs(&keys).into_iter().chain(unset) {
+            let origin = rule.places.get(key).cloned().unwrap_or_default();
+            all.push((format!("{}.{key}", table_key("bridges", name)), value, origin));
+        }
+    }
+    all
 }
 
 fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> String {
@@ -114,7 +136,8 @@ fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> Stri
         (key_of(&rule.pattern), format!("{{ {} }}", definition_toml(rule).replace('\n', ", ")), rule.origin.clone())
     });
     let mut text = String::new();
-    for (name, value, origin) in keys.chain(queues).chain(logs).filter(|(name, _, origin)| is_wanted(name, origin)) {
+    let all = keys.chain(queues).chain(logs).chain(bridge_keys(settings));
+    for (name, value, origin) in all.filter(|(name, _, origin)| is_wanted(name, origin)) {
         let _ = writeln!(text, "{name} = {value}  # {origin}");
     }
     text

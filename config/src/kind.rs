@@ -8,12 +8,10 @@ use std::{
 
 use ipnet::IpNet;
 use primer_broker::cluster;
+use primer_core::quantity::{count_text, size, size_text, time, time_text};
 use toml::de::{DeArray, DeInteger, DeValue};
 
-use crate::{
-    quantity::{count_text, size, size_text, time, time_text},
-    value::{Address, Value, quoted},
-};
+use crate::value::{Address, Value, quoted};
 
 /// Largest bound of a time that is shown, in milliseconds. Larger bounds come from the protocol and help no reader.
 const TIME_MS_SHOWN_MAX: u64 = 366 * 86_400_000;

@@ -6,6 +6,7 @@
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod bridges;
 mod effective;
 pub mod explain;
 mod kind;
@@ -15,7 +16,6 @@ mod logs;
 pub mod mosquitto;
 mod nearest;
 mod problem;
-pub mod quantity;
 mod queues;
 pub mod sample;
 pub mod schema;

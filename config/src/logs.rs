@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use primer::LogDefinition;
+use primer_core::quantity;
 use serde::{Deserialize, de::IntoDeserializer};
 use toml::{Spanned, Table, Value, de::DeValue};
 
 use crate::{
     problem::{Origin, Problems, line_of},
-    quantity,
     queues::table_key,
 };
 

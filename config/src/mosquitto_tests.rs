@@ -122,10 +122,6 @@ fn listeners_and_who_they_let_in_are_taken_over() {
 fn what_has_no_counterpart_is_noted_with_its_line() {
     for (text, note) in [
         ("\nautosave_interval 60", "m.conf:2: autosave_interval: Primer writes each message"),
-        (
-            "connection bridge-01\naddress 192.0.2.1\nremote_password secret\ntopic # both",
-            "m.conf:1: connection: bridge-01: bridges",
-        ),
         ("plugin /usr/lib/x.so\nplugin_opt_password secret", "m.conf:2: plugin_opt_password: plugins"),
         ("upgrade_outgoing_qos true", "m.conf:1: upgrade_outgoing_qos: messages are delivered at the lower"),
         ("log_dest file /var/log/m.log", "m.conf:1: log_dest: the log goes to stderr"),
@@ -236,9 +232,9 @@ fn a_plugin_that_is_lost_lets_nobody_in() {
 }
 
 #[test]
-fn what_is_lost_comes_first_and_a_bridge_is_one_line() {
-    let text = "autosave_interval 1\nmax_queued_messages 0\nlog_dest syslog\nconnection a\naddress h\ntopic # out\n\
-                connection b\nremote_clientid x\nbridge_cafile /c\nallow_zero_length_clientid false";
+fn what_is_lost_comes_first() {
+    let text = "autosave_interval 1\nmax_queued_messages 0\nlog_dest syslog\nconnection a\naddress h\nbridge_psk 00\n\
+                allow_zero_length_clientid false";
     let machine = Imagined::default().file("m.conf", text);
     let imported = import(Path::new("m.conf"), &machine).unwrap();
     let told = imported.told();
@@ -247,11 +243,11 @@ fn what_is_lost_comes_first_and_a_bridge_is_one_line() {
         begun,
         [
             "What is lost:",
-            "connection",
-            "connection",
+            "bridge_psk",
             "allow_zero_length_clientid",
             "What is other:",
             "max_queued_messages",
+            "connection",
             "What is not needed:",
             "autosave_interval",
             "log_dest"

@@ -39,6 +39,16 @@ const QUEUES: &str = "
 #[logs.telemetry]
 #bind = [\"plant/+/telemetry\"]
 #age_max = \"30d\"
+
+# Bridges to other brokers and to HTTP services, by their names; docs/guides/bridges.md has every key. (reload)
+#[bridges.office]
+#address = \"mqtts://mqtt.example.com\"
+#[[bridges.office.out]]
+#topic = \"sensors/#\"
+#to = \"sites/7/sensors/#\"
+#[[bridges.office.in]]
+#topic = \"sites/7/do/#\"
+#to = \"do/#\"
 ";
 
 /// Returns the text of the file.

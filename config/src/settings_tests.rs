@@ -335,7 +335,7 @@ fn each_fault_is_a_line_with_its_place_and_what_is_allowed() {
             "primer.toml:1: allow_anonymous: there is no such key here; did you mean `access.allow_anonymous`?",
         ),
         ("[log]\ncolour = 1", "primer.toml:2: log.colour: there is no such key; [log] has level, format"),
-        ("[bridge]", "primer.toml:1: bridge: there is no such table; there are node, log,"),
+        ("[uplink]", "primer.toml:1: uplink: there is no such table; there are node, log,"),
         ("[listener.tcp.a]", "did you mean `listeners`?"),
         ("mqtt = 5", "primer.toml:1: mqtt: it is a table: [mqtt]"),
         ("listeners = 5", "primer.toml:1: listeners: it is a table"),

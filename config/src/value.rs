@@ -9,7 +9,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use crate::quantity::{size_text, time_text};
+use primer_core::quantity::{size_text, time_text};
 
 /// Listen address of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

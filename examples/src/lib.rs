@@ -3,6 +3,8 @@
 //! - `jobs`: a work queue for a pool of workers, with fire-and-forget jobs and a job that returns a result;
 //! - `pubsub`: topics, wildcards, and a queue that records every message;
 //! - `chat`: a chat server on TCP that shows the latest lines to new guests;
-//! - `iot`: a gateway that receives readings from devices over MQTT and handles them in the program.
+//! - `iot`: a gateway that receives readings from devices over MQTT and handles them in the program;
+//! - `postgres`, `kafka`: gateways that acknowledge a batch of readings only after PostgreSQL or Kafka has the batch.
 //!
-//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run all examples.
+//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run the first four. The last two need
+//! a server, and the feature of the same name.

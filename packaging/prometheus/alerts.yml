@@ -32,12 +32,40 @@ groups:
           summary: "{{ $labels.instance }} has the alarm {{ $labels.name }}"
           description: "`primer top --once` has the cause and a remedy."
       - alert: PrimerQueueWaits
-        expr: primer_queue_oldest_seconds{queue!~"[$].*"} > 3600
+        expr: primer_queue_oldest_seconds{queue!~"[$].*|bridge/.*"} > 3600
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has messages older than an hour in {{ $labels.queue }}"
           description: "`primer queue groups NAME` shows the slow group."
+      - alert: PrimerBridgeDown
+        expr: primer_bridge_down == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no connection for the bridge {{ $labels.bridge }}"
+          description: "`primer bridge test NAME` shows the step that fails."
+      - alert: PrimerBridgeWaits
+        expr: primer_bridge_oldest_seconds > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has messages older than an hour for the bridge {{ $labels.bridge }}"
+          description: "`primer bridge show NAME` has the state, the rates and the time to drain."
+      - alert: PrimerBridgeFills
+        expr: primer_bridge_full_seconds < 6 * 3600
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} fills the outbox of the bridge {{ $labels.bridge }} within six hours"
+          description: "Bring the connection back, raise bytes_max, or send less."
+      - alert: PrimerBridgeLosesMessages
+        expr: increase(primer_bridge_dropped_total{reason!="expired"}[5m]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} drops messages for the bridge {{ $labels.bridge }}: {{ $labels.reason }}"
+          description: "`primer bridge show NAME` has the lanes, and the missing lines of the ACL file."
       - alert: PrimerDiskFills
         expr: predict_linear(primer_store_live_bytes[1h], 6 * 3600) > primer_store_limit_bytes
         for: 30m

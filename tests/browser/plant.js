@@ -12,7 +12,8 @@ const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
 
 const FILES = {
   'primer.toml': '[access]\nacl_file = "acl"\n[storage]\ndaily_write_budget = "2G"\n',
-  acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n',
+  acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n' +
+    'user bridge/office\ntopic readwrite #\n',
   'heat.rhai': heat(80),
   'lower.rhai': heat(75),
 };
@@ -73,6 +74,19 @@ async function secondSite(broker) {
   return other;
 }
 
+/** Bridges the meters and the doors to the head office, and returns the broker there. */
+async function headOffice(tab) {
+  const office = await new Broker('--max-packet-size 4K').start();
+  const out = [
+    { topic: 'meter/#', to: 'sites/7/meter/#', except: ['meter/+/debug'] },
+    { topic: 'door/hall', to: 'sites/7/door/hall', lane: 'doors', priority: 7 },
+  ];
+  const keys = { address: `mqtt://127.0.0.1:${office.port}`, client_id: 'site-7', bytes_max: '1M', out };
+  const definition = { ...keys, in: [{ topic: 'sites/7/do/#', to: 'do/#' }] };
+  await tab.request('POST', 'bridges', { name: 'office', definition });
+  return office;
+}
+
 /** Freezes a node for long enough to count as lost. */
 async function cutOff(broker, other) {
   other.process.kill('SIGSTOP');
@@ -81,4 +95,4 @@ async function cutOff(broker, other) {
   return () => other.process.kill('SIGCONT');
 }
 
-module.exports = { cutOff, gateway, heat, secondSite, stall, stuckCommand, twins, work };
+module.exports = { cutOff, gateway, headOffice, heat, secondSite, stall, stuckCommand, twins, work };

@@ -5,11 +5,11 @@ const { DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
   '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
-  'logs', 'logs?name=temperatures',
+  'logs', 'logs?name=temperatures', 'bridges', 'bridges?name=office',
   'topics?prefix=lamp/', 'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
-];
+].filter((place) => place.match(process.env.PAGES ?? '')); // `PAGES=bridges` is quicker
 
-let broker, tab, devices, other;
+let broker, tab, devices, other, office;
 
 async function shoot(name) {
   for (const [size, viewport] of Object.entries({ phone: PHONE, desk: DESK })) {
@@ -49,12 +49,14 @@ play({
   },
   async busy() {
     devices = await plant.work(broker);
+    office = await plant.headOffice(tab);
     other = await plant.secondSite(broker);
     await tab.go('activity');
     await tab.shows(/door\/hall/);
     await tour('busy');
   },
   async 'in trouble, and disconnected'() {
+    await office.kill();
     [devices.nvr, ...devices.workers].forEach(plant.stall);
     await broker.run('queue update alarms --max-messages 3000');
     await broker.run('pub -t plant/1/temp -m hot -q 1');

@@ -124,6 +124,13 @@ class Tab {
     await this.page.keyboard.press('Enter');
   }
 
+  /** Sends a request to the REST API, as the user of this tab. */
+  async request(method, path, data) {
+    const { origin } = new URL(this.page.url());
+    const reply = await this.page.request.fetch(`${origin}/api/v5/${path}`, { method, data, headers: { origin } });
+    assert.ok(reply.ok(), await reply.text());
+  }
+
   /** Saves a picture for the documents. `PICTURES=docs/images` replaces those in the repository. */
   picture(name, height) {
     const clip = { x: 0, y: 0, ...this.page.viewportSize(), height };

@@ -27,7 +27,11 @@ const STEPS: &[Step] = &[
     Step { name: "conformance", repeat: "cargo xtask conformance", run: conformance::run },
     Step { name: "embeddable", repeat: "cargo xtask embeddable", run: embeddable::check },
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },
-    Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets -- -D warnings", run: clippy },
+    Step {
+        name: "clippy",
+        repeat: "cargo clippy --workspace --all-targets --features primer-examples/postgres,primer-examples/kafka",
+        run: clippy,
+    },
 ];
 
 const TEST: Step = Step {
@@ -54,7 +58,8 @@ pub(crate) fn run(workspace: &Workspace, tests: Tests) -> Result<()> {
 }
 
 fn clippy(workspace: &Workspace) -> Result<()> {
-    cargo(workspace, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
+    let examples = "primer-examples/postgres,primer-examples/kafka";
+    cargo(workspace, &["clippy", "--workspace", "--all-targets", "--features", examples, "--", "-D", "warnings"])
 }
 
 /// Checks licences, sources and banned crates of the dependencies, and known vulnerabilities if possible.

@@ -72,6 +72,7 @@ impl ApiError {
             "there is no script",
             "there is no log",
             "there is no group",
+            "there is no bridge",
         ]) {
             Self::missing(sentence)
         } else if begins(&["it was done, and the disk", "the log is out of reach", "the broker is stopping"]) {

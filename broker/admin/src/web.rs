@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = files![
     "mqtt.js",
     "pages/activity.js",
     "pages/alarms.js",
+    "pages/bridges.js",
     "pages/clients.js",
     "pages/cluster.js",
     "pages/logs.js",

@@ -6,6 +6,7 @@ import { clock } from './format.js';
 import { connect, frame, state, togglePause } from './live.js';
 import { Activity } from './pages/activity.js';
 import { Alarms } from './pages/alarms.js';
+import { Bridges } from './pages/bridges.js';
 import { Clients } from './pages/clients.js';
 import { Cluster } from './pages/cluster.js';
 import { Logs } from './pages/logs.js';
@@ -27,6 +28,7 @@ const PAGES = [
   { path: 'logs', title: 'Logs', key: 'h', view: Logs },
   { path: 'topics', title: 'Topics', key: 't', view: Topics },
   { path: 'rules', title: 'Rules', key: 'r', view: Rules },
+  { path: 'bridges', title: 'Bridges', key: 'b', view: Bridges },
   { path: 'store', title: 'Store', key: 's', view: Store },
   { path: 'cluster', title: 'Cluster', key: 'n', view: Cluster },
   { path: 'alarms', title: 'Alarms', key: 'l', view: Alarms },

@@ -66,17 +66,22 @@ export function figures(all) {
 
 const ALARM_PAGES = { store: 'store', disk: 'store', node: 'cluster', rule_rests: 'rules', certificate: 'settings' };
 
+/** Returns the name of the bridge in the sentence of an alarm. The alarm of a ring has none. */
+export const bridgeOf = (text) => text.match(/the bridge ([\w.-]+)/)?.[1] ?? '';
+
 /** @param {import('./live.js').Schemas['Finding'][]} all */
 export function findings(all, hasLinks = true) {
   /** @param {(typeof all)[0]} finding */
-  const target = ({ name, client, queue }) => {
+  const target = ({ name, text, client, queue }) => {
+    if (name.startsWith('bridge_')) return link('bridges', bridgeOf(text), 'bridge →');
+    if (name.startsWith('log_')) return link('logs', '', 'logs →');
     if (client || queue) return client ? link('clients', client, 'client →') : link('queues', queue, 'queue →');
     return ALARM_PAGES[name] && link(ALARM_PAGES[name], '', `${ALARM_PAGES[name]} →`);
   };
   const rows = all.map((one) => html`
     <li class=${one.severity}>
       <span role="img" aria-label=${one.severity}>${SIGNS[one.severity]}</span>
-      <div>${one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0')}<small>${prose(one.advice)}</small></div>
+      <div>${prose(one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}<small>${prose(one.advice)}</small></div>
       ${hasLinks && target(one)}
     </li>`);
   return html`<ul class="findings">${rows}</ul>`;
@@ -119,7 +124,7 @@ export const incidents = (all, rowsMax = Infinity) => table(all && merged(all).s
   ['Incident', (one) => html`
     ${one.kind === 'change' ? (one.user ?? 'anonymous') : link('clients', one.client, one.client || '(no name)')}
     ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
-    <small>${one.detail}${one.from && ` · ${one.from}`}${one.kind === 'refusal' && one.user && ` · ${one.user}`}</small>`],
+    <small>${[one.detail, one.from, one.kind === 'refusal' && one.user].filter(Boolean).join(' · ')}</small>`],
 ], { empty: 'Nothing has happened.' });
 
 export const tank = (fill = 0) => html`<span class="tank" style=${{ '--fill': `${fill && 10 + fill * 90}%` }} />`;

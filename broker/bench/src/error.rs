@@ -87,6 +87,14 @@ pub enum BenchError {
         /// Time waited for the broker.
         after: Duration,
     },
+    /// A broker runs, but the bridge does not connect.
+    #[error("the bridge of {broker} has not connected to port {{remote}} after {} s", after.as_secs())]
+    NoBridge {
+        /// Name of the broker.
+        broker: String,
+        /// Time waited for the bridge.
+        after: Duration,
+    },
 }
 
 impl BenchError {

@@ -73,3 +73,12 @@ pub(crate) const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Time without deliveries after which the missing messages of a killed broker count as lost.
 pub(crate) const CRASH_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Receive Maximum of the remote of a bridge.
+pub(crate) const REMOTE_RECEIVE_MAXIMUM: u16 = 1000;
+
+/// Maximum number of messages for a distant remote: three seconds at the rate that the window allows.
+pub(crate) const FAR_MESSAGES_MAX: u64 = 60_000;
+
+/// Maximum time for an edge to finish its writes, before and after a load whose writes are counted.
+pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(3);

@@ -50,6 +50,14 @@ impl Process {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         Some(Usage { cpu_ns, memory_bytes: resident(&status)? })
     }
+
+    /// Returns the bytes written to storage so far. A broker writes its log or its store at the start, so a count of 0
+    /// means a file system in memory, and gives `None`.
+    pub(crate) fn written_bytes(self) -> Option<u64> {
+        let counts = fs::read_to_string(format!("/proc/{}/io", self.pid)).ok()?;
+        let bytes = counts.lines().find_map(|line| line.strip_prefix("write_bytes:"))?;
+        bytes.trim().parse().ok().filter(|bytes| *bytes > 0)
+    }
 }
 
 /// Returns the CPU time of a thread in nanoseconds: the first number of its `schedstat`.

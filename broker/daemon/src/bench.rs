@@ -1,5 +1,6 @@
 //! `primer bench`: command line of the load generator. Options have the names that other MQTT benchmarks use.
 
+mod bridge;
 mod crash;
 
 use std::{fmt::Display, path::Path, process::ExitCode, time::Duration};
@@ -54,6 +55,8 @@ enum Kind {
     Compare(CompareArguments),
     /// Kill and restart brokers under load, and report lost acknowledged messages.
     Crash(crash::CrashArguments),
+    /// Forward messages over the bridges of several brokers, and report rates, costs and lost messages.
+    Bridge(bridge::BridgeArguments),
 }
 
 /// Options of a load. The exit code is 1 if a message was lost, duplicated, reordered, refused or not sent.
@@ -247,6 +250,7 @@ pub(crate) fn run(bench: Bench) -> anyhow::Result<ExitCode> {
     let (scenario, arguments) = match bench.kind {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),
+        Kind::Bridge(arguments) => return bridge::run(arguments),
         Kind::Conn(arguments) => (Scenario::Conn, arguments),
         Kind::Pub(arguments) => (Scenario::Pub, arguments),
         Kind::Sub(arguments) => (Scenario::Sub, arguments),

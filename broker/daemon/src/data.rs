@@ -11,7 +11,7 @@ use primer_broker::{
     DataOptions,
     journal::{self, Report},
 };
-use primer_config::quantity::size;
+use primer_core::quantity::size;
 
 use crate::machine::ThisMachine;
 

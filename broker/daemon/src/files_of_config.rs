@@ -19,7 +19,7 @@ use primer_broker::{
 use primer_config::Settings;
 use rustix::fs::{Access, access};
 
-use crate::serve;
+use crate::{bridge, serve};
 
 /// Returns all faults, each as a line.
 pub(crate) fn faults(settings: &Settings) -> Vec<String> {
@@ -40,6 +40,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
         );
         faults.extend(serve::http::policy(settings, settings).err().map(|error| format!("{error:#}")));
     }
+    faults.extend(bridge::files::faults(settings));
     let data = settings.broker.data.as_ref();
     faults.extend(data.and_then(|data| fault_of_directory(&data.directory)));
     faults

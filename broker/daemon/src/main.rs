@@ -3,6 +3,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod bench;
+mod bridge;
 mod clients;
 mod cluster;
 mod config;
@@ -78,6 +79,9 @@ enum Command {
     /// Manage the queues of a running broker, and put or get messages.
     #[command(subcommand)]
     Queue(Box<queue::Queue>),
+    /// Manage and test the bridges of a running broker.
+    #[command(subcommand)]
+    Bridge(Box<bridge::BridgeCommand>),
     /// Create, join and look at the cluster of a running broker.
     #[command(subcommand)]
     Cluster(Box<cluster::Cluster>),
@@ -119,6 +123,7 @@ fn main() -> ExitCode {
         Command::Dashboard(arguments) => http::dashboard(&arguments),
         Command::Key(what) => http::key(&what),
         Command::Queue(what) => queue::run(*what),
+        Command::Bridge(what) => control::unless_unread(bridge::run(*what)),
         Command::Cluster(what) => cluster::run(*what),
         Command::Rules(what) => rules::run(*what),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),

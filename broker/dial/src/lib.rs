@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpSocket, TcpStream, UnixStream, lookup_host},
@@ -28,8 +29,12 @@ mod websocket;
 /// Timeout for a connection to one address, and for the answer of a proxy.
 pub const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
 
+/// Bytes that may wait in a socket before they are sent for the first time.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
 /// Address of the broker, and the way to connect to it.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Server {
     /// Host name or address; `localhost` if this is `None`.
     pub host: Option<String>,
@@ -43,14 +48,18 @@ pub struct Server {
     pub websocket: bool,
     /// Path of the WebSocket request; begins with a slash.
     pub websocket_path: Option<String>,
-    /// SOCKS5 proxy.
+    /// Proxy: SOCKS5, or HTTP CONNECT with the scheme `http`.
     pub proxy: Option<Url>,
     /// TLS options.
     pub tls: Tls,
+    /// Time limit for each step of opening a connection; [`CONNECT_PATIENCE`] if this is `None`.
+    pub patience: Option<Duration>,
+    /// Time after which the system gives up a TCP connection whose other end does not answer.
+    pub dead_after: Option<Duration>,
 }
 
 /// TLS options.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Tls {
     /// File with certificates of trusted authorities.
     pub cafile: Option<PathBuf>,
@@ -183,31 +192,29 @@ impl Server {
 /// # Errors
 /// Returns an error with the reason and a remedy.
 pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, LinkError> {
+    let patience = server.patience.unwrap_or(CONNECT_PATIENCE);
     let link: Link = match (&server.unix, &server.proxy) {
         (Some(path), _) => {
             let stream = UnixStream::connect(path).await;
             Box::new(stream.map_err(|why| LinkError::Unix { path: path.clone(), why })?)
         }
         (None, Some(url)) => {
-            let port = url.port.unwrap_or(proxy::PORT_DEFAULT);
-            let mut stream = connect(&url.host, port, server.bind).await?;
+            let port = proxy::port(url);
+            let mut stream = connect(&url.host, port, server).await?;
             let request = proxy::request(&mut stream, url, server.host(), server.port());
-            let answer =
-                timeout(CONNECT_PATIENCE, request).await.unwrap_or_else(|_| Err("it does not answer".to_owned()));
+            let answer = timeout(patience, request).await.unwrap_or_else(|_| Err("it does not answer".to_owned()));
             answer.map_err(|why| LinkError::Proxy { place: place(&url.host, port), why })?;
             Box::new(stream)
         }
-        (None, None) => Box::new(connect(server.host(), server.port(), server.bind).await?),
+        (None, None) => Box::new(connect(server.host(), server.port(), server).await?),
     };
-    let patience = |place| move |_| LinkError::Tls { place, why: "no answer".to_owned() };
+    let silence = |place| move |_| LinkError::Tls { place, why: "no answer".to_owned() };
     let link = match tls {
-        Some(config) => {
-            timeout(CONNECT_PATIENCE, tls::wrap(config, server, link)).await.map_err(patience(server.place()))??
-        }
+        Some(config) => timeout(patience, tls::wrap(config, server, link)).await.map_err(silence(server.place()))??,
         None => link,
     };
     if server.websocket {
-        return timeout(CONNECT_PATIENCE, websocket::wrap(server, link))
+        return timeout(patience, websocket::wrap(server, link))
             .await
             .map_err(|_| LinkError::WebSocket { place: server.place(), why: "no answer".to_owned() })?;
     }
@@ -215,19 +222,21 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
 }
 
 /// Connects to the first address that accepts.
-async fn connect(host: &str, port: u16, bind: Option<IpAddr>) -> Result<TcpStream, LinkError> {
+async fn connect(host: &str, port: u16, server: &Server) -> Result<TcpStream, LinkError> {
+    let (bind, patience) = (server.bind, server.patience.unwrap_or(CONNECT_PATIENCE));
     let name = |why: String| LinkError::Name { host: host.to_owned(), why };
-    let addresses: Vec<SocketAddr> =
-        lookup_host((host, port)).await.map_err(|error| name(error.to_string()))?.collect();
+    let found = timeout(patience, lookup_host((host, port))).await;
+    let found = found.map_err(|_| name(format!("the name server has not answered in {} s", patience.as_secs())))?;
+    let addresses: Vec<SocketAddr> = found.map_err(|error| name(error.to_string()))?.collect();
     let mut last = "the name has no address".to_owned();
     for address in addresses {
-        match timeout(CONNECT_PATIENCE, connect_to(address, bind)).await {
+        match timeout(patience, connect_to(address, bind, server.dead_after)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(AddressError::Bind(why))) => {
                 return Err(LinkError::Bind { bind: bind.unwrap_or(address.ip()), why });
             }
             Ok(Err(AddressError::Connect(error))) => last = reason(&error),
-            Err(_) => last = format!("no answer in {} s", CONNECT_PATIENCE.as_secs()),
+            Err(_) => last = format!("no answer in {} s", patience.as_secs()),
         }
     }
     Err(LinkError::Refused { place: place(host, port), why: last })
@@ -239,7 +248,11 @@ enum AddressError {
     Connect(io::Error),
 }
 
-async fn connect_to(address: SocketAddr, bind: Option<IpAddr>) -> Result<TcpStream, AddressError> {
+async fn connect_to(
+    address: SocketAddr,
+    bind: Option<IpAddr>,
+    dead_after: Option<Duration>,
+) -> Result<TcpStream, AddressError> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let socket = socket.map_err(AddressError::Connect)?;
     if let Some(bind) = bind {
@@ -251,7 +264,19 @@ async fn connect_to(address: SocketAddr, bind: Option<IpAddr>) -> Result<TcpStre
     }
     let stream = socket.connect(address).await.map_err(AddressError::Connect)?;
     stream.set_nodelay(true).map_err(AddressError::Connect)?;
+    tune(&SockRef::from(&stream), dead_after).map_err(AddressError::Connect)?;
     Ok(stream)
+}
+
+fn tune(socket: &SockRef<'_>, dead_after: Option<Duration>) -> io::Result<()> {
+    // On a slow link, an urgent packet would otherwise wait behind megabytes in the kernel.
+    #[cfg(target_os = "linux")]
+    let _an_old_kernel_lacks_it = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    let Some(time) = dead_after else { return Ok(()) };
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(time))?;
+    let step = (time / 4).clamp(Duration::from_secs(1), Duration::from_secs(3600));
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(step * 2).with_interval(step))
 }
 
 /// Describes an error of the system or of TLS for the user.

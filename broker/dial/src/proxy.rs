@@ -1,7 +1,9 @@
-//! SOCKS5 (RFC 1928), with or without a user name and password (RFC 1929). The proxy resolves the broker's name.
+//! Proxies: SOCKS5 (RFC 1928, 1929) and HTTP CONNECT (RFC 9110, 9.3.6), with or without a user name and password. The
+//! proxy resolves the broker's name.
 
 use std::io;
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -9,14 +11,49 @@ use tokio::{
 
 use crate::url::Url;
 
-/// Default port of proxies.
-pub(super) const PORT_DEFAULT: u16 = 1080;
+/// Maximum length of the answer of an HTTP proxy.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn port(url: &Url) -> u16 {
+    url.port.unwrap_or(if url.scheme == "http" { 80 } else { 1080 })
+}
 
 /// Requests a connection to a host from the proxy.
 ///
 /// # Errors
-/// Returns an error if the proxy refuses the connection, or does not speak SOCKS5.
+/// Returns an error if the proxy refuses the connection, or speaks another protocol.
 pub(super) async fn request(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), String> {
+    if url.scheme == "http" {
+        http(stream, url, &super::place(host, port)).await
+    } else {
+        socks(stream, url, host, port).await
+    }
+}
+
+async fn http(stream: &mut TcpStream, url: &Url, place: &str) -> Result<(), String> {
+    let login = url.username.as_ref().map(|user| {
+        let pair = format!("{user}:{}", url.password.as_deref().unwrap_or_default());
+        format!("Proxy-Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
+    });
+    let request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{}\r\n", login.unwrap_or_default());
+    stream.write_all(request.as_bytes()).await.map_err(lost)?;
+    // Byte by byte, because the bytes after the head belong to the broker.
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.extend(read::<1>(stream).await?);
+        if head.len() > HEAD_BYTES_MAX || !head.iter().zip(b"HTTP/").all(|(got, wanted)| got == wanted) {
+            return Err("it is no HTTP proxy".to_owned());
+        }
+    }
+    let head = String::from_utf8_lossy(&head);
+    match head.lines().next().and_then(|line| line.split_once(' ')).map_or("", |(_, status)| status) {
+        status if status.starts_with('2') => Ok(()),
+        status if status.starts_with("407") => Err("it wants a valid login: http://NAME:PASSWORD@HOST".to_owned()),
+        status => Err(format!("it answers {}", status.escape_debug())),
+    }
+}
+
+async fn socks(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), String> {
     let user = url.username.as_deref();
     let method = if user.is_some() { 2 } else { 0 };
     stream.write_all(&[5, 1, method]).await.map_err(lost)?;

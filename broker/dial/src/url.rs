@@ -1,7 +1,7 @@
 //! URLs of servers, for `-L` and `--proxy`.
 
 /// Parts of a URL. Nothing is percent-decoded: `%` and `:` in a password stand for themselves.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Url {
     /// Scheme in lower case.
     pub scheme: String,

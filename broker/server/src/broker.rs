@@ -25,6 +25,7 @@ use tokio::{
 
 use crate::{
     access::{Authenticator, Decider},
+    bridging::Bridging,
     cluster::{
         self,
         commands::ClusterCommands,
@@ -164,6 +165,19 @@ impl Broker {
         decider: impl Decider,
         prepare: impl FnOnce(&Node),
     ) -> Result<Self, StartError> {
+        Self::start_bridging(options, authenticator, decider, |bridging| prepare(bridging.node()))
+    }
+
+    /// Starts a broker like [`start_with`](Self::start_with), and lets `prepare` start bridges as well.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`start`](Self::start).
+    pub fn start_bridging(
+        options: Options,
+        authenticator: impl Authenticator,
+        decider: impl Decider,
+        prepare: impl FnOnce(&Bridging),
+    ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
@@ -171,7 +185,8 @@ impl Broker {
         for (pattern, definition) in &hub.options.queues {
             hub.plane.node.define(pattern, definition.clone())?;
         }
-        open_journal(&hub)?;
+        let wills = open_journal(&hub)?;
+        hub.loops.restore(&hub.plane.node);
         hub.plane.node.run()?;
         for (name, definition) in &hub.options.logs {
             hub.plane.node.define_log(name, definition.clone())?;
@@ -182,7 +197,17 @@ impl Broker {
         hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
         cluster::start(&hub);
         hub.plane.node.run_cluster();
-        prepare(&hub.plane.node);
+        prepare(&Bridging(Arc::clone(&hub)));
+        match hub.plane.node.cluster().cloned() {
+            Some(cluster) => {
+                let hub = Arc::clone(&hub);
+                tokio::spawn(async move {
+                    cluster.ready().await; // the wills may have subscribers at other nodes
+                    publish_last_wills(&hub, wills);
+                });
+            }
+            None => publish_last_wills(&hub, wills),
+        }
         let (bound, awaited) = open_listeners(&hub)?;
         hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let mut tasks = vec![tokio::spawn(housekeeper::supervise(Arc::clone(&hub)))];
@@ -316,6 +341,12 @@ impl Broker {
     /// without a DISCONNECT of the client. Takes at most `deadline` and a moment. Returns the number of connections
     /// that were cut.
     pub async fn shutdown(self, deadline: Duration) -> u64 {
+        self.shutdown_with(deadline, async {}).await
+    }
+
+    /// Stops like [`shutdown`](Self::shutdown), and awaits `last` after the last publish, while the queues still
+    /// deliver. Bridges empty their outboxes then.
+    pub async fn shutdown_with(self, deadline: Duration, last: impl Future<Output = ()>) -> u64 {
         const LAST_WORD: Duration = Duration::from_millis(300);
         const HAND_OVER: Duration = Duration::from_secs(2);
         const HEAR_OUT: Duration = Duration::from_secs(1);
@@ -328,6 +359,8 @@ impl Broker {
         let cut = self.hub.connections.get();
         self.hub.begin_cut();
         self.close_all(Instant::now() + LAST_WORD).await;
+        last.await;
+        self.hub.loops.save(&self.hub.plane.node, true);
         self.hub.plane.node.flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             let _the_rest_is_taken_over_later = leaving::drain(&self.hub, HAND_OVER).await;
@@ -435,9 +468,11 @@ fn open_listeners(hub: &Hub) -> Result<Opened, StartError> {
     }
 }
 
-/// Opens the store, if configured, and restores its content.
-fn open_journal(hub: &Arc<Hub>) -> Result<(), StartError> {
-    let Some(DataOptions { directory, store, probe }) = &hub.options.data else { return join(hub) };
+/// Opens the store, if configured, and restores its content. Returns the wills that are due.
+fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
+    let Some(DataOptions { directory, store, probe }) = &hub.options.data else {
+        return join(hub).map(|()| Vec::new());
+    };
     let disk = Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }))?;
     let clock = &hub.plane.clock;
     let (mut found, mut queues) = (Found::default(), FoundQueues::default());
@@ -450,24 +485,12 @@ fn open_journal(hub: &Arc<Hub>) -> Result<(), StartError> {
     let (journal, state, report) = opened.map_err(failed)?;
     hub.plane.keep_in(journal);
     hub.set_report(report);
-    if let Some(journal) = hub.plane.journal() {
-        journal.store().on_alarm(alarm(hub));
-        hub.plane.node.restore(queues, &state); // before the sessions, which may consume from queues
-        join(hub)?; // before the subscriptions, which the other nodes have to know
-        Rows::lock(hub).iter().for_each(|rows| rows.restore(&state));
-        let wills = found.restore(hub, journal, &state);
-        match hub.plane.node.cluster().cloned() {
-            Some(cluster) => {
-                let hub = Arc::clone(hub);
-                tokio::spawn(async move {
-                    cluster.ready().await; // the wills may have subscribers at other nodes
-                    publish_last_wills(&hub, wills);
-                });
-            }
-            None => publish_last_wills(hub, wills),
-        }
-    }
-    Ok(())
+    let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };
+    journal.store().on_alarm(alarm(hub));
+    hub.plane.node.restore(queues, &state); // before the sessions, which may consume from queues
+    join(hub)?; // before the subscriptions, which the other nodes have to know
+    Rows::lock(hub).iter().for_each(|rows| rows.restore(&state));
+    Ok(found.restore(hub, journal, &state))
 }
 
 /// Publishes the wills of the connections that have ended with the last process.
@@ -495,7 +518,9 @@ impl Face for Programs {
     fn publish(&self, messages: &[(Message, Sent)], along: Option<&mut Along>) -> Result<(), Refused> {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
         let mut batch = Batch::begin(&hub);
+        batch.passage.is_anew = true;
         for (message, sent) in messages {
+            batch.hops = sent.hops;
             let publication = Publication::of_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);
             pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::Via::Program);
         }

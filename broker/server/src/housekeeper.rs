@@ -72,6 +72,7 @@ async fn run(hub: Arc<Hub>) {
             batch.finish(&hub);
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
+            hub.loops.save(&hub.plane.node, false);
             bans::follow_cluster(&hub, &mut ban_changes);
             hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;

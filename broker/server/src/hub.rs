@@ -34,7 +34,9 @@ use crate::{
         watch::Watch,
     },
     limits::CONTROL_TASKS_MAX,
+    loops::{BrokerName, Loops},
     options::Options,
+    outlet::Outlets,
     publish::uncommitted::Uncommitted,
     session::{
         Subscription,
@@ -101,6 +103,8 @@ pub(crate) struct Hub {
     pub(crate) retained_notes: RetainedNotes,
     /// State of the replicated sessions.
     pub(crate) replication: Replication,
+    pub(crate) outlets: Outlets,
+    pub(crate) loops: Arc<Loops>,
     /// Users and addresses that share the budgets.
     pub(crate) parties: Parties,
     /// Notified when the first deadline may have changed.
@@ -144,6 +148,7 @@ impl Hub {
         let node = Plane::new(&options.node);
         let queue_bounds = Arc::new(options.queue);
         Self {
+            loops: Arc::new(Loops::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
             replication: Replication::new(options.cluster.node.redundancy.copies),
             options,
             queue_bounds,
@@ -156,6 +161,7 @@ impl Hub {
             keep_alives: Mutex::default(),
             uncommitted: Uncommitted::default(),
             retained_notes: RetainedNotes::default(),
+            outlets: Outlets::default(),
             parties: Parties::default(),
             timers_changed: Notify::new(),
             authenticator,
@@ -194,6 +200,16 @@ impl Hub {
             Some(cluster) => Cow::Owned(cluster.name().replace(['/', '+', '#'], "_")),
             None => Cow::Borrowed(&self.options.node_name),
         }
+    }
+
+    /// Returns the name of this broker, or of its cluster, in the marks of bridged messages.
+    pub(crate) fn broker_name(&self, now_ms: u64) -> BrokerName {
+        self.loops.name(&self.plane.node, now_ms)
+    }
+
+    /// Returns a name for the broker behind a client with the bridge bit.
+    pub(crate) fn name_behind(&self, client_id: &str) -> BrokerName {
+        BrokerName::of_foreign(&[self.broker_name(self.plane.clock.now_ms()).as_str().as_bytes(), client_id.as_bytes()])
     }
 
     /// Records an incident.

@@ -14,6 +14,7 @@
 //! - `cluster`: connections to other nodes, and their messages;
 //! - `inspect`: overview, incidents, traces, and the way of a message to a client;
 //! - `console`: reading and changing the broker from another face, such as HTTP;
+//! - `bridging`: the interface for bridges, with `outlet` and the protection against `loops`;
 //! - `sys`: counters, events and the `$SYS` tree.
 //!
 //! The `hub` holds the shared state. `docs/ARCHITECTURE.md` follows one publish.
@@ -22,6 +23,7 @@
 
 pub mod access;
 pub mod bans;
+pub mod bridging;
 mod broker;
 pub mod cluster;
 mod connection;
@@ -29,11 +31,14 @@ pub mod console;
 mod control;
 mod front;
 mod heavy;
+mod host;
 mod housekeeper;
 mod hub;
 pub mod inspect;
 mod limits;
+mod loops;
 pub mod options;
+mod outlet;
 mod publish;
 mod restore;
 pub mod schema;

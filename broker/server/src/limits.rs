@@ -283,3 +283,6 @@ pub(crate) const LOGS_READ_MAX: usize = 256;
 pub(crate) const LOG_SUBSCRIPTION_BYTES: usize = 192 << 10;
 /// Time after which other nodes hear that a position in a log has moved, in milliseconds.
 pub(crate) const POSITIONS_MS: u64 = 1_000;
+
+/// Time after which a QoS 0 message in the outbox of a bridge is written, in milliseconds. A healthy link is faster.
+pub(crate) const UNWRITTEN_MS: u64 = 2_000;

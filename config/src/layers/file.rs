@@ -12,6 +12,7 @@ use toml::{
 
 use super::{Setting, setting, unknown};
 use crate::{
+    bridges::{self, BridgeRule},
     kind::Given,
     logs::{self, LogRule},
     mosquitto,
@@ -27,6 +28,7 @@ pub(super) struct FileLayer {
     pub(super) listeners: Vec<(Transport, String, Origin)>,
     pub(super) queues: Vec<QueueRule>,
     pub(super) logs: Vec<(String, LogRule)>,
+    pub(super) bridges: Vec<(String, BridgeRule)>,
     pub(super) include: Option<(PathBuf, Origin)>,
 }
 
@@ -100,6 +102,7 @@ impl<'a> FileReader<'a> {
                 "include" => self.include(key, value),
                 "queues" => self.queues(value),
                 "logs" => self.layer.logs.extend(logs::read(self.file, self.text, value, self.problems)),
+                "bridges" => self.layer.bridges.extend(bridges::read(self.file, self.text, value, self.problems)),
                 "listeners" => self.listeners(key, value),
                 _ if schema::section(name).is_some() => self.section(name, key, value),
                 _ => self.fault(key.span(), name, unknown::table(name)),

@@ -14,6 +14,7 @@ use std::{
 
 use crate::{
     Machine,
+    bridges::BridgeRule,
     kind::{Given, Wanted},
     limits::{FILE_BYTES_MAX, INCLUDED_FILES_MAX},
     logs::LogRule,
@@ -66,6 +67,7 @@ pub(crate) struct Layers {
     pub(crate) listeners: Vec<(Transport, String, Origin)>,
     pub(crate) queues: Vec<QueueRule>,
     pub(crate) logs: Vec<(String, LogRule)>,
+    pub(crate) bridges: Vec<(String, BridgeRule)>,
     pub(crate) shortcuts: Shortcuts,
 }
 
@@ -113,6 +115,7 @@ fn read_file(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut
         layers.listeners.extend(read.listeners);
         layers.queues.extend(read.queues);
         layers.logs.extend(read.logs);
+        layers.bridges.extend(read.bridges);
         if let Some((pattern, origin)) = read.include {
             let mut included = included(&pattern, &origin, machine, problems);
             included.reverse();

@@ -8,7 +8,8 @@ use crate::{
 
 /// Returns the message for an unknown table.
 pub(super) fn table(name: &str) -> String {
-    let known = SECTIONS.iter().map(|section| section.name).chain(["listeners", "queues", "logs", "include"]);
+    let known =
+        SECTIONS.iter().map(|section| section.name).chain(["listeners", "queues", "logs", "bridges", "include"]);
     let of_another = named_keys().find(|(whole, _)| whole.ends_with(&format!(".{name}")));
     match (nearest(name, known), of_another) {
         (Some(meant), _) => format!("there is no such table; did you mean `{meant}`?"),
@@ -19,7 +20,7 @@ pub(super) fn table(name: &str) -> String {
                 return format!("there is no such key here; did you mean `{first}`?");
             }
             let names: Vec<&str> = SECTIONS.iter().map(|section| section.name).collect();
-            format!("there is no such table; there are {}, logs, listeners and queues", names.join(", "))
+            format!("there is no such table; there are {}, bridges, logs, listeners and queues", names.join(", "))
         }
     }
 }

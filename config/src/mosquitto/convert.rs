@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::{
+    bridge,
     listener::Listener,
     reader::Line,
     report::{
@@ -77,7 +78,6 @@ pub(super) fn convert(lines: &[Line], report: &mut Report) -> Written {
     let is_own = lines.iter().rev().find(|line| line.word == "per_listener_settings");
     let is_own = is_own.and_then(|line| boolean(line, report)).is_some_and(|value| value == "true");
     let (global, listeners) = parted(lines, is_own);
-    bridges(&global, report);
     for line in global.iter().filter(|line| !words::is_of_bridge(&line.word) && words::is_known(&line.word)) {
         whole(line, &mut written, report);
     }
@@ -85,6 +85,7 @@ pub(super) fn convert(lines: &[Line], report: &mut Report) -> Written {
     log_level(&global, &mut written, report);
     let said: Vec<&Listener> = listeners.iter().filter(|listener| listener.is_said()).collect();
     access(&global, &listeners, &said, is_own, &mut written, report);
+    written.bridges = bridge::convert(&global, written.get("access.acl_file").is_some(), report);
     shared(&listeners, "max_qos", "mqtt.max_qos", &mut written, report);
     shared(&listeners, "max_topic_alias", "mqtt.topic_alias_maximum", &mut written, report);
     let has_plugin = lines.iter().any(|line| words::is_of_plugin(&line.word));
@@ -104,19 +105,6 @@ pub(super) fn convert(lines: &[Line], report: &mut Report) -> Written {
         }
     }
     written
-}
-
-/// Adds one note for each bridge, and one for each bridge option before the first `connection` line.
-fn bridges(global: &[Line], report: &mut Report) {
-    let mut is_begun = false;
-    for line in global.iter().filter(|line| words::is_of_bridge(&line.word)) {
-        let Some((group, why)) = words::reason(&line.word).filter(|_| line.word == "connection" || !is_begun) else {
-            continue;
-        };
-        is_begun |= line.word == "connection";
-        let name = if line.word == "connection" { format!("{}: ", line.value) } else { String::new() };
-        line.note(group, report, &format!("{name}{why}"));
-    }
 }
 
 /// Separates the options of the broker from the options of each listener. The first listener is the listener of `port`.

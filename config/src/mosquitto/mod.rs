@@ -1,6 +1,7 @@
 //! Converts a mosquitto.conf into a primer.toml. Options with a counterpart become keys; for all other options, a note
-//! gives the reason. Messages and bridges are not converted.
+//! gives the reason. Messages are not converted.
 
+mod bridge;
 mod convert;
 mod listener;
 mod reader;

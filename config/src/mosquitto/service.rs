@@ -14,6 +14,9 @@ const OF_LISTENERS: [&str; 4] = ["certfile", "keyfile", "cafile", "crlfile"];
 /// Keys for access control that name a file.
 const OF_ACCESS: [&str; 2] = ["access.password_file", "access.acl_file"];
 
+/// Folders with the authorities of the system. Every user may read these files, and updates have to reach the broker.
+const OF_SYSTEM: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/usr/share"];
+
 /// Folders of the service, as defined in `packaging/primer.service`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
@@ -68,6 +71,20 @@ impl Service {
                     format!("{} becomes {}: the service can create sockets only there", old.display(), new.display());
                 report.note(Other, &crate::Origin::Default, "listener", says);
                 *value = quoted(&new.to_string_lossy());
+            }
+        }
+        for (name, definition) in written.bridges.iter_mut().filter(|(_, definition)| definition.enabled) {
+            let files = definition.files_mut();
+            for (key, file) in files.filter(|(_, file)| !OF_SYSTEM.iter().any(|folder| file.starts_with(folder))) {
+                if key == "capath" {
+                    let says =
+                        format!("{} is not copied for the bridge {name}: let the service read it", file.display());
+                    report.note(Other, &crate::Origin::Default, "bridge_capath", says);
+                } else {
+                    let mut value = quoted(&file.to_string_lossy());
+                    self.copied(&mut value, &mut copies);
+                    *file = unquoted(&value);
+                }
             }
         }
         written.operators_socket(&self.runtime.join("primer.sock").to_string_lossy());

@@ -6,7 +6,7 @@ use crate::nearest::nearest;
 /// Group of an option without counterpart, and the reason.
 pub(super) type Reason = (ReportSection, &'static str);
 
-const BRIDGE: Reason = (Lost, "bridges are not taken over; Primer has none yet");
+const BRIDGE: Reason = (Other, "a bridge is a table, [bridges.NAME]; see docs/guides/bridges.md, and `primer import`");
 const DATABASE: Reason = (Needless, "Primer writes each message when it comes: there is nothing to be set");
 const PLUGIN: Reason = (Lost, "plugins are not supported");
 const PSK: Reason = (Lost, "TLS by pre-shared keys is not there: use certificates");

@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeMap, fmt::Write, path::Path};
 
+use primer_bridge::BridgeDefinition;
 use toml::de::DeValue;
 
 use super::{reader::Line, report::Report};
 use crate::{
+    bridges,
     kind::Given,
     problem::Origin,
     schema::{self, SECTIONS, Transport},
@@ -17,6 +19,7 @@ use crate::{
 pub(super) struct Written {
     keys: BTreeMap<String, String>,
     listeners: Vec<WrittenListener>,
+    pub(super) bridges: Vec<(String, BridgeDefinition)>,
 }
 
 /// A listener: transport, name, and keys with their values.
@@ -117,6 +120,9 @@ impl Written {
             for (name, value) in keys {
                 let _ = writeln!(text, "{name} = {value}");
             }
+        }
+        for (name, definition) in &self.bridges {
+            let _ = write!(text, "\n{}", bridges::to_toml(name, definition));
         }
         text
     }

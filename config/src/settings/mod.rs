@@ -11,6 +11,7 @@ use std::{
 };
 
 use primer::cluster::{ClusterOptions as NodeOptions, CopySync, Redundancy, Short};
+use primer_bridge::BridgeDefinition;
 use primer_broker::{
     DataOptions, Options,
     cluster::{ClusterOptions, Invitation, Secret},
@@ -21,7 +22,7 @@ use primer_core::backlog::OverflowPolicy;
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    Machine,
+    Machine, bridges,
     effective::{Effective, table_of},
     layers::{self, Flags},
     problem::{Faults, Origin, Problem, Problems},
@@ -67,6 +68,8 @@ pub struct Settings {
     pub broker: Options,
     /// Options for access control.
     pub access: Access,
+    /// Names and definitions of the bridges, sorted by name.
+    pub bridges: Vec<(String, BridgeDefinition)>,
     /// Folder of the mapping rules.
     pub rules: Option<PathBuf>,
     /// Maximum duration of a graceful stop.
@@ -108,6 +111,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     Ok(Settings {
         broker: broker(&effective, machine),
         access: access(&effective),
+        bridges: effective.bridges.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
         rules: effective.path("rules.directory"),
         drain_timeout: effective.time("node.drain_timeout").unwrap_or_default(),
         log: Log {
@@ -184,6 +188,7 @@ impl Settings {
                 says: says.to_owned(),
             });
         }
+        differences.extend(bridge_differences(old, new));
         let rule = |those: &Effective, pattern: &str| {
             those.queues().find(|rule| rule.pattern == pattern).map(|rule| rule.definition.clone())
         };
@@ -203,6 +208,23 @@ impl Settings {
         }
         differences
     }
+}
+
+/// Returns the differences of the bridges. A running broker applies each difference.
+fn bridge_differences(old: &Effective, new: &Effective) -> Vec<Difference> {
+    let removed = old.bridges.keys().filter(|name| !new.bridges.contains_key(*name));
+    let removed = removed.map(|name| (name, "it is taken away; waiting messages stay in its queues".to_owned()));
+    let defined = new.bridges.iter().filter_map(|(name, rule)| {
+        let Some(before) = old.bridges.get(name) else { return Some((name, "it is new".to_owned())) };
+        let keys = bridges::changed_keys(&before.definition, &rule.definition);
+        (!keys.is_empty()).then(|| (name, format!("it has new values of {}", keys.join(", "))))
+    });
+    let difference = |(name, says): (&String, String)| Difference {
+        name: crate::queues::table_key("bridges", name),
+        is_live: true,
+        says,
+    };
+    removed.chain(defined).map(difference).collect()
 }
 
 fn access(effective: &Effective) -> Access {

@@ -20,6 +20,12 @@ pub const EXPIRY_SEEN_PER_MS: u64 = 2_000;
 /// Number of stored messages to load at once, so that a backlog is read in few, large reads.
 pub const LOAD_WINDOW: usize = 256;
 
+/// Bytes of a queue's messages to load at once.
+pub const LOAD_BYTES: usize = 4 << 20;
+
+/// Bytes of ready messages kept in memory, although stored.
+pub const READY_HOT_BYTES: usize = 16 << 20;
+
 /// Number of ready messages kept in memory, although stored, for the next consumers.
 pub const READY_HOT_MAX: usize = 1_024;
 

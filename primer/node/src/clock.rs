@@ -25,7 +25,8 @@ const DRIFT_MS_MAX: u64 = 1000;
 /// Monotonic clock that counts milliseconds since the start of the node, with access to the wall clock.
 #[derive(Debug, Clone)]
 pub struct Clock {
-    started: Instant,
+    /// An instant of tokio, whose time a simulation can control.
+    started: tokio::time::Instant,
     /// Steady time at the start of the node.
     steady_ms: Arc<AtomicU64>,
 }
@@ -43,7 +44,7 @@ impl Clock {
     /// Creates a clock that starts now.
     #[must_use]
     pub fn start() -> Self {
-        Self { started: Instant::now(), steady_ms: Arc::new(AtomicU64::new(wall_ms())) }
+        Self { started: tokio::time::Instant::now(), steady_ms: Arc::new(AtomicU64::new(wall_ms())) }
     }
 
     /// Returns the milliseconds since the start.
@@ -56,7 +57,7 @@ impl Clock {
     #[must_use]
     pub fn instant(&self, at_ms: u64) -> Instant {
         const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-        self.started + Duration::from_millis(at_ms.min(self.now_ms().saturating_add(YEAR_MS)))
+        self.started.into_std() + Duration::from_millis(at_ms.min(self.now_ms().saturating_add(YEAR_MS)))
     }
 
     /// Returns the milliseconds since 1970 by the wall clock, for display and for other machines; never for a deadline.

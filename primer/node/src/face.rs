@@ -32,7 +32,7 @@ pub use crate::{
     message::QUEUE_PROPERTIES,
     plane::{NodeOptions, Plane},
     publish::Face,
-    queue::{FoundQueues, Offered, Offering, Sent, cluster::replicator::QueueCopies},
+    queue::{Deferral, FoundQueues, InTransit, Offered, Offering, Sent, cluster::replicator::QueueCopies},
     retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
     room::Holder,
     routes::{Routes, SubscriberKey},

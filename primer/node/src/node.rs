@@ -282,6 +282,9 @@ impl Node {
         self.inner.timers.nudge();
         for shared_queue in self.inner.registry.all() {
             SharedQueue::close_inboxes(&shared_queue);
+            if shared_queue.state.lock().deferred.is_some() {
+                shared_queue.with(&self.inner, |_, _| ()); // writes the deferred messages
+            }
         }
         self.inner.subscriptions.close();
         if self.inner.replicator.is_on() {

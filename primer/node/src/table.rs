@@ -129,6 +129,13 @@ impl Node {
             self.inner.tables.get_or_make(&self.inner, &name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]);
         Table { node: self.clone(), shared }
     }
+
+    /// Returns a table if the table exists. Writes nothing to the disk otherwise.
+    #[must_use]
+    pub fn find_table(&self, name: &str) -> Option<Table> {
+        let shared = self.inner.tables.0.lock().get(name).cloned()?;
+        Some(Table { node: self.clone(), shared })
+    }
 }
 
 impl Tables {
@@ -292,8 +299,7 @@ impl Node {
     /// Returns a [shared table](Self::shared_table) if the table exists. Writes nothing to the disk otherwise.
     #[must_use]
     pub fn find_shared_table(&self, name: &str) -> Option<Table> {
-        let exists = self.inner.tables.0.lock().contains_key(name);
-        exists.then(|| self.shared_table(name))
+        self.find_table(name).map(|_| self.shared_table(name))
     }
 
     /// Tells the cluster about the entries of all shared tables.

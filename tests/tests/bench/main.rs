@@ -3,6 +3,7 @@
 //! The loads are small and short. The tests check only lower bounds of times, because everything takes
 //! longer on a busy machine.
 
+mod bridge;
 mod command_line;
 mod compare;
 mod crash;

@@ -9,6 +9,7 @@ autosave_interval 60
 max_inflight_messages 40
 connection other
 address 192.0.2.1
+bridge_psk 00ff
 ";
 
 #[test]
@@ -18,11 +19,11 @@ fn a_mosquitto_conf_becomes_a_primer_toml() {
     said.says(&[
         "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"",
         "max_inflight = 40",
+        "[bridges.other]\nenabled = false\naddress = \"mqtts://192.0.2.1:1883\"",
         "# mosquitto.conf:3: autosave",
     ]);
     let (lost, needless) = said.stderr.split_once("What is not needed:\n").expect("two groups");
-    assert!(lost.starts_with("What is lost:\nmosquitto.conf:5: connection: other: bridges"), "{}", said.stderr);
-    assert_eq!(lost.lines().count(), 2, "one line for a bridge: {lost}");
+    assert!(lost.starts_with("What is lost:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
     assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", said.stderr);
     folder.run("import mosquitto.conf --output primer.toml", &[]).says(&[]);
     assert_eq!(folder.read("primer.toml"), said.stdout);

@@ -9,7 +9,7 @@ use primer_harness::{
     ran::against,
 };
 
-use crate::fixture::{apply, configured, fill, start};
+use crate::fixture::{apply, bridge_to_nowhere, configured, fill, start};
 
 const USERS: &str =
     "[access]\nallow_anonymous = true\nusers = ['alice:a', 'device:d']\n[http]\noperators = ['alice']\n";
@@ -27,7 +27,7 @@ fn rank(method: &str, path: &str) -> usize {
         "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records") => 2,
         "get" => 1,
         _ if has("/logout") => 1,
-        _ if has("/clients /publish /retainer /pause /resume /move /purge /trim") => 2,
+        _ if has("/clients /publish /retainer /pause /resume /move /purge /trim /retry /sync }/test") => 2,
         _ => 3,
     }
 }
@@ -63,6 +63,7 @@ fn every_route_is_tried_with_every_role() {
 #[test]
 fn no_answer_shows_a_payload_to_a_viewer() {
     let (broker, http) = start();
+    bridge_to_nowhere(&http);
     let (viewer, mut client) = (Http::as_role(&broker, "viewer"), fill(&broker, &http));
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { throw msg.text; });"#);
     let _sampling = http.get("overview");

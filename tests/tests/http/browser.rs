@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use primer_harness::{certificates::write, peers, ran::against};
 
-use crate::fixture::{fill, start, succeed};
+use crate::fixture::{bridge_to_nowhere, fill, start, succeed};
 
 /// Each of these tests fills a core or two.
 static ALONE: Mutex<()> = Mutex::new(());
@@ -30,6 +30,11 @@ fn handling_of_the_pages() {
 }
 
 #[test]
+fn a_bridge_is_watched_and_steered() {
+    play("bridges");
+}
+
+#[test]
 fn the_pages_use_the_types_of_the_document() {
     let Some((mut generator, mut checker)) = peers::tool("openapi-typescript").zip(peers::tool("tsc")) else { return };
     let (broker, http) = start();
@@ -50,6 +55,7 @@ fn schemathesis_gets_only_documented_answers() {
     for (role, config) in [("viewer", ""), ("operator", ""), ("administrator", ""), ("administrator", existing)] {
         let Some(mut tool) = peers::tool("schemathesis") else { return };
         let (broker, http) = start();
+        bridge_to_nowhere(&http);
         let _client = fill(&broker, &http);
         let key = against(&broker, &format!("key add fuzzer --role {role}"));
         tool.current_dir(broker.dir()).arg("--config-file").arg(write(broker.dir(), "fuzz.toml", config));

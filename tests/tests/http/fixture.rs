@@ -43,6 +43,12 @@ pub(crate) fn fill(broker: &Broker, http: &Http) -> Client {
     client
 }
 
+/// Creates the bridge `x`, which sends the topic `x` to a port that never answers.
+pub(crate) fn bridge_to_nowhere(http: &Http) {
+    let definition = json!({"address": "mqtt://127.0.0.1:1", "out": [{"topic": "x"}]});
+    http.expect(&format!("POST bridges {}", json!({"name": "x", "definition": definition})), 201, &[]);
+}
+
 #[track_caller]
 pub(crate) fn succeed(command: &mut Command) {
     let output = command.output().expect("the tool starts");

@@ -1,6 +1,7 @@
 //! The HTTP server of the real program: health, metrics, REST, limits, and the dashboard in a browser.
 
 mod access;
+mod bridges;
 mod browser;
 mod clients;
 mod fixture;

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use primer_harness::{Client, certificates::write, peers};
 
-use crate::fixture::{fill, start, succeed};
+use crate::fixture::{bridge_to_nowhere, fill, start, succeed};
 
 #[test]
 fn counters_are_exact() {
@@ -57,15 +57,18 @@ fn counters_are_exact() {
 #[test]
 fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
     let (broker, http) = start();
+    bridge_to_nowhere(&http);
     let _client = fill(&broker, &http);
-    http.await_words("/metrics", &["queue=\"x\""]);
+    http.await_words("/metrics", &["queue=\"x\"", "bridge=\"x\""]);
     let (text, board) = (http.send("GET /metrics").body, include_str!("../../../packaging/grafana/primer.json"));
     let files = [board, include_str!("../../../packaging/prometheus/alerts.yml")].concat();
     for name in files
         .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')
         .filter(|word| word.starts_with("primer_") || word.starts_with("process_"))
     {
-        assert!(text.lines().any(|line| line.split([' ', '{']).next() == Some(name)), "{name}");
+        // A forecast has a series only while an outbox grows or shrinks.
+        let is_described = text.contains(&format!("# TYPE {name} gauge"));
+        assert!(is_described || text.lines().any(|line| line.split([' ', '{']).next() == Some(name)), "{name}");
     }
     let queries = board.lines().filter_map(|line| line.trim().trim_end_matches(',').strip_prefix("\"expr\": "));
     let rules: Vec<_> = queries
@@ -86,7 +89,9 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
 fn the_calls_of_emqx_exporter_are_answered() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);
+    bridge_to_nowhere(&http);
     http.expect("GET /api/v4/nodes", 404, &[]);
+    http.expect("GET bridges", 200, &[r#"[{"type":"mqtt","status":""#, r#""name":"x""#]);
     http.expect("GET nodes", 200, &[r#""node_status":"running""#, "Opensource"]);
     http.expect("GET rules", 200, &[r#""id":"x","name":"x","enable":true"#]);
     for (path, field) in [
@@ -95,6 +100,9 @@ fn the_calls_of_emqx_exporter_are_answered() {
         ("nodes", "/0/connections"),
         ("monitor_current", "/sent_msg_rate"),
         ("monitor_current", "/received_msg_rate"),
+        ("bridges/mqtt:x/metrics", "/metrics/queuing"),
+        ("bridges/mqtt:x/metrics", "/metrics/failed"),
+        ("bridges/mqtt:x/metrics", "/metrics/dropped"),
         ("rules/x/metrics", "/node_metrics/0/metrics/matched"),
         ("rules/x/metrics", "/node_metrics/0/metrics/actions.success"),
     ] {

@@ -42,7 +42,6 @@ pub(super) fn add(all: &mut Routes<'_>) {
             routes!(get_history),
             routes!(list_listeners),
             routes!(list_alarms),
-            routes!(list_bridges),
             routes!(list_authenticators),
             routes!(list_authorizers),
         ],
@@ -303,12 +302,6 @@ async fn list_alarms(app: AppState, paging: Query<Paging>, query: Query<Activate
     };
     let history = app.monitor.history.lock();
     Json(if query.activated == Some(false) { paging.of(&history.ended, row) } else { paging.of(&history.alarms, row) })
-}
-
-/// Lists the data bridges of EMQX: none.
-#[utoipa::path(get, path = "/api/v5/bridges", responses((status = 200, body = Vec<Object>)))]
-async fn list_bridges() -> Json<Value> {
-    Json(json!([]))
 }
 
 /// Lists the authenticators of EMQX: none.

@@ -3,6 +3,7 @@
 #![expect(unused_qualifications, reason = "in the code that utoipa generates")]
 
 mod bans;
+mod bridges;
 mod clients;
 mod cluster;
 mod figures;
@@ -30,6 +31,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
     let mut all = routes::Routes::new(app);
     for add in [
         bans::add,
+        bridges::add,
         clients::add,
         cluster::add,
         figures::add,

@@ -56,7 +56,11 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 14] = [
+const ALARMS: [&str; 18] = [
+    "bridge_down",
+    "bridge_full",
+    "bridge_refused",
+    "bridge_ring",
     "log_blocked",
     "log_room",
     "log_damaged",
@@ -89,6 +93,7 @@ pub(crate) async fn scrape(app: &App) -> Scrape {
     table(&mut all, ["queue", "reason"], &QUEUES, &census.queues);
     table(&mut all, ["rule", "verdict"], &RULES, &census.rules);
     table(&mut all, ["log", ""], &LOGS, &census.logs);
+    super::bridges::add(&mut all, &census.bridges);
     store(&mut all, app, &now);
     process(&mut all, &census.process, app);
     all

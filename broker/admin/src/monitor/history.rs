@@ -65,11 +65,14 @@ fn totals(now: &Snapshot) -> [u64; 4] {
 }
 
 /// Returns the parts of an alarm that stay while the alarm lasts.
-fn subject(alarm: &Finding) -> (&str, Option<&String>) {
+fn subject(alarm: &Finding) -> (&str, Option<&str>) {
     let about = match &*alarm.name {
-        "two_devices" => alarm.client.as_ref(),
-        "rule_rests" | "node" | "certificate" => Some(&alarm.text),
-        _ => alarm.queue.as_ref(),
+        "two_devices" => alarm.client.as_deref(),
+        "rule_rests" | "node" | "certificate" | "bridge_refused" | "log_blocked" | "log_room" | "log_damaged" => {
+            Some(&*alarm.text)
+        }
+        "bridge_down" | "bridge_full" => alarm.text.split(' ').skip_while(|word| *word != "bridge").nth(1),
+        _ => alarm.queue.as_deref(),
     };
     (&alarm.name, about)
 }
@@ -160,6 +163,23 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_bridge_has_an_alarm_of_its_own() {
+        let down = |name: &str, seconds: u64| Finding {
+            severity: primer_broker::inspect::model::Severity::Warning,
+            name: "bridge_down".to_owned(),
+            text: format!("the bridge {name} has had no connection for {seconds} s"),
+            advice: String::new(),
+            client: None,
+            queue: None,
+        };
+        let mut history = History::default();
+        history.set_alarms(1, vec![down("a", 10)]);
+        history.set_alarms(2, vec![down("a", 20), down("b", 10)]);
+        history.set_alarms(3, vec![down("b", 20)]);
+        assert_eq!((history.alarms[0].since_unix_ms, &history.ended[0].finding.text), (2, &down("a", 20).text));
+    }
 
     #[test]
     fn after_two_days_the_rings_have_an_hour_and_a_day() {

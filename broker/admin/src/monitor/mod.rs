@@ -7,6 +7,8 @@ pub(crate) mod series;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use primer::Node;
+use primer_bridge::status::BridgeStatus;
 use primer_broker::{Snapshot, console::Console};
 use serde::Deserialize;
 use serde_json::json;
@@ -21,7 +23,7 @@ use self::{
     process::Process,
     series::{RuleStats, Series},
 };
-use crate::command;
+use crate::{command, error::ApiError};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -38,6 +40,7 @@ pub(crate) struct Census {
     pub(crate) queues: Series<15>,
     pub(crate) rules: Series<9>,
     pub(crate) logs: Series<8>,
+    pub(crate) bridges: AllBridges,
     pub(crate) process: Process,
     /// Earliest time of the next census; `None` before the first census.
     next: Option<Instant>,
@@ -58,6 +61,23 @@ pub(crate) struct RuleFigures {
 #[derive(Default, Deserialize)]
 pub(crate) struct AllRules {
     pub(crate) rules: BTreeMap<String, RuleFigures>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct AllBridges {
+    pub(crate) bridges: Vec<BridgeStatus>,
+    /// Messages that the broker has dropped as repetitions, by reason.
+    pub(crate) repeats: BTreeMap<String, u64>,
+}
+
+impl AllBridges {
+    /// Returns the present figures. A broker that runs without bridges has an empty list.
+    pub(crate) async fn read(node: &Node) -> Result<Self, ApiError> {
+        if node.commands("bridge").is_none() {
+            return Ok(Self::default());
+        }
+        command::ask(node, "bridge", "listBridges", json!({})).await
+    }
 }
 
 impl Monitor {
@@ -83,6 +103,7 @@ impl Monitor {
                 command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
             let logs = last.logs.next(console.node().log_infos().iter().map(|log| (&*log.name, series::log_row(log))));
+            let bridges = AllBridges::read(console.node()).await.unwrap_or_default();
             let walk = move || {
                 let now = walker.snapshot();
                 (
@@ -109,6 +130,7 @@ impl Monitor {
                 queues,
                 rules: by_rule,
                 logs,
+                bridges,
                 process,
                 next: Some(next),
             }));

@@ -4,7 +4,7 @@ import { useRef, useState } from 'preact/hooks';
 import { url, useGet } from '../api.js';
 import { about, bytes, clock, count, cut, plural, span, sum } from '../format.js';
 import { frame, past, state, update } from '../live.js';
-import { Dialog, asCommand, code, field, hint, href, html, link, table, tank, trouble } from '../ui.js';
+import { Dialog, asCommand, bridgeOf, code, field, hint, href, html, link, table, tank, trouble } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas} Schemas */
 /** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
@@ -58,10 +58,17 @@ const weightOf = (troubles) => Math.max(0, ...troubles.map((one) => SEVERITIES.i
 
 const alarmsOf = (name) => frame().alarms.filter(({ queue }) => name && queue && covers(name, queue));
 
+/** Returns the name of the bridge that owns a queue. */
+const ownerOf = (queue) => queue?.match(/^bridge\/([\w.-]+)(\/|$)/)?.[1];
+
+const bridgeAlarmsOf = (queue) => frame().alarms
+  .filter(({ name, text }) => ['bridge_down', 'bridge_full'].includes(name) && bridgeOf(text) === ownerOf(queue));
+
 /** @param {Schemas['Flow']} flow */
 function laneOf(flow, rules) {
   const branches = branchesOf(flow, rules);
-  const alarms = [...flow.queues, ...branches.map(({ queue }) => queue)].flatMap(alarmsOf);
+  const alarms = [...flow.queues, ...branches.map(({ queue }) => queue)]
+    .flatMap((queue) => [...alarmsOf(queue), ...bridgeAlarmsOf(queue)]);
   return { flow, branches, alarms, weight: weightOf([...flow.losses, ...alarms]), key: keyOf(flow) };
 }
 
@@ -131,11 +138,17 @@ function queueNote({ severity, name, queue, text }) {
   return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name]}` : text);
 }
 
+/** @param {Schemas['Finding']} alarm */
+const bridgeNote = ({ severity, name, text }) =>
+  trouble(severity, name === 'bridge_down' ? 'no connection' : `outbox ${text.split(' is ').pop()}`);
+
 function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
   const row = frame().queues.find(({ name }) => name === queue);
   const muted = (text) => html`<span class="muted">${text}</span>`;
   const consumers = () => {
     if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody at this node');
+    const bridge = ownerOf(queue);
+    if (bridge) return [link('bridges', bridge, `bridge ${bridge}`), row && muted(` ${about(row.out_rate)}/s`)];
     if (!row) return topic ? code(topic) : muted(queue ? 'its consumers' : 'as the rule decides');
     const who = row.clients.length ? clients(row.clients) : plural(row.consumers, 'consumer');
     return row.consumers ? [who, muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
@@ -145,7 +158,9 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
   return [
     stop(rule && link('rules', '', rule), alarmsOf(`rules/${rule}`).map(queueNote), { kind: 'fork' }),
     stop(label, alarmsOf(queue).map(queueNote)),
-    stop(consumers(), [...drops.map(lossNote), ...(alarmsOf(queue).length ? limits : [])]),
+    stop(consumers(), [
+      ...drops.map(lossNote), ...bridgeAlarmsOf(queue).map(bridgeNote), ...(alarmsOf(queue).length ? limits : []),
+    ]),
   ];
 }
 
@@ -164,7 +179,8 @@ function Lane({ lane: { flow, branches }, dots, pick }) {
   ];
   const row = (branch, at) => {
     const drops = at === 0 ? losses(false) : [];
-    const weight = weightOf([...drops, ...[branch.queue, `rules/${branch.rule}`].flatMap(alarmsOf)]);
+    const alarms = [branch.queue, `rules/${branch.rule}`].flatMap(alarmsOf);
+    const weight = weightOf([...drops, ...alarms, ...bridgeAlarmsOf(branch.queue)]);
     return html`<tr role="row" class=${SEVERITIES[weight]}>${at === 0 && head}${branchCells(branch, flow, drops)}</tr>`;
   };
   return html`<tbody style=${{ '--width': `${width}px` }}>${branches.map(row)}</tbody>`;

@@ -70,6 +70,33 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
+    /// Returns this program as the edge of [`Bridging`](crate::bridge::Bridging). The bridge has its defaults, but
+    /// tries to connect every second. The log has only warnings, because its lines would count as written bytes.
+    #[must_use]
+    pub fn bridging_primer(program: &Path) -> Self {
+        let Self { name, command } = Self::primer(program);
+        let config = "[log]\\nlevel = \"warn\"\\n\
+                      [bridges.bench]\\naddress = \"mqtt://127.0.0.1:{remote}\"\\nretry = [1, 1, 30]\\n\
+                      [[bridges.bench.out]]\\ntopic = \"bench/#\"\\n";
+        let command = format!(
+            "printf '{config}' > {{dir}}/primer.toml; \
+             if {{durable}}; then set -- --data {{dir}}/data; fi; {command} --config {{dir}}/primer.toml \"$@\""
+        );
+        Self { name, command }
+    }
+
+    /// Returns mosquitto as the edge of [`Bridging`](crate::bridge::Bridging), with the window of Primer's bridge. A
+    /// durable mosquitto saves its state every 30 minutes and at its end, so its PUBACK waits for no disk.
+    #[must_use]
+    pub fn bridging_mosquitto() -> Self {
+        let more = "max_inflight_messages 1000\\nqueue_qos0_messages true\\nconnection_messages false\\n\
+                    persistence {durable}\\npersistence_location {dir}/\\n\
+                    connection bench\\naddress 127.0.0.1:{remote}\\ntopic bench/# out 1\\n\
+                    bridge_protocol_version mqttv50\\ncleansession false\\nrestart_timeout 1\\n\
+                    notifications false\\ntry_private false\\nbridge_attempt_unsubscribe false\\n";
+        Self::mosquitto_with("chmod 777 {dir}; ", more)
+    }
+
     /// Starts the broker and waits until it accepts connections.
     pub(crate) fn start(&self, stop: &Stop) -> Result<Running, BenchError> {
         let failed = |source| self.failed(source);
@@ -80,7 +107,7 @@ impl Contestant {
         self.start_in(folder, port, stop)
     }
 
-    /// Restarts a [killed](Running::kill) broker in the same folder.
+    /// Restarts a [killed](Running::kill) or [stopped](Running::stop) broker in the same folder.
     pub(crate) fn start_again(&self, mut killed: Running, stop: &Stop) -> Result<Running, BenchError> {
         let _ = killed.child.wait(); // its locks are released
         let port = free_port().map_err(|source| self.failed(source))?;
@@ -156,6 +183,17 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Asks the broker to stop, and kills the broker if that takes longer than `patience`.
+    pub(crate) fn stop(&mut self, patience: Duration) {
+        self.signal(Signal::TERM);
+        let asked = Instant::now();
+        while asked.elapsed() < patience && matches!(self.child.try_wait(), Ok(None)) {
+            thread::park_timeout(Duration::from_millis(5));
+        }
+        self.signal(Signal::KILL);
+        let _ = self.child.wait(); // it has ended, or was already waited for
+    }
+
     pub(crate) const fn port(&self) -> u16 {
         self.port
     }
@@ -175,13 +213,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.signal(Signal::TERM);
-        let asked = Instant::now();
-        while asked.elapsed() < STOP_MAX && matches!(self.child.try_wait(), Ok(None)) {
-            thread::park_timeout(Duration::from_millis(5));
-        }
-        self.signal(Signal::KILL);
-        let _ = self.child.wait(); // it has ended, or was already waited for
+        self.stop(STOP_MAX);
         if self.folder.as_os_str().is_empty() {
             return;
         }

@@ -63,6 +63,18 @@ pub(crate) fn crash(load: &Load, run: u32, answers: u64) -> CrashStages {
     }
 }
 
+/// Returns the publishers of a bridge: a fixed number of messages in a closed loop, a fixed time in an open loop.
+pub(crate) fn bridge(load: &Load, run: u32) -> Stage {
+    let plans = Plans { load, base: format!("bench/{run:08x}"), run };
+    let topic = |n: u32| Topics::One(format!("{}/{n}", plans.base));
+    if matches!(load.rhythm, Loop::Open { .. }) {
+        let publish = (0..load.publishers).map(|n| plans.publisher(n, topic(n), 0)).collect();
+        return plans.stage("publish", publish, End::After { warm_up: load.warm_up, duration: load.duration });
+    }
+    let publish = (0..load.publishers).map(|n| plans.filler(n, |_, _| topic(n), 0)).collect();
+    plans.stage("publish", publish, End::Published)
+}
+
 struct Plans<'l> {
     load: &'l Load,
     base: String,

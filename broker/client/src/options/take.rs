@@ -128,8 +128,8 @@ impl Options {
             }
             "proxy" => {
                 let url = primer_dial::url::parse(&text(value)?)?;
-                if !matches!(&*url.scheme, "socks5h" | "socks5") {
-                    return Err(format!("{}:// is no proxy that is known: socks5h:// is", url.scheme));
+                if !matches!(&*url.scheme, "socks5h" | "socks5" | "http") {
+                    return Err(format!("{}:// is no proxy that is known: socks5h:// and http:// are", url.scheme));
                 }
                 server.proxy = Some(url);
             }

@@ -5,7 +5,7 @@ mod records;
 mod show;
 
 use clap::{Args, Subcommand};
-use primer_config::quantity::size;
+use primer_core::quantity::size;
 use serde_json::{Value, json};
 
 pub(crate) use self::show::nodes;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
-use primer_config::quantity::size;
+use primer_core::quantity::size;
 use serde_json::{Map, Value, json};
 
 use crate::units::{self, Span, key, time_or_never};

@@ -17,8 +17,8 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use primer::Node;
-use primer_broker::{Broker, access::Guard};
+use primer_bridge::Bridges;
+use primer_broker::{Broker, access::Guard, bridging::Bridging};
 use primer_config::{Flags, Settings};
 use primer_mapping::{Host, Mapping};
 use tokio::signal::unix::{SignalKind, signal};
@@ -54,7 +54,9 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
-    runtime.block_on(serve(&settings, &flags, &log)).map(|()| ExitCode::SUCCESS)
+    let served = runtime.block_on(serve(&settings, &flags, &log));
+    runtime.shutdown_timeout(Duration::from_secs(1)); // a look-up of a name cannot be cancelled
+    served.map(|()| ExitCode::SUCCESS)
 }
 
 async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
@@ -73,12 +75,14 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
     let guard = guard(&settings.access).context("the broker did not start")?;
     let mut parts = None;
-    let rules = settings.rules.clone();
-    let prepare = |node: &Node| {
+    let prepare = |bridging: &Bridging| {
+        let node = bridging.node();
         node.set_commands("logging", Arc::new(log.level.clone()));
-        parts = Some((node.clone(), Mapping::start(node, Host::new(), rules)));
+        let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes
+        parts = Some((bridges, Mapping::start(node, Host::new(), settings.rules.clone())));
     };
     let broker = start(&settings, &guard, prepare)?;
+    let (bridges, mapping) = parts.context("the broker did not start")?;
     tell::tell(&settings, &broker, begun);
     let admin = match http::start(&broker, &settings) {
         Ok(admin) => admin,
@@ -103,32 +107,31 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
             () = &mut lost_lines => {}
             _ = hangup.recv() => {
                 systemd::tell_reloading();
-                if let Some((node, mapping)) = &parts {
-                    let running = Running { broker: &broker, guard: &guard, node, log, started, admin: admin.as_ref() };
-                    if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
-                        mapping.reload().await; // logs its own result
-                    }
+                let (bridges, admin) = (&bridges, admin.as_ref());
+                let running = Running { broker: &broker, guard: &guard, bridges, log, started, admin };
+                if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
+                    mapping.reload().await; // logs its own result
                 }
                 systemd::tell_ready(&status);
             }
         }
     }
     let drain = settings.drain_timeout;
-    systemd::tell_stopping(drain + STOP_ROOM);
+    systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
     tracing::info!("Stopping: clients have up to {} s to receive pending messages", drain.as_secs());
-    let cut = broker.shutdown(drain).await;
-    drop(parts);
+    let cut = broker.shutdown_with(drain, bridges.stop(drain)).await;
+    drop(mapping);
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
     removed.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
 }
 
-fn start(settings: &Settings, guard: &Guard, prepare: impl FnOnce(&Node)) -> anyhow::Result<Broker> {
+fn start(settings: &Settings, guard: &Guard, prepare: impl FnOnce(&Bridging)) -> anyhow::Result<Broker> {
     let mut options = settings.broker.clone();
     if let Some(data) = &mut options.data {
         data.probe = Some(probe::ask);
     }
     let given = systemd::given_sockets()?;
     systemd::give(&mut options.listeners, settings.has_default_listener(), given)?;
-    Broker::start_with(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")
+    Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")
 }

@@ -1,8 +1,8 @@
 //! Reload on SIGHUP: reads all files again and applies the changes that a running broker supports. An invalid file
 //! leaves its settings unchanged.
 
-use primer::Node;
 use primer_admin::Admin;
+use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard};
 use primer_config::{Difference, Flags, Settings};
 
@@ -13,7 +13,7 @@ use crate::config;
 pub(super) struct Running<'b> {
     pub(super) broker: &'b Broker,
     pub(super) guard: &'b Guard,
-    pub(super) node: &'b Node,
+    pub(super) bridges: &'b Bridges,
     pub(super) log: &'b Output,
     pub(super) admin: Option<&'b Admin>,
     /// Settings at the start of the program.
@@ -48,15 +48,16 @@ impl Running<'_> {
             }
         }
         for (pattern, definition) in &new.broker.queues {
-            if let Err(error) = self.node.define(pattern, definition.clone()) {
+            if let Err(error) = self.broker.node().define(pattern, definition.clone()) {
                 tracing::error!(%error, "cannot change the definition of the queues {pattern}");
             }
         }
         for (name, definition) in new.broker.logs.iter().filter(|log| !settings.broker.logs.contains(log)) {
-            if let Err(error) = self.node.define_log(name, definition.clone()) {
+            if let Err(error) = self.broker.node().define_log(name, definition.clone()) {
                 tracing::error!(%error, "cannot change the definition of the log {name}");
             }
         }
+        self.bridges.reconfigure(new.bridges.clone());
         self.log.set(&new.log);
         let has_access = self.reload_access(&new);
         let is_whole = self.reload_certificates() && has_access;

@@ -47,7 +47,7 @@ impl AliasesIn {
 
 /// Topic and alias to write for a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AliasUse {
+pub enum AliasUse {
     /// The topic without an alias.
     None,
     /// The topic with a new alias.
@@ -68,7 +68,7 @@ struct Slot {
 /// takes a free alias. If there is none, the slot under the clock hand loses a point, or is replaced if its score is 0,
 /// so rare topics do not evict frequent ones.
 #[derive(Debug, Default)]
-pub(super) struct AliasesOut {
+pub struct AliasesOut {
     maximum: u16,
     /// Allocated on first use, so clients without aliases need no memory.
     clock: Option<Box<Clock>>,
@@ -116,12 +116,14 @@ impl Clock {
 }
 
 impl AliasesOut {
-    pub(super) const fn new(maximum: u16) -> Self {
+    /// Creates the aliases of a connection whose receiver allows `maximum` aliases.
+    #[must_use]
+    pub const fn new(maximum: u16) -> Self {
         Self { maximum, clock: None }
     }
 
     /// Chooses how to write `topic`. The caller must send the result, because the alias is now in use.
-    pub(super) fn choose(&mut self, topic: &str) -> AliasUse {
+    pub fn choose(&mut self, topic: &str) -> AliasUse {
         if self.maximum == 0 || topic.len() < TOPIC_BYTES_WORTH_AN_ALIAS {
             return AliasUse::None;
         }

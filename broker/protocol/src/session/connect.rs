@@ -119,6 +119,8 @@ pub struct Greeting<'a> {
     pub assigned_client_id: Option<&'a str>,
     /// Last data of the enhanced authentication.
     pub authentication_data: Option<&'a [u8]>,
+    /// Name and value of a user property.
+    pub user_property: Option<(&'a str, &'a str)>,
 }
 
 impl Session {
@@ -154,6 +156,30 @@ impl Session {
         self.outbound.resume(terms.version, out);
         true
     }
+
+    /// Begins a connection that this side has opened to another broker, to receive publishes. `options` has the limits
+    /// that CONNECT has announced.
+    pub fn receive_from_server(&mut self, version: Version, options: &ServerOptions) {
+        let terms = Terms {
+            version,
+            is_bridge: false,
+            clean_start: false,
+            session_expiry_s: 0,
+            keep_alive_s: 0,
+            window: 0,
+            packet_bytes_max: u32::MAX,
+            alias_out_maximum: 0,
+            problem_information: false,
+            wants_response_information: false,
+            assign_client_id: false,
+            authentication_method: None,
+            asked_for_no_expiry: false,
+            shortened_expiry: false,
+            server_keep_alive: false,
+        };
+        self.epoch = self.epoch.wrapping_add(1);
+        self.link = Some(Link { tells_no_match: false, ..Link::new(&terms, options) });
+    }
 }
 
 fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> PropertiesBuf {
@@ -184,6 +210,9 @@ fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> P
     }
     if let Some(text) = options.response_information.as_deref().filter(|_| terms.wants_response_information) {
         buf.push(&Property::ResponseInformation(text));
+    }
+    if let Some((name, value)) = greeting.user_property {
+        buf.push(&Property::UserProperty(name, value));
     }
     if let Some(method) = &terms.authentication_method {
         buf.push(&Property::AuthenticationMethod(method));

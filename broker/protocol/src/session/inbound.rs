@@ -186,7 +186,8 @@ impl Session {
         })
     }
 
-    /// Answers a publish with PUBACK or PUBREC, and consumes the proof. No other function writes a successful answer.
+    /// Answers a publish with PUBACK or PUBREC, and consumes the proof. No other function writes a successful answer,
+    /// except for [`discard`](Self::discard) on a bridge before 5.0.
     ///
     /// With a proof the code compiles:
     ///
@@ -231,7 +232,7 @@ impl Session {
         };
         let Some(link) = self.link.as_mut().filter(|_| waits_on == Some(epoch)) else { return };
         // Five bytes always fit: a client with a smaller maximum packet size could not receive its CONNACK.
-        let reason = if link.version.is_v5() { reason } else { ReasonCode::SUCCESS };
+        let reason = if link.tells_no_match { reason } else { ReasonCode::SUCCESS };
         if token.qos == QoS::AtLeastOnce {
             link.give_place(true);
             encode_ack(AckKind::PubAck, token.packet_id, reason, link.version, out);
@@ -276,6 +277,18 @@ impl Session {
             out.truncate(start);
         }
         Ok(())
+    }
+
+    /// Answers a publish of another broker that will never be accepted, so that it does not come again. Before 5.0, the
+    /// only such answer is an acknowledgement; the caller has counted the loss.
+    pub fn discard(&mut self, token: PublishToken, reason: ReasonCode, out: &mut Vec<u8>) {
+        if self.refuse(token, reason, "", out).is_err()
+            && let Some(link) = &mut self.link
+        {
+            link.give_place(true);
+            let kind = if token.qos == QoS::AtLeastOnce { AckKind::PubAck } else { AckKind::PubRec };
+            encode_ack(kind, token.packet_id, ReasonCode::SUCCESS, link.version, out);
+        }
     }
 
     /// Removes a publish that will not be completed because its connection ends. A retransmission by the client

@@ -12,6 +12,8 @@ use crate::{Version, codec::packet::QoS};
 pub(super) struct Link {
     pub(super) version: Version,
     pub(super) is_bridge: bool,
+    /// True if an acknowledgement may say that no subscriber has matched: only a server of 5.0 may (3.4.2.1).
+    pub(super) tells_no_match: bool,
     /// Maximum number of unacknowledged publishes to the client.
     pub(super) window: u16,
     /// Number of unacknowledged publishes to the client on this connection.
@@ -39,6 +41,7 @@ impl Link {
         Self {
             version: terms.version,
             is_bridge: terms.is_bridge,
+            tells_no_match: terms.version.is_v5(),
             window: terms.window,
             unacked: 0,
             unanswered: 0,

@@ -19,13 +19,14 @@ mod outbound;
 
 use primer_core::backlog::Position;
 
-use self::{connect::write, inbound::Inbound, link::Link, outbound::Outbound};
 pub use self::{
+    alias::{AliasUse, AliasesOut},
     connect::{Greeting, Opening, SESSION_NEVER_EXPIRES, Terms, refuse_connect},
     inbound::{Incoming, PublishToken, TopicRef},
     options::ServerOptions,
     outbound::{Delivery, Resend, Sent},
 };
+use self::{connect::write, inbound::Inbound, link::Link, outbound::Outbound};
 use crate::{
     ReasonCode, Version,
     codec::{

@@ -58,7 +58,7 @@ pub(super) fn own_address(listening: SocketAddr) -> String {
     match ip {
         Some(ip) if port == CLUSTER_PORT => ip.to_string(),
         Some(ip) => SocketAddr::new(ip, port).to_string(),
-        None => format!("{}:{port}", host_name()),
+        None => format!("{}:{port}", crate::host::host_name()),
     }
 }
 
@@ -67,13 +67,6 @@ fn outgoing_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?; // an address for documentation (RFC 5737)
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
-}
-
-/// Returns the name of this machine.
-#[must_use]
-pub fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
 }
 
 #[cfg(test)]

@@ -28,13 +28,13 @@ use self::{keys::NodeKey, transport::TlsTransport};
 use crate::{hub::Hub, limits::DRAIN_PATIENCE, session::subscription_rights};
 
 pub(crate) use self::arrivals::deliver;
-pub use self::invitation::host_name;
 pub use self::{
     invitation::{Invitation, NoInvitation, is_host},
     keys::{SECRET_CHARS_MIN, Secret, ShortSecret},
     options::ClusterOptions,
     transport::CLUSTER_PORT,
 };
+pub use crate::host::host_name;
 
 /// Table of the node with the state of the cluster.
 const TABLE: &str = "$cluster";

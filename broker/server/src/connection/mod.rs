@@ -39,6 +39,7 @@ use crate::{
     front::{authentication::Exchange, rate::Bucket},
     hub::Hub,
     limits::{LAST_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX, YIELD_BYTES_MAX},
+    loops::BrokerName,
     publish::ack_collector::Acks,
     session::{
         SharedSession, buffers, end,
@@ -108,6 +109,8 @@ pub(crate) struct Connection<S> {
     unconfirmed: Option<Box<Unconfirmed>>,
     /// Queue of the session in the store; `None` unless the session is persistent.
     queue: Option<QueueId>,
+    /// Name for the broker behind a client that has set the bridge bit.
+    bridge: Option<BrokerName>,
     exchange: Option<Box<Exchange>>,
     /// True if `pending` may have complete packets, received with the CONNECT or deferred in favour of
     /// other connections.
@@ -149,6 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             max_packet_size: hub.options.protocol.packet_bytes_max,
         };
         Self {
+            bridge: terms.is_bridge.then(|| hub.name_behind(&identity.client_id)),
             stream,
             session,
             identity,

@@ -216,8 +216,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
                     arrivals.extend(rest.iter().take(burst).filter_map(arrival));
                     let is_late = self.last_bytes == 0 && self.hub.is_stopping();
-                    let from =
-                        Publisher { session: &self.session, identity: &self.identity, queue: self.queue, is_late };
+                    let from = Publisher {
+                        session: &self.session,
+                        identity: &self.identity,
+                        queue: self.queue,
+                        is_late,
+                        bridge: self.bridge,
+                    };
                     pipeline::publish(&self.hub, batch, &mut self.acks, &from, &arrivals);
                 }
                 Step::Subscribe(packet) => {

@@ -84,7 +84,8 @@ impl Console {
             Arc::clone(&identity.client_id),
             Backlog::new(Arc::clone(&hub.queue_bounds)),
         ));
-        let from = Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping() };
+        let from =
+            Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping(), bridge: None };
         let (mut batch, mut acks) = (Batch::begin(&hub), Acks::default());
         batch.by = Some(Arc::clone(&identity));
         pipeline::publish(

@@ -33,6 +33,7 @@ use crate::{
         model::Kind,
     },
     limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
+    loops::{BrokerName, VIA, is_marked},
     session::{
         SharedSession,
         opening::{Entering, NotOpened},
@@ -68,6 +69,8 @@ struct Request {
     /// Data of the enhanced authentication.
     data: Option<Vec<u8>>,
     password: Option<Vec<u8>>,
+    /// Name of this broker, if the client is the bridge of another Primer.
+    own_name: Option<BrokerName>,
 }
 
 /// Carries out the whole handshake. `buffer` contains the first bytes. The caller limits the time.
@@ -195,6 +198,7 @@ async fn open(
     has_more: bool,
 ) -> Result<Arc<SharedSession>, NotOpened> {
     let greeting = Greeting {
+        user_property: request.own_name.as_ref().map(|name| (VIA, name.as_str())),
         assigned_client_id: request.terms.assign_client_id.then_some(&*request.client_id),
         authentication_data: data,
     };
@@ -351,6 +355,7 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
+        own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
         terms,
     })
 }

@@ -57,6 +57,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
     all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
+    all.extend(of_bridges(hub).await.unwrap_or_default().into_iter().chain(of_rings(hub)));
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
     let mut recent = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + RECENT_MS);
@@ -134,12 +135,30 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
     Some(resting["rules"].as_array()?.iter().map(alarm).collect())
 }
 
+async fn of_bridges(hub: &Hub) -> Option<Vec<Finding>> {
+    let alarms = hub.plane.node.commands("bridge")?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
+    serde_json::from_value(alarms).ok()
+}
+
+fn of_rings(hub: &Hub) -> Option<Finding> {
+    let (entries, outlets) = (hub.loops.rings(hub.plane.clock.now_ms()), hub.outlets.all());
+    let exits: Vec<&str> =
+        outlets.iter().filter(|one| !one.routes.is_empty()).map(|one| &*one.identity.client_id).collect();
+    let exits = if exits.is_empty() { "the bridges of other brokers".to_owned() } else { exits.join(", ") };
+    let text = format!("messages that leave by {exits} come back by {}, and are dropped", entries.join(", "));
+    let advice = "open the ring of bridges, or use MQTT 5.0 on all of its hops";
+    (!entries.is_empty()).then(|| Finding::new(Warning, "bridge_ring", text, advice))
+}
+
 fn of_queue(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     if name.starts_with(DEAD) {
         let (text, advice) =
             (format!("dead letters in {name}: {messages}"), format!("see `primer queue browse '{name}'`"));
         return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, advice));
+    }
+    if name.starts_with("bridge/") && !queue.is_paused {
+        return None; // bridges have alarms of their own
     }
     let (cause, advice) = match consumers {
         _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),

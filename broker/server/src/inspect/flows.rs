@@ -119,10 +119,11 @@ fn passed(sample: &&Sample) -> Passed {
 
 fn way_of(hub: &Hub, whole: &str, (qos, retain): (QoS, bool)) -> Way {
     let (node, topic) = (&hub.plane.node, crate::publish::targets::undelayed(whole));
-    let queues = match Address::of(topic) {
+    let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.queues_of(topic).unwrap_or_default(),
     };
+    queues.extend(hub.outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
     let mut way = Way {
         rules: node.ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),

@@ -28,6 +28,7 @@ use crate::{
     access::Identity,
     hub::Hub,
     limits::{DELIVERIES_PER_TURN_MAX, SHARED_FRAME_BYTES_MAX},
+    loops::Passage,
     schema,
     session::delivery::{Delivered, Wish},
 };
@@ -89,7 +90,7 @@ impl<'p, 'a> Burst<'p, 'a> {
         &self.0[index]
     }
 
-    fn iter(self) -> impl Iterator<Item = &'p Publication<'a>> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'p Publication<'a>> {
         self.0.iter()
     }
 }
@@ -252,8 +253,20 @@ pub(crate) struct Batch<'b> {
     pub(crate) is_foreign: bool,
     /// Number of rules that have made the current burst.
     pub(crate) hops: u8,
+    /// Way on which the current burst has come from other brokers.
+    pub(crate) passage: Passage,
+    /// Bridges among the subscribers of the current burst, which get a marked copy.
+    pub(crate) marking: Option<Marking>,
     /// Identifier of the message that a replica is adding to its queue.
     pub(crate) dot: Option<Dot>,
+}
+
+/// Subscriptions of other brokers' bridges that the fan-out has left out.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Marking {
+    /// True if all subscriptions that look like those of bridges count, and not only those that ask for marks.
+    pub(crate) is_for_all: bool,
+    pub(crate) subscribers: u32,
 }
 
 /// Acknowledgement with the confirmation that it waits for.
@@ -314,6 +327,8 @@ impl<'b> Batch<'b> {
             moved: Vec::new(),
             is_foreign: false,
             hops: 0,
+            passage: Passage::default(),
+            marking: None,
             dot: None,
         }
     }

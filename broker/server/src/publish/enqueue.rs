@@ -8,7 +8,7 @@ use primer::{
     DeadLetter, Message, Queue,
     cluster::Receivers,
     drops::reason_of,
-    face::{Offered, Offering, Sent},
+    face::{InTransit, Offered, Offering, Sent},
 };
 use primer_core::{
     address::{Address, LOG, queue_topic},
@@ -21,6 +21,7 @@ use primer_mqtt::codec::packet::QoS;
 use crate::{
     hub::Hub,
     publish::{
+        ack_collector::AckCollector,
         append,
         batch::{Batch, Burst, Publication, of_program},
     },
@@ -93,6 +94,27 @@ pub(crate) fn enqueue(
     }
 }
 
+/// Gives a burst to the outbox of a bridge.
+pub(crate) fn enqueue_in_transit(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    (queue, terms): (&Queue, InTransit),
+    mut answer: impl FnMut(usize, Delivered),
+) {
+    let mut accepted = 0;
+    for index in 0..burst.len() {
+        let given = give(hub, batch, burst, index, queue, Offering { in_transit: Some(terms), ..Offering::default() });
+        accepted += u64::from(given.is_ok());
+        // The bridge creates a deleted outbox again within a second, so the publisher is told to try again.
+        let given = given.map_err(|why| if why == Refused::Deleted { Refused::QueueFull } else { why });
+        answer(index, given.unwrap_or_else(|why| refused(hub, why)));
+    }
+    if let Delivered::Elsewhere(copied) = await_copies(batch, burst.first().qos, queue, accepted) {
+        (0..burst.len()).for_each(|index| answer(index, Delivered::Elsewhere(copied)));
+    }
+}
+
 /// Returns the answer that makes an acknowledgement wait until the last messages of a queue have their copies.
 fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> Delivered {
     let copied = (qos != QoS::AtMostOnce && messages > 0)
@@ -106,8 +128,12 @@ pub(crate) type Answers = [Delivered; 2];
 
 /// Counts a refusal, and returns it as the answers.
 pub(crate) fn refusal(hub: &Hub, why: Refused) -> Answers {
+    [refused(hub, why), Delivered::Gone]
+}
+
+fn refused(hub: &Hub, why: Refused) -> Delivered {
     hub.plane.drops.add(reason_of(why), 1);
-    [Delivered::Queued(Err(why)), Delivered::Gone]
+    Delivered::Queued(Err(why))
 }
 
 /// Gives a delayed publish to the cluster's queue for such messages. `note` has the options of the publish.
@@ -221,6 +247,7 @@ fn take(batch: &mut Batch<'_>, index: usize, offered: Offered) -> Delivered {
         Offered::Accepted(accepted) => Delivered::Queued(Ok(accepted)),
         // The original message was submitted earlier or belongs to this batch, so the batch's commit covers it.
         Offered::WithLast(_accepted) => Delivered::Stored,
+        Offered::Deferred(confirmation) => batch.elsewhere(Receivers::Awaited(confirmation)),
         Offered::ToStore { queue, position, note, at_once } => {
             batch.add_destination(index, queue, position, &note);
             at_once.map_or(Delivered::Stored, |accepted| Delivered::Queued(Ok(accepted)))
@@ -268,10 +295,26 @@ fn give(
     how: Offering<'_>,
 ) -> Result<Delivered, Refused> {
     let Publication { publisher, user, qos, retain, .. } = *burst.get(index);
-    let sent = Sent { qos: qos as u8, retain, hops: 0 };
+    let sent = Sent { qos: qos as u8, retain, hops: batch.hops };
     let message = batch.own_message(burst, index);
-    let ticket = hub.plane.journal().map(|_| batch.ticket(index));
+    let is_deferred = how.in_transit.is_some_and(|terms| terms.deferral.is_some());
+    let ticket = hub.plane.journal().filter(|_| !is_deferred).map(|_| batch.ticket(index));
     let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), accepts_short: !batch.has_publisher(), ..how };
     let offered = queue.offer(&message, how)?;
     Ok(take(batch, index, offered))
+}
+
+/// Pushes publications into a queue, with a delay of the delivery.
+pub(crate) fn push_delayed(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publications: &[Publication<'_>],
+    seconds: u32,
+    collector: &mut AckCollector<'_>,
+) {
+    let Some(burst) = Burst::new(publications) else { return };
+    batch.next_burst();
+    let delay_ms = Some(u64::from(seconds) * 1000);
+    enqueue(hub, batch, burst, delay_ms, |index, delivered| collector.count_queue(index, delivered));
+    batch.store(hub, burst);
 }

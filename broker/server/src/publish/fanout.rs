@@ -18,10 +18,11 @@ use crate::{
     heavy,
     hub::Hub,
     limits::SHARE_LOOKS_MAX,
+    loops::WANTS_MARKS,
     options::{Overlap, ShareStrategy},
     publish::{
-        batch::{Batch, Burst, Publication},
-        share_dispatch,
+        batch::{Batch, Burst, Marking, Publication},
+        bridged, share_dispatch,
     },
     schema::Share,
     session::{
@@ -113,10 +114,63 @@ fn to_each(
 ) {
     batch.is_shared = node.direct_len() > 1;
     for (key, subscription) in node.direct() {
-        if subscription.options.no_local && burst.first().from == Some(key) {
+        if subscription.options.no_local && is_left_out(hub, batch, burst, (key, subscription)) {
             continue;
         }
         to_one(hub, batch, burst, 0..burst.len(), subscription, &mut *answer);
+    }
+}
+
+/// Returns true if a subscription with No Local is the publisher's own, or gets the marked copy of the burst instead.
+#[inline(never)]
+fn is_left_out(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    (key, subscription): (SubscriberKey, &Subscription),
+) -> bool {
+    let is_for_all =
+        batch.marking.map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
+    if !batch.is_foreign && gets_mark(batch, burst, (key, subscription), is_for_all) {
+        batch.marking.get_or_insert(Marking { is_for_all, subscribers: 0 }).subscribers += 1;
+        return true;
+    }
+    burst.first().from == Some(key)
+}
+
+/// Returns true for the subscription of a bridge that has not brought the burst. No Local together with Retain As
+/// Published is the sign of a bridge.
+fn gets_mark(
+    batch: &Batch<'_>,
+    burst: Burst<'_, '_>,
+    (key, Subscription { options, id, .. }): (SubscriberKey, &Subscription),
+    is_for_all: bool,
+) -> bool {
+    let asks = *id == Some(WANTS_MARKS);
+    let is_own = burst.first().from == Some(key) && !(asks && batch.passage.is_anew);
+    options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
+}
+
+/// Gives the marked copy of a burst to the bridges that [`route`] has left out.
+pub(crate) fn route_to_bridges(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    marking: Marking,
+    mut answer: impl FnMut(usize, Delivered),
+) {
+    let (trie, mut matches) = (hub.plane.routes.read(), Vec::new());
+    trie.matching(burst.first().topic, |node| {
+        matches.extend(node.direct().filter(|one| gets_mark(batch, burst, *one, marking.is_for_all)));
+    });
+    if batch.passage.begins_hold {
+        matches.iter().for_each(|(_, one)| bridged::hold_output(hub, &one.session, batch.now_ms));
+    }
+    let is_heavy = batch.is_heavy_with(0);
+    heavy::run(is_heavy, || to_sessions(hub, batch, burst, matches, &mut answer));
+    drop(trie);
+    if batch.has_addressed() {
+        copies::send(hub, batch, burst, &mut answer);
     }
 }
 
@@ -147,11 +201,19 @@ fn to_each_once<'n>(
     nodes: impl Iterator<Item = &'n Node>,
     answer: &mut impl FnMut(usize, Delivered),
 ) {
+    let all = nodes.flat_map(Subscribers::direct);
+    let matches = all.filter(|one| !(one.1.options.no_local && is_left_out(hub, batch, burst, *one))).collect();
+    to_sessions(hub, batch, burst, matches, answer);
+}
+
+fn to_sessions(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    mut matches: Vec<(SubscriberKey, &Subscription)>,
+    answer: &mut impl FnMut(usize, Delivered),
+) {
     let first = burst.first();
-    let mut matches: Vec<(SubscriberKey, &Subscription)> = nodes
-        .flat_map(Subscribers::direct)
-        .filter(|(key, subscription)| !(subscription.options.no_local && first.from == Some(*key)))
-        .collect();
     matches.sort_by_key(|(key, _)| *key);
     batch.is_shared = matches.len() > 1;
     for same in matches.chunk_by(|a, b| a.0 == b.0) {

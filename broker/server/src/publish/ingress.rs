@@ -62,14 +62,18 @@ pub(crate) fn commit(
                         }
                         collector.count(0, Delivered::Live); // the rule has handled the message
                     }
-                    let goes_on = message.map(|message| (Product { queue: None, message }, delay));
+                    let goes_on = message.map(|message| (Product { queue: None, message }, delay, false));
                     // Queues first: a queue may still refuse, and the publisher then sends the whole publish again.
                     let (queued, shown): (Vec<Product>, Vec<Product>) =
                         products.into_iter().partition(|product| product.queue.is_some());
-                    let all = queued.into_iter().map(|one| (one, None)).chain(goes_on);
-                    for (product, delay) in all.chain(shown.into_iter().map(|one| (one, None))) {
+                    let (anew, before) = (|one| (one, None, true), (batch.passage, batch.hops));
+                    let all = queued.into_iter().map(anew).chain(goes_on).chain(shown.into_iter().map(anew));
+                    for (product, delay, is_anew) in all {
+                        batch.passage.is_anew = before.0.is_anew || is_anew;
+                        batch.hops = before.1.saturating_add(product.message.sent().hops);
                         produce(hub, batch, one, &product, collector, delay);
                     }
+                    (batch.passage, batch.hops) = before;
                 }
                 if collector.refused > refused {
                     undo.run();
@@ -162,7 +166,5 @@ fn produce(
         user: source.user,
         ..of_program(&built, message, batch.now_ms)
     };
-    batch.hops = message.sent().hops;
     pipeline::commit_now_or_later(hub, batch, &[publication], collector, delay);
-    batch.hops = 0;
 }

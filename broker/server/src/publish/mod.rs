@@ -3,6 +3,7 @@
 pub(crate) mod ack_collector;
 pub(crate) mod append;
 pub(crate) mod batch;
+pub(crate) mod bridged;
 pub(crate) mod enqueue;
 pub(crate) mod fanout;
 mod ingress;

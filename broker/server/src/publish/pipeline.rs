@@ -25,11 +25,12 @@ use crate::{
     control,
     hub::{Hub, Later},
     inspect::{incidents::Event, model::Kind},
+    loops::{BrokerName, is_marked},
     publish::{
         ack_collector::{AckCollector, Acks},
         append,
         batch::{Batch, Burst, Publication, expires_at_ms},
-        enqueue, fanout, ingress, retaining,
+        bridged, enqueue, fanout, ingress, retaining,
         targets::{target, undelayed},
     },
     schema,
@@ -53,6 +54,8 @@ pub(crate) struct Publisher<'p> {
     /// True if the client has sent the publish after the broker began to stop. An accepted message would be lost with
     /// the process.
     pub(crate) is_late: bool,
+    /// Name of the broker behind the client, if the client is known to be a bridge.
+    pub(crate) bridge: Option<BrokerName>,
 }
 
 /// Delay of a publish, and the identity whose rights are checked when the publish is due. Messages created by a rule
@@ -71,7 +74,22 @@ pub(crate) fn publish(
     from: &Publisher<'_>,
     arrivals: &[Arrival<'_, '_>],
 ) {
-    let Publisher { session, identity, queue, is_late } = *from;
+    if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
+        bridged::publish(hub, batch, acks, (from, bridged::trust(hub, from.identity)), arrivals);
+    } else {
+        route(hub, batch, acks, from, arrivals);
+    }
+}
+
+/// Gives a burst to its destinations. Returns true if a destination has refused a message at once.
+pub(crate) fn route(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    acks: &mut Acks,
+    from: &Publisher<'_>,
+    arrivals: &[Arrival<'_, '_>],
+) -> bool {
+    let Publisher { session, identity, queue, is_late, .. } = *from;
     let mut ack = None;
     for token in arrivals.iter().filter_map(|arrival| arrival.token) {
         let opened = acks.open(token);
@@ -81,7 +99,7 @@ pub(crate) fn publish(
     let both = arrivals.iter().zip(&forwards);
     let publications: Vec<Publication<'_>> =
         both.map(|(arrival, forward)| publication(batch.now_ms, from, arrival, forward)).collect();
-    let Some(burst) = Burst::new(&publications) else { return };
+    let Some(burst) = Burst::new(&publications) else { return false };
     let mut collector = AckCollector::of(acks, ack);
     if let Some(queue) = queue
         && burst.first().qos == QoS::ExactlyOnce
@@ -97,7 +115,8 @@ pub(crate) fn publish(
             }
             if why == Refused::NotAuthorized && hub.drops_denied(burst.first().topic) && !is_v5(session) {
                 note_refusal(hub, identity, burst, why, burst.len());
-                return collector.close(hub, batch, burst); // the message is dropped
+                collector.close(hub, batch, burst);
+                return false; // the message is dropped
             }
             (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
         }
@@ -117,16 +136,7 @@ pub(crate) fn publish(
         }
         Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
-            // The queue accepts the message now, and delays the delivery itself.
-            let later = without_delay(&publications);
-            batch.next_burst();
-            if let Some(burst) = Burst::new(&later) {
-                let delay_ms = Some(u64::from(seconds) * 1000);
-                enqueue::enqueue(hub, batch, burst, delay_ms, |index, delivered| {
-                    collector.count_queue(index, delivered);
-                });
-                batch.store(hub, burst);
-            }
+            enqueue::push_delayed(hub, batch, &without_delay(&publications), seconds, &mut collector);
         }
         Ok(Target { delay_s: Some(seconds), .. }) => {
             let delay = Delay { seconds, by: Some(identity) };
@@ -141,6 +151,7 @@ pub(crate) fn publish(
             tell_denied(hub, batch.now_ms, identity, burst.first(), &why);
         }
     }
+    collector.why.is_some()
 }
 
 #[cold]
@@ -342,6 +353,9 @@ fn give_to_all(
         (destination.give)(hub, batch, burst, collector);
     }
     batch.store(hub, burst);
+    if batch.marking.is_some() || hub.outlets.is_any() {
+        bridged::give_to_bridges(hub, batch, burst, collector);
+    }
 }
 
 fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
@@ -468,6 +482,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
     let before = acks.len();
     let mut result = Ok(());
     while let Some(outcome) = acks.release() {
+        state.settle_mark(&outcome);
         match outcome {
             Outcome::Committed(proof) => state.machine.acknowledge(proof, &mut state.outbox),
             Outcome::Refused { token, why } => {
@@ -486,7 +501,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
     result
 }
 
-fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
+pub(crate) fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
     if incoming.forwards_unchanged {
         return Cow::Borrowed(incoming.properties.as_bytes());
     }

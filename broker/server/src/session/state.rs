@@ -22,7 +22,7 @@ mod replicated;
 mod rights;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -43,7 +43,7 @@ use primer_core::{
 use primer_mqtt::{
     ReasonCode,
     codec::packet::{PacketId, QoS, SubscribeOptions},
-    session::{SESSION_NEVER_EXPIRES, Session, Terms},
+    session::{PublishToken, SESSION_NEVER_EXPIRES, Session, Terms},
 };
 use tokio::sync::Notify;
 
@@ -52,6 +52,7 @@ use crate::{
     hub::Hub,
     inspect::traffic::{AckTimer, Ages, Traffic, Visit},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
+    loops::Claim,
     publish::batch::{Batch, Burst},
     schema::{self, Share},
     session::{
@@ -156,6 +157,9 @@ pub(crate) struct SessionState {
     pub(crate) traffic: Traffic,
     pub(crate) visit: Option<Visit>,
     pub(crate) ack_timer: Option<Box<AckTimer>>,
+    /// Numbers of bridged messages whose publishes have no outcome yet, oldest first.
+    #[expect(clippy::box_collection, reason = "most sessions have none")]
+    pub(crate) marks: Option<Box<VecDeque<(PublishToken, Claim)>>>,
     /// Age of the queue; `None` if the last sweep has found no message.
     ages: Option<Box<Ages>>,
 }
@@ -223,6 +227,7 @@ impl SharedSession {
             traffic: Traffic::default(),
             visit: None,
             ack_timer: None,
+            marks: None,
             ages: None,
         };
         Self {
@@ -482,7 +487,7 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64) {
         self.machine.detach();
-        self.ack_timer = None;
+        (self.ack_timer, self.marks) = (None, None);
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
         self.leave_queues(hub);

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     backlog::Left,
-    limits::{LOAD_WINDOW, READY_HOT_MAX},
+    limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
 };
 
 impl<T: Content> Queue<T> {
@@ -25,7 +25,12 @@ impl<T: Content> Queue<T> {
         let Some(line) = self.lines.get(line) else { return };
         let behind = (line.index(position)..).map_while(|index| line.at(index)).filter(|entry| !entry.is_gone());
         let stored = behind.take_while(|entry| matches!(entry.place, Slot::Stored(_)));
-        self.to_load = stored.filter_map(Entry::stub).take(LOAD_WINDOW).collect();
+        let mut bytes = 0;
+        let fitting = stored.take_while(|entry| {
+            bytes += entry.cost as usize;
+            bytes - (entry.cost as usize) < LOAD_BYTES
+        });
+        self.to_load = fitting.filter_map(Entry::stub).take(LOAD_WINDOW).collect();
     }
 
     /// Adds the loaded content of a stored message. Call [`deal`](Self::deal) before the next [`chill`](Self::chill),
@@ -49,9 +54,18 @@ impl<T: Content> Queue<T> {
     }
 
     /// Keeps the first [`READY_HOT_MAX`] messages in memory and releases the memory of the stored messages behind them.
-    /// Leased messages are released as well, and loaded again if they are returned.
+    /// Leased messages are released as well, and loaded again if they are returned. Of large messages, about
+    /// [`READY_HOT_BYTES`] stay.
     pub fn chill(&mut self) {
-        self.chill_to(READY_HOT_MAX);
+        let fitting = READY_HOT_BYTES.checked_div(self.hot_bytes / self.hot.max(1)).unwrap_or(usize::MAX);
+        self.chill_to(fitting.clamp(1, READY_HOT_MAX));
+    }
+
+    /// Calls [`chill`](Self::chill) if a few large messages take much memory. Cheap enough for each turn.
+    pub fn chill_large(&mut self) {
+        if self.hot_bytes > 2 * READY_HOT_BYTES && self.hot <= 4 * READY_HOT_MAX {
+            self.chill();
+        }
     }
 
     pub(super) fn chill_to(&mut self, hot_max: usize) {

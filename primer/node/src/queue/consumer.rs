@@ -485,7 +485,7 @@ impl Delivery {
             deliveries: self.attempt,
             died_unix_ms,
         });
-        Wishes { priority: item.priority, delay_ms: 0, extra }
+        Wishes { priority: item.priority, delay_ms: 0, ttl_ms: None, extra }
     }
 
     /// Returns where the store records that the group has handled the message.

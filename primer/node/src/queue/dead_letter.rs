@@ -242,7 +242,7 @@ impl PendingDeadLetter {
     fn attempt(self, inner: &Arc<Inner>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
         let mut extra = self.item.extra.as_deref().cloned().unwrap_or_default();
         (extra.id, extra.due_unix_ms, extra.dead) = (None, None, Some(self.letter.clone()));
-        let wishes = Wishes { priority: self.item.priority, delay_ms: 0, extra };
+        let wishes = Wishes { priority: self.item.priority, delay_ms: 0, ttl_ms: None, extra };
         let message = with_reason(&self.item.message, self.why.as_deref());
         let dead = inner.registry.dead_letters_of(&self.letter.queue);
         let time = Some(self.item.time_unix_ms);

@@ -12,6 +12,7 @@ use primer_core::{
 use super::{
     cluster::replicated::DOT_BYTES,
     dead_letter::Verdict,
+    deferred::Unwritten,
     inbox::{Inbox, Parcel},
     item::{Item, Shared, Wishes},
     record,
@@ -57,7 +58,14 @@ impl SharedQueue {
             state.events = events;
         }
         self.load(inner, state);
+        if state.kept.is_some() {
+            state.machine.chill_large();
+        }
         state.forget_ids();
+        if let Some(deferred) = &mut state.deferred {
+            // The store has to know a message before the message moves.
+            write_deferred(inner, deferred.advance(now_ms, !state.dead_letters.is_empty() || inner.is_stopping()));
+        }
         let dead_letters =
             if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(inner, now_ms) };
         let mut commit = None;
@@ -127,6 +135,9 @@ impl SharedQueue {
                     if let Some(kept) = state.kept.as_ref().filter(|_| fate != Fate::Void) {
                         let (queue, floor) = (kept.id, state.floor());
                         let at = whereabouts(&left);
+                        if state.deferred.is_some() && is_never_written(&left) {
+                            continue; // a change would cause the commit that the deferral has saved
+                        }
                         state.draft.change(Change::Gone { queue, position: position.0, floor, at });
                     }
                 }
@@ -136,7 +147,8 @@ impl SharedQueue {
 
     /// Sets the node's timer to the next deadline of the queue.
     fn arm(&self, inner: &Inner, state: &mut QueueState) {
-        if let Some(at_ms) = state.machine.next_deadline_ms()
+        let write_ms = state.deferred.as_ref().and_then(|deferred| deferred.due_ms());
+        if let Some(at_ms) = state.machine.next_deadline_ms().into_iter().chain(write_ms).min()
             && at_ms < state.armed_ms
         {
             state.armed_ms = at_ms;
@@ -361,6 +373,10 @@ impl SharedQueue {
     }
 }
 
+fn is_never_written(left: &Left<Shared>) -> bool {
+    matches!(left, Left::Item(item) if matches!(&item.0.at, Whereabouts::With(ticket) if ticket.is_unwanted()))
+}
+
 fn count(inner: &Inner, fate: Fate) {
     let reason = match fate {
         Fate::Expired => Reason::Expired,
@@ -370,4 +386,25 @@ fn count(inner: &Inner, fate: Fate) {
         Fate::Acked | Fate::Removed | Fate::Void | Fate::Dead(_) => return,
     };
     inner.drops.add(reason, 1);
+}
+
+/// Writes deferred messages, and answers the waiting publishers after the commit.
+pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
+    let Some((journal, runtime)) = inner.journal().zip(inner.runtime()).filter(|_| !due.is_empty()) else { return };
+    let (mut draft, mut waiting) = (Draft::default(), Vec::new());
+    for one in due {
+        content::write(&mut draft, journal, one.ticket, one.place, &one.note, &one.message);
+        waiting.extend(one.confirmation);
+    }
+    let (commit, inner) = (journal.store().submit(draft), Arc::clone(inner));
+    if waiting.is_empty() {
+        return;
+    }
+    runtime.spawn(async move {
+        let Some(journal) = inner.journal() else { return };
+        let answer = if journal.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };
+        for confirmation in waiting {
+            confirmation.confirm(answer);
+        }
+    });
 }

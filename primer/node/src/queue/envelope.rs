@@ -150,6 +150,12 @@ impl Envelope {
         self.item.extra.as_ref()?.due_unix_ms
     }
 
+    /// Returns true if the expiry of the [message](Self::message) is that of its queue, and not of its publisher.
+    #[must_use]
+    pub fn expires_by_queue(&self) -> bool {
+        self.item.extra.as_ref().is_some_and(|extra| extra.expires_unix_ms.is_some())
+    }
+
     /// Returns the first value of a header.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {

@@ -98,6 +98,15 @@ impl Group {
         self.place(options.credit(lease), options.is_exclusive).map(Consumer::new)
     }
 
+    /// Adds an [exclusive](ConsumeOptions::is_exclusive) consumer that gets no messages. In a cluster, such a consumer
+    /// [is active](Consumer::is_active) at one node, and so elects a node for some work.
+    ///
+    /// # Errors
+    /// Fails if the queue or the group no longer exists.
+    pub fn candidate(&self) -> Result<Consumer, QueueError> {
+        self.place(Credit { messages: 0, lease_ms: None }, true).map(Consumer::new)
+    }
+
     /// Takes up to `messages_max` messages. Waits up to `wait` for the first message, and returns an empty list if none
     /// arrives.
     ///

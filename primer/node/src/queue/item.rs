@@ -4,7 +4,7 @@ use std::{hash::BuildHasher, sync::Arc, time::SystemTime};
 
 use primer_core::{
     limits::{DEDUPE_ID_BYTES_MAX, PRIORITY_MAX},
-    message::Message,
+    message::{Message, NEVER_MS},
     properties::Properties,
     queue::Content,
 };
@@ -122,6 +122,8 @@ pub(crate) struct Item {
 pub(crate) struct Wishes {
     pub(crate) priority: u8,
     pub(crate) delay_ms: u64,
+    /// Time to live in place of that of the queue, in milliseconds.
+    pub(crate) ttl_ms: Option<u64>,
     pub(crate) extra: Extra,
 }
 
@@ -149,6 +151,18 @@ impl Wishes {
             }
         });
         wishes
+    }
+
+    /// Returns the options of a message whose properties are meant for another broker.
+    pub(crate) fn in_transit(
+        message: &Message,
+        publisher: Option<&Arc<str>>,
+        definition: &Definition,
+        (priority, ttl_ms): (u8, Option<u64>),
+    ) -> Self {
+        let key = (definition.key == KeyOf::Topic).then(|| message.topic().as_bytes().into());
+        let ttl_ms = if message.expires_at_ms() == NEVER_MS { ttl_ms } else { Some(u64::MAX) };
+        Self { priority, delay_ms: 0, ttl_ms, extra: Extra { publisher: publisher.cloned(), key, ..Extra::default() } }
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 mod consumer;
 mod dead_letter;
 mod dead_letter_log;
+mod deferred;
 mod effects;
 mod envelope;
 mod group;
@@ -39,12 +40,13 @@ pub use primer_core::queue::name::DEFAULT_GROUP;
 pub use self::{
     browse::{Browse, BrowseFrom, Page, Seen},
     consumer::{ConsumeOptions, Consumer, Delivery, LeaseOver, Settled},
+    deferred::Deferral,
     envelope::Envelope,
     group::Group,
     item::{DeadLetter, Sent},
     moving::Moved,
     publisher::Publisher,
-    push::{Offered, Offering, PushError, Receipt},
+    push::{InTransit, Offered, Offering, PushError, Receipt},
     registry::QueueError,
     restore::FoundQueues,
 };

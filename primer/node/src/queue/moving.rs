@@ -86,7 +86,7 @@ impl Queue {
         if !target.name.starts_with(name::DEAD) {
             extra.dead = None;
         }
-        let wishes = Wishes { priority: item.priority, delay_ms: 0, extra };
+        let wishes = Wishes { priority: item.priority, delay_ms: 0, ttl_ms: None, extra };
         let now_ms = inner.clock.now_ms();
         let time = Some(item.time_unix_ms);
         let message = &item.message;
@@ -129,6 +129,10 @@ impl Queue {
     /// Removes a message from the machine. The store learns of the removal from the draft.
     fn take_out(&self, position: Position, draft: &mut Draft) -> bool {
         let mut state = self.shared_queue.state.lock();
+        state
+            .deferred
+            .iter_mut()
+            .for_each(|deferred| super::effects::write_deferred(&self.node.inner, deferred.advance(0, true)));
         let left = state.machine.remove_one(position);
         // The move in the draft replaces the event about the removal.
         drop(state.machine.take_events());

@@ -10,6 +10,7 @@ use primer_core::{
 
 use super::{
     Queue,
+    deferred::{Deferral, Unwritten},
     item::{DeadLetter, Sent, Wishes},
     shared_queue::{Offer, QueueState, Taken},
 };
@@ -109,6 +110,19 @@ pub struct Offering<'a> {
     pub note: Option<Vec<u8>>,
     /// True for a message without a waiting publisher, such as a will. Missing copies then cause no refusal.
     pub accepts_short: bool,
+    /// Terms for a message whose properties are meant for another broker, and not for this queue.
+    pub in_transit: Option<InTransit>,
+}
+
+/// Terms for a message that passes through a queue on its way to another broker.
+#[derive(Debug, Clone, Copy)]
+pub struct InTransit {
+    /// Priority, 0 to 9.
+    pub priority: u8,
+    /// Time to live in milliseconds, in place of that of the queue. A message with an expiry of its own keeps that.
+    pub ttl_ms: Option<u64>,
+    /// Permission to write the message later. The queue then writes the message itself, and needs no ticket.
+    pub deferral: Option<Deferral>,
 }
 
 /// Result of offering a message to a queue.
@@ -130,6 +144,8 @@ pub enum Offered {
     },
     /// The message is a duplicate. The acceptance counts once all earlier submissions to the store are durable.
     WithLast(Accepted),
+    /// The queue has the message. The confirmation is complete once the message is finished or durable.
+    Deferred(Arc<Confirmation>),
 }
 
 /// Message that is in the queue while its publisher may still wait for the store.
@@ -337,9 +353,13 @@ impl Queue {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
-        let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_short } = how;
-        self.offer_as(message, ticket, accepts_short, |definition| {
-            let mut wishes = Wishes::of(message, publisher, definition);
+        let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_short, in_transit } = how;
+        let deferral = in_transit.and_then(|terms| terms.deferral);
+        self.offer_as(message, (ticket, deferral), accepts_short, |definition| {
+            let mut wishes = match in_transit {
+                Some(terms) => Wishes::in_transit(message, publisher, definition, (terms.priority, terms.ttl_ms)),
+                None => Wishes::of(message, publisher, definition),
+            };
             wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
             (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
             if let Some(note) = note {
@@ -364,21 +384,23 @@ impl Queue {
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
     ) -> Result<Offered, Refused> {
-        self.offer_as(built, ticket, false, |definition| message.wishes(built, definition))
+        self.offer_as(built, (ticket, None), false, |definition| message.wishes(built, definition))
     }
 
     fn offer_as(
         &self,
         message: &Stored,
-        ticket: Option<&Arc<Ticket>>,
+        (ticket, deferral): (Option<&Arc<Ticket>>, Option<Deferral>),
         accepts_short: bool,
         wishes: impl FnOnce(&Definition) -> Wishes,
     ) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
         self.shared_queue.with(inner, |state, now_ms| {
             let wishes = wishes(&state.definition);
-            let ticket = ticket.filter(|_| state.may_keep(inner));
+            let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
+            let ticket = own.as_ref().map(|(_, own)| own).or(ticket).filter(|_| state.may_keep(inner));
             let message = message.compact();
+            let copy = own.is_some().then(|| message.clone());
             let unix_ms = inner.clock.unix_ms();
             let offer = Offer {
                 message,
@@ -392,12 +414,19 @@ impl Queue {
             };
             let Taken { position, accepted, note, is_at_once, is_duplicate } =
                 self.shared_queue.accept(inner, state, now_ms, offer)?;
-            Ok(match note {
-                Some((queue, note)) => {
+            Ok(match (note, own.zip(copy)) {
+                (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
+                    let (due_ms, place) = (now_ms.saturating_add(delay_ms), (queue, position.0));
+                    let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
+                    let one = Unwritten { due_ms, ticket, place, note, message, confirmation: awaited.clone() };
+                    state.deferred.get_or_insert_default().add(one);
+                    awaited.map_or(Offered::Accepted(accepted), Offered::Deferred)
+                }
+                (Some((queue, note)), None) => {
                     Offered::ToStore { queue, position: position.0, note, at_once: is_at_once.then_some(accepted) }
                 }
-                None if is_duplicate && state.kept.is_some() => Offered::WithLast(accepted),
-                None => Offered::Accepted(accepted),
+                (None, _) if is_duplicate && state.kept.is_some() => Offered::WithLast(accepted),
+                (None, _) => Offered::Accepted(accepted),
             })
         })
     }

@@ -27,6 +27,7 @@ use primer_mesh::replica::Dot;
 use super::{
     cluster::replicated::{FoundReplica, Replicated},
     dead_letter::PendingDeadLetter,
+    deferred::DeferredWrites,
     effects::Holding,
     inbox::Inbox,
     item::{Item, Shared, Wishes},
@@ -108,6 +109,8 @@ pub(crate) struct QueueState {
     pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
     /// At-most-once messages that wait until their delivery is durable.
     pub(crate) holding: Holding,
+    /// Messages whose writes wait; `None` unless a face has deferred a write.
+    pub(crate) deferred: Option<Box<DeferredWrites>>,
     pub(crate) replicated: Option<Box<Replicated>>,
     /// Replica of the last process, until the node is in its cluster.
     pub(crate) found_replica: Option<Box<FoundReplica>>,
@@ -172,6 +175,7 @@ impl SharedQueue {
             idle_since_ms: None,
             begun_by: None,
             holding: Holding::default(),
+            deferred: None,
             replicated: None,
             found_replica: None,
         };
@@ -227,7 +231,7 @@ impl SharedQueue {
             Some((dot, _)) => Some(dot),
             None => state.next_dot(inner, now_ms, !offer.accepts_short)?,
         };
-        let Wishes { priority, delay_ms, mut extra } = offer.wishes;
+        let Wishes { priority, delay_ms, ttl_ms, mut extra } = offer.wishes;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
         extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
         let id = extra.id.clone();
@@ -242,7 +246,7 @@ impl SharedQueue {
             _ => Whereabouts::Nowhere,
         };
         let expires_at_ms = offer.message.expires_at_ms();
-        let message = state.bounded(now_ms, offer.message);
+        let message = state.bounded(now_ms, offer.message, ttl_ms);
         let is_bounded = message.expires_at_ms() < expires_at_ms;
         extra.expires_unix_ms = inner.clock.to_steady_ms(message.expires_at_ms()).filter(|_| is_bounded);
         let time_unix_ms = offer.time_unix_ms.unwrap_or(offer.unix_ms);
@@ -452,10 +456,10 @@ impl QueueState {
         }
     }
 
-    /// Limits the message's time to live to that of the queue.
-    fn bounded(&self, now_ms: u64, message: Message) -> Message {
-        match self.definition.ttl {
-            Some(ttl) => message.expiring_at(message.expires_at_ms().min(now_ms.saturating_add(millis(ttl)))),
+    /// Limits the message's time to live to `ttl_ms`, or else to that of the queue.
+    fn bounded(&self, now_ms: u64, message: Message, ttl_ms: Option<u64>) -> Message {
+        match ttl_ms.or(self.definition.ttl.map(millis)) {
+            Some(ttl_ms) => message.expiring_at(message.expires_at_ms().min(now_ms.saturating_add(ttl_ms))),
             None => message,
         }
     }

@@ -85,7 +85,8 @@ fn each_bound_of_the_server_is_announced() {
 /// [MQTT-3.2.2-16], MQTT5 3.2.2.3.15, [MQTT-4.12.0-5]
 #[test]
 fn what_belongs_to_one_client_is_said_to_it() {
-    let named = Greeting { assigned_client_id: Some("made-up"), authentication_data: Some(b"last") };
+    let named =
+        Greeting { assigned_client_id: Some("made-up"), authentication_data: Some(b"last"), user_property: None };
     assert_eq!(announced(&[], &quiet(), named), ["AssignedClientId(\"made-up\")"], "data belongs to a method");
     let method = Property::AuthenticationMethod("M");
     let said = announced(&[method], &quiet(), Greeting { assigned_client_id: None, ..named });

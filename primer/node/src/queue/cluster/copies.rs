@@ -229,7 +229,7 @@ impl SharedQueue {
         let Item { message, time_unix_ms, priority, extra, .. } = item;
         let (ticket, wishes) = (
             journal.map(|_| Arc::default()),
-            Wishes { priority, delay_ms, extra: extra.map(|extra| *extra).unwrap_or_default() },
+            Wishes { priority, delay_ms, ttl_ms: None, extra: extra.map(|extra| *extra).unwrap_or_default() },
         );
         let offer = Offer {
             message: message.clone(),

@@ -65,7 +65,8 @@ pub fn time_text(time: Duration) -> String {
 }
 
 /// Formats a count with thousands separators: `1,000,000`.
-pub(crate) fn count_text(count: u64) -> String {
+#[must_use]
+pub fn count_text(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {

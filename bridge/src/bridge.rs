@@ -1,0 +1,186 @@
+//! State that the tasks of one bridge share.
+
+use std::{
+    collections::BTreeMap,
+    pin::Pin,
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use parking_lot::Mutex;
+use primer::{Delivery, Table};
+use primer_broker::{
+    access::Identity,
+    bridging::{Bridging, OutletState},
+    cluster::host_name,
+};
+use primer_core::recent::Recent;
+use primer_dial::Server;
+use primer_mqtt::Version;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
+
+use crate::{
+    lanes::LaneSpec,
+    limits::ECHOES,
+    plan::Plan,
+    status::{BridgeCounters, Phase},
+};
+
+/// Shared table. The key `NAME` has the definition of a bridge, and the keys `NAME/...` have further state.
+pub(crate) const TABLE: &str = "$bridges";
+
+const CLIENT_ID: &str = "client_id";
+
+/// Opens a byte stream to a server. The simulation has no sockets.
+pub(crate) type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
+pub(crate) type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, String>> + Send>>;
+
+/// Instruction for the connections of a bridge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wish {
+    Run,
+    /// Disconnect and wait, for this reason.
+    Rest(Phase),
+    /// End by a time, because the broker stops. An outbox in memory is sent first.
+    Stop {
+        until: Instant,
+        sends_backlog: bool,
+    },
+    /// End, and end the session at the remote.
+    Remove,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Orders {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) lanes: Arc<[LaneSpec]>,
+    pub(crate) wish: Wish,
+    /// Number of requests to try again at once.
+    pub(crate) retries: u64,
+}
+
+/// State of one connection, for people.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LinkState {
+    pub(crate) phase: Phase,
+    pub(crate) address: String,
+    pub(crate) error: Option<String>,
+    pub(crate) retry_at: Option<Instant>,
+    pub(crate) version: Option<Version>,
+    /// Limits of the remote, in words.
+    pub(crate) terms: String,
+    pub(crate) window: usize,
+    pub(crate) in_flight: usize,
+    pub(crate) ack_ms: Option<f64>,
+    /// Faults of an open connection, by subject.
+    pub(crate) problems: BTreeMap<String, String>,
+    /// Last failure in the log, by address.
+    pub(crate) logged: BTreeMap<String, String>,
+}
+
+pub(crate) struct Bridge {
+    pub(crate) name: String,
+    pub(crate) broker: Bridging,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) outlet: Arc<OutletState>,
+    pub(crate) dialer: Dialer,
+    pub(crate) orders: watch::Sender<Orders>,
+    pub(crate) counters: Mutex<BridgeCounters>,
+    /// States by the index of the connection.
+    pub(crate) links: Mutex<BTreeMap<usize, LinkState>>,
+    /// Number of echoes that the remote owes, by the hash of topic and payload.
+    pub(crate) echoes: Mutex<Recent<u32>>,
+    /// True if an operator has asked for the retained messages of the remote.
+    pub(crate) wants_replay: AtomicBool,
+    /// Wakes the supervisor.
+    changed: Arc<Notify>,
+}
+
+impl Bridge {
+    pub(crate) fn new(name: &str, broker: &Bridging, orders: Orders, dialer: Dialer, changed: Arc<Notify>) -> Self {
+        Self {
+            name: name.to_owned(),
+            broker: broker.clone(),
+            identity: Bridging::identity(name),
+            outlet: Arc::default(),
+            dialer,
+            orders: watch::Sender::new(orders),
+            counters: Mutex::default(),
+            links: Mutex::default(),
+            echoes: Mutex::new(Recent::new(ECHOES.0, ECHOES.1)),
+            wants_replay: AtomicBool::new(false),
+            changed,
+        }
+    }
+
+    /// Returns the client identifier of a connection. The nodes of a cluster share the default.
+    pub(crate) fn client_id(&self, plan: &Plan, index: usize) -> String {
+        let first = plan.definition.client_id.clone().unwrap_or_else(|| {
+            let common = self.broker.node().cluster().and_then(|_| self.recall::<Option<String>>(CLIENT_ID));
+            common.unwrap_or_else(|| format!("{}.{}", host_name(), self.name))
+        });
+        if index == 0 { first } else { format!("{first}-{}", index + 1) }
+    }
+
+    /// Makes the default client identifier of this node that of the cluster, unless the cluster has one.
+    pub(crate) fn share_client_id(&self, plan: &Plan) {
+        if self.broker.node().cluster().is_some() && plan.definition.client_id.is_none() {
+            self.remember(CLIENT_ID, &Some(self.client_id(plan, 0)));
+        }
+    }
+
+    /// Changes the state of a connection.
+    pub(crate) fn show(&self, index: usize, change: impl FnOnce(&mut LinkState)) {
+        let mut links = self.links.lock();
+        let state = links.entry(index).or_default();
+        let before = state.phase;
+        change(state);
+        if state.phase != before {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Counts a refusal by the remote.
+    pub(crate) fn count_refusal(&self, reason: &str) {
+        *self.counters.lock().refused.entry(reason.replace(' ', "_")).or_default() += 1;
+    }
+
+    /// Moves a message that the remote will never take to the dead letters.
+    pub(crate) fn give_up(&self, delivery: Delivery, reason: &str, why: &str) {
+        self.count_refusal(reason);
+        let _it_comes_again_if_its_lease_is_over = delivery.reject(why);
+    }
+
+    /// Returns a part of the bridge's lasting state.
+    pub(crate) fn recall<T: DeserializeOwned + Default>(&self, part: &str) -> T {
+        let value = self.broker.node().find_shared_table(TABLE).and_then(|table| table.get(&self.key(part)));
+        value.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+    }
+
+    /// Changes a part of the bridge's lasting state. Writes nothing if the part stays the same.
+    pub(crate) fn remember<T: Serialize + DeserializeOwned + Default + PartialEq>(&self, part: &str, value: &T) {
+        if self.recall::<T>(part) != *value {
+            let json = serde_json::to_vec(value).ok().filter(|_| *value != T::default());
+            if let Err(error) = self.table().set(&self.key(part), json.as_deref()) {
+                tracing::warn!("Bridge {}: cannot store its {part}: {error}", self.name);
+            }
+        }
+    }
+
+    fn table(&self) -> Table {
+        self.broker.node().shared_table(TABLE)
+    }
+
+    fn key(&self, part: &str) -> String {
+        format!("{}/{part}", self.name)
+    }
+}
+
+impl std::fmt::Debug for Bridge {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Bridge").field(&self.name).finish()
+    }
+}

@@ -1,0 +1,133 @@
+//! Values of a definition that people write in more than one form.
+
+use std::time::Duration;
+
+use primer_core::quantity;
+use primer_mqtt::Version;
+use serde::{Deserialize, Serialize};
+
+/// Value as written.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "it is a number, or a text such as \"30s\" or \"1M\"")]
+enum Written {
+    Whole(u64),
+    Fraction(f64),
+    Text(String),
+}
+
+impl Written {
+    fn text(self) -> String {
+        match self {
+            Self::Whole(number) => number.to_string(),
+            Self::Fraction(number) => number.to_string(),
+            Self::Text(text) => text,
+        }
+    }
+}
+
+/// A time: a number of seconds, a text such as `"500ms"` or `"7d"`, or `"never"` for [`Duration::MAX`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "String")]
+pub struct Time(pub Duration);
+
+impl Time {
+    pub(crate) const fn seconds(seconds: u64) -> Self {
+        Self(Duration::from_secs(seconds))
+    }
+
+    /// Returns the milliseconds; `u64::MAX` for never.
+    pub(crate) fn ms(self) -> u64 {
+        self.0.as_millis().try_into().unwrap_or(u64::MAX)
+    }
+}
+
+impl TryFrom<Written> for Time {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        let text = written.text();
+        if text == "never" { Ok(Self(Duration::MAX)) } else { quantity::time(&text).map(Self) }
+    }
+}
+
+impl From<Time> for String {
+    fn from(Time(time): Time) -> Self {
+        if time == Duration::MAX { "never".to_owned() } else { quantity::time_text(time) }
+    }
+}
+
+/// A number of bytes, or a text such as `"400K"`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "String")]
+pub struct Size(pub u64);
+
+impl Size {
+    pub(crate) fn bytes(self) -> usize {
+        self.0.try_into().unwrap_or(usize::MAX)
+    }
+}
+
+impl TryFrom<Written> for Size {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        quantity::size(&written.text()).map(Self)
+    }
+}
+
+impl From<Size> for String {
+    fn from(size: Size) -> Self {
+        quantity::size_text(size.0)
+    }
+}
+
+/// Version of MQTT: `"5.0"`, `"3.1.1"` or `"3.1"`, or mosquitto's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Written", into = "String")]
+pub struct MqttVersion(pub Version);
+
+impl TryFrom<Written> for MqttVersion {
+    type Error = String;
+
+    fn try_from(written: Written) -> Result<Self, String> {
+        let text = written.text();
+        match text.trim_start_matches("mqtt").trim_start_matches('v').replace('.', "").as_str() {
+            "5" | "50" => Ok(Self(Version::V5)),
+            "311" | "4" => Ok(Self(Version::V311)),
+            "31" | "3" => Ok(Self(Version::V31)),
+            _ => Err(format!("`{text}` is no version of MQTT; there are \"5.0\", \"3.1.1\" and \"3.1\"")),
+        }
+    }
+}
+
+impl From<MqttVersion> for String {
+    fn from(MqttVersion(version): MqttVersion) -> Self {
+        match version {
+            Version::V5 => "5.0",
+            Version::V311 => "3.1.1",
+            Version::V31 => "3.1",
+        }
+        .to_owned()
+    }
+}
+
+/// One URL, or a list of URLs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "OneOrMore")]
+pub struct Addresses(pub Vec<String>);
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "it is a URL such as \"mqtts://broker.example\", or a list of URLs")]
+enum OneOrMore {
+    One(String),
+    More(Vec<String>),
+}
+
+impl From<OneOrMore> for Addresses {
+    fn from(written: OneOrMore) -> Self {
+        match written {
+            OneOrMore::One(one) => Self(vec![one]),
+            OneOrMore::More(more) => Self(more),
+        }
+    }
+}

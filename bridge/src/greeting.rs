@@ -1,0 +1,361 @@
+//! Opening of a connection to a remote: the stream, CONNECT in the best version that the remote takes, and CONNACK.
+
+use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
+
+use primer_broker::bridging::{BrokerName, VIA};
+use primer_dial::{Link, Server};
+use primer_mqtt::{
+    ReasonCode, Version,
+    codec::{
+        self, Decoded, Role, Rules,
+        packet::{ConnAck, Connect, Packet, QoS, Will},
+        properties::{Properties, PropertiesBuf, Property},
+    },
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+
+use crate::{
+    bridge::Bridge,
+    cloud::{self, Cloud},
+    definition::MqttVersion,
+    limits::{WINDOW_MAX, WINDOW_V3, WINDOW_V5},
+    plan::{Endpoint, Plan, qos_of},
+};
+
+/// Maximum length of CONNACK, and of a password.
+const GREETING_BYTES_MAX: u32 = 65_535;
+
+/// Identity of the machine and the network namespace: the scope of a private address.
+static MACHINE: LazyLock<String> = LazyLock::new(|| {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| std::process::id().to_string());
+    format!("{boot}{:?}", fs::read_link("/proc/self/ns/net").ok())
+});
+
+/// Version of MQTT, and the use of mosquitto's bridge bit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Dialect {
+    pub(crate) version: Version,
+    pub(crate) is_bridge: bool,
+}
+
+/// Terms of an open connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RemoteTerms {
+    pub(crate) dialect: Dialect,
+    pub(crate) name: BrokerName,
+    pub(crate) cloud: Cloud,
+    pub(crate) is_resumed: bool,
+    /// True if the remote keeps the session after this connection.
+    pub(crate) keeps_session: bool,
+    pub(crate) window: u16,
+    pub(crate) qos_max: QoS,
+    pub(crate) retains: bool,
+    pub(crate) packet_bytes_max: usize,
+    pub(crate) aliases_max: u16,
+    pub(crate) keep_alive: Duration,
+}
+
+/// Connection that the remote has accepted.
+pub(crate) struct Opened {
+    pub(crate) stream: Link,
+    /// Bytes after CONNACK.
+    pub(crate) rest: Vec<u8>,
+    pub(crate) terms: RemoteTerms,
+}
+
+/// Attempt to connect.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'c> {
+    pub(crate) bridge: &'c Bridge,
+    pub(crate) plan: &'c Plan,
+    pub(crate) endpoint: &'c Endpoint,
+    pub(crate) client_id: &'c str,
+    pub(crate) keeps_session: bool,
+    pub(crate) has_will: bool,
+}
+
+enum Rebuff {
+    /// The remote has refused the version.
+    Version(String),
+    /// The remote has closed the connection without CONNACK, as some brokers do for an unknown version.
+    Closed(String),
+    Other(String),
+}
+
+/// Opens a stream. Reads the certificates each time, so that renewed ones count.
+pub(crate) async fn dial(server: Server) -> Result<Link, String> {
+    let read = tokio::task::spawn_blocking(move || primer_dial::tls::config(&server).map(|tls| (server, tls)));
+    let (server, tls) = read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))?;
+    primer_dial::open(&server, tls.as_ref()).await.map_err(|error| in_keys(&error.to_string()))
+}
+
+/// Replaces the options of `primer pub` in an error with the keys of a bridge.
+pub(crate) fn in_keys(text: &str) -> String {
+    const KEYS: [(&str, &str); 9] = [
+        (". Is it running? -h and -p name another", ""),
+        (" (-h)", ""),
+        (" (--ws-path)", ""),
+        ("-A ", "bind "),
+        ("--cert", "certfile"),
+        ("--key", "keyfile"),
+        ("--tls-alpn", "alpn"),
+        ("--tls-version", "tls_version"),
+        ("with --insecure", "with insecure = true"),
+    ];
+    let text = KEYS.iter().fold(text.to_owned(), |text, (option, key)| text.replace(option, key));
+    ["cafile", "capath", "ciphers"].iter().fold(text, |text, key| text.replace(&format!("--{key}"), key))
+}
+
+/// Returns the password of a bridge: from the definition, or freshly read from the file.
+pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, String> {
+    let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
+    let read = tokio::task::spawn_blocking(move || {
+        read_line(&path).map_err(|error| format!("cannot read the password_file {}: {error}", path.display()))
+    });
+    read.await.map_err(|error| error.to_string())?.map(Some)
+}
+
+fn read_line(path: &Path) -> std::io::Result<String> {
+    if !fs::metadata(path)?.is_file() {
+        return Err(std::io::Error::other("it is no regular file"));
+    }
+    let mut text = String::new();
+    fs::File::open(path)?.take(GREETING_BYTES_MAX.into()).read_to_string(&mut text)?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Returns the number of unacknowledged messages that the bridge allows in each direction.
+pub(crate) fn window(plan: &Plan, version: Version) -> u16 {
+    plan.definition.receive_maximum.unwrap_or(if version.is_v5() { WINDOW_V5 } else { WINDOW_V3 }).min(WINDOW_MAX)
+}
+
+impl Caller<'_> {
+    /// Connects in the first dialect that the remote takes, beginning with `known`, which has worked before.
+    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, String> {
+        let mut dialects = self.dialects();
+        dialects.sort_by_key(|dialect| Some(*dialect) != known);
+        let (opened, was_closed) = self.descend(&dialects, known).await?;
+        if !was_closed {
+            return Ok(opened);
+        }
+        // The remote may have been starting. Only a second silence shows that it lacks the better version.
+        opened.leave().await;
+        Ok(self.descend(&dialects, known).await?.0)
+    }
+
+    fn dialects(self) -> Vec<Dialect> {
+        let both = |version| [true, false].map(|is_bridge| Dialect { version, is_bridge });
+        let v5 = Dialect { version: Version::V5, is_bridge: false };
+        match self.plan.definition.version {
+            _ if self.endpoint.cloud == Cloud::IOT_HUB => vec![both(Version::V311)[1]],
+            Some(MqttVersion(Version::V5)) => vec![v5],
+            Some(MqttVersion(version)) => both(version).into(),
+            None => [v5].into_iter().chain(both(Version::V311)).collect(),
+        }
+    }
+
+    /// Tries dialects in turn. The flag is true if a better dialect was left only because the remote had hung up.
+    async fn descend(self, dialects: &[Dialect], known: Option<Dialect>) -> Result<(Opened, bool), String> {
+        let (mut last, mut was_closed) = (String::new(), false);
+        for dialect in dialects {
+            match self.greet(*dialect).await {
+                Ok(opened) => return Ok((opened, was_closed)),
+                Err(Rebuff::Version(why)) => last = why,
+                Err(Rebuff::Closed(why)) if known != Some(*dialect) => (last, was_closed) = (why, true),
+                Err(Rebuff::Closed(why) | Rebuff::Other(why)) => return Err(why),
+            }
+        }
+        Err(last)
+    }
+
+    async fn greet(self, dialect: Dialect) -> Result<Opened, Rebuff> {
+        let connect = self.connect_packet(dialect).await.map_err(Rebuff::Other)?;
+        let mut stream = (self.bridge.dialer)(self.endpoint.server.clone()).await.map_err(Rebuff::Other)?;
+        let closed = |error: std::io::Error| {
+            let why = in_keys(&primer_dial::reason(&error));
+            if error.kind() == std::io::ErrorKind::InvalidData {
+                return Rebuff::Other(why); // an alert of TLS
+            }
+            Rebuff::Closed(format!("no CONNACK: {why}. Check the port, the scheme, the login and the remote's policy"))
+        };
+        let exchange = async {
+            stream.write_all(&connect).await.and(stream.flush().await).map_err(closed)?;
+            let mut input = Vec::new();
+            loop {
+                if stream.read_buf(&mut input).await.map_err(closed)? == 0 {
+                    return Err(closed(std::io::ErrorKind::UnexpectedEof.into()));
+                }
+                if let Some((terms, len)) = self.read_connack(&input, dialect)? {
+                    return Ok((terms, input.split_off(len)));
+                }
+            }
+        };
+        let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_PATIENCE);
+        let silent = |_| {
+            Rebuff::Other(format!(
+                "the remote accepts the connection, and sends no CONNACK in {} s",
+                patience.as_secs()
+            ))
+        };
+        let (terms, rest) = timeout(patience, exchange).await.map_err(silent)??;
+        Ok(Opened { stream, rest, terms })
+    }
+
+    fn keep_alive_s(self) -> u16 {
+        let (least, most) = self.endpoint.cloud.keep_alive_s;
+        u16::try_from(self.plan.definition.keep_alive.ms().div_ceil(1000)).unwrap_or(most).clamp(least, most)
+    }
+
+    async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, String> {
+        let Self { bridge, plan, endpoint: Endpoint { server, cloud, .. }, client_id, keeps_session, has_will } = self;
+        let (definition, unix_s) = (&plan.definition, bridge.broker.node().clock().unix_ms() / 1000);
+        let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
+        let password = password(plan).await?.or(token);
+        let of_hub = *cloud == Cloud::IOT_HUB || definition.sas_key.is_some();
+        let made = of_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
+        // Before 5.0, a password needs a user name [MQTT-3.1.2-22].
+        let username =
+            definition.username.clone().or(made).or((password.is_some() && !version.is_v5()).then(String::new));
+        let (mut properties, name) = (PropertiesBuf::new(), bridge.broker.name());
+        let expiry_s = u32::try_from(definition.session_expiry.ms().div_ceil(1000)).unwrap_or(u32::MAX);
+        let all = [
+            keeps_session.then_some(Property::SessionExpiry(expiry_s)),
+            Some(Property::ReceiveMaximum(window(plan, version))),
+            Some(Property::TopicAliasMaximum(definition.topic_alias_maximum)),
+            cloud.takes_user_properties.then_some(Property::UserProperty(VIA, name.as_str())),
+        ];
+        properties.extend(all.into_iter().flatten().filter(|_| version.is_v5()));
+        let will = |topic| Will {
+            qos: QoS::AtLeastOnce,
+            retain: definition.retain,
+            topic,
+            payload: b"0",
+            properties: Properties::EMPTY,
+        };
+        let connect = Connect {
+            version,
+            is_bridge,
+            clean_start: !keeps_session,
+            keep_alive: self.keep_alive_s(),
+            client_id,
+            will: definition.notify.as_deref().filter(|_| has_will).map(will),
+            username: username.as_deref(),
+            password: password.as_deref().map(str::as_bytes),
+            properties: properties.as_properties(),
+        };
+        let mut bytes = Vec::new();
+        codec::encode(&Packet::Connect(Box::new(connect)), version, &mut bytes)
+            .map_err(|error| format!("CONNECT: {error}"))?;
+        Ok(bytes)
+    }
+
+    /// Returns the terms and the length of CONNACK; `None` while the packet is incomplete.
+    fn read_connack(self, input: &[u8], dialect: Dialect) -> Result<Option<(RemoteTerms, usize)>, Rebuff> {
+        // A broker without 5.0 answers in its own version.
+        let version = if matches!(input, [0x20, 2, _, 1..=5, ..]) { Version::V311 } else { dialect.version };
+        let refused_version =
+            || Rebuff::Version("the remote takes none of the versions of MQTT: see `version`".to_owned());
+        if matches!(input, [0x20, 2, _, 0x84, ..]) {
+            return Err(refused_version());
+        }
+        let rules = Rules { role: Role::Client, version: Some(version), max_packet_size: GREETING_BYTES_MAX };
+        let (ack, len) = match codec::decode(input, &rules) {
+            Ok(Decoded::Incomplete { .. }) => return Ok(None),
+            Ok(Decoded::Packet { packet: Packet::ConnAck(ack), len }) => (ack, len),
+            _ if input.starts_with(&[0x15, 0x03]) => {
+                return Err(Rebuff::Other("the port speaks TLS: write mqtts://".to_owned()));
+            }
+            _ if input.starts_with(b"HTTP") => {
+                return Err(Rebuff::Other("the port speaks HTTP: write ws://".to_owned()));
+            }
+            Ok(_) => {
+                return Err(Rebuff::Closed("the remote answers CONNECT with another packet than CONNACK".to_owned()));
+            }
+            Err(violation) => {
+                return Err(Rebuff::Closed(format!("the remote's answer is no valid CONNACK: {violation}")));
+            }
+        };
+        let reason = match (version.is_v5(), ack.reason.0) {
+            (_, 0) => return self.terms(&ack, dialect).map(|terms| Some((terms, len))),
+            (true, code) => ReasonCode(code),
+            (false, 3) => ReasonCode::SERVER_UNAVAILABLE,
+            (false, code @ ..=2) => ReasonCode(0x83 + code),
+            (false, code) => ReasonCode(0x82 + code),
+        };
+        let why = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
+        Err(match reason {
+            ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => refused_version(),
+            _ => Rebuff::Other(format!("the remote refuses the connection: {reason}{why}")),
+        })
+    }
+
+    fn terms(self, ack: &ConnAck<'_>, dialect: Dialect) -> Result<RemoteTerms, Rebuff> {
+        let (definition, told, cloud) = (&self.plan.definition, ack.properties, self.endpoint.cloud);
+        let name = told.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
+        if name == Some(self.bridge.broker.name()) {
+            return Err(Rebuff::Other(
+                "the remote is this broker itself, its cluster, or a copy of its data".to_owned(),
+            ));
+        }
+        let packet_bytes_max = told.maximum_packet_size().unwrap_or(u32::MAX) as usize;
+        Ok(RemoteTerms {
+            dialect,
+            name: name.unwrap_or_else(|| foreign_name(&self.endpoint.server)),
+            cloud,
+            is_resumed: ack.session_present && self.keeps_session,
+            keeps_session: self.keeps_session && told.session_expiry() != Some(0),
+            window: window(self.plan, dialect.version).min(told.receive_maximum().unwrap_or(u16::MAX)),
+            qos_max: qos_of(told.maximum_qos().unwrap_or(2)).min(cloud.qos_max),
+            retains: told.retain_available().unwrap_or(true) && definition.retain,
+            packet_bytes_max: definition.max_packet_size.map_or(usize::MAX, |size| size.bytes()).min(packet_bytes_max),
+            aliases_max: told.topic_alias_maximum().unwrap_or(0).min(definition.topic_alias_maximum),
+            keep_alive: Duration::from_secs(told.server_keep_alive().unwrap_or(self.keep_alive_s()).into()),
+        })
+    }
+}
+
+/// Returns the name that stands for a foreign broker. Only a public name means the same broker at every site: two sites
+/// can each have a mosquitto at `localhost` or at `192.168.1.2`.
+fn foreign_name(server: &Server) -> BrokerName {
+    let host = server.host().to_ascii_lowercase();
+    let is_private =
+        [".local", ".lan", ".internal", ".home", ".arpa", ".box", ".localdomain"].iter().any(|end| host.ends_with(end));
+    let is_public = host.contains('.') && !is_private && host.parse::<std::net::IpAddr>().is_err();
+    let (host, machine) = (host.replace("localhost", "127.0.0.1"), if is_public { "" } else { &MACHINE });
+    BrokerName::of_foreign(&[host.as_bytes(), &server.port().to_le_bytes(), machine.as_bytes()])
+}
+
+impl Opened {
+    /// Ends a connection that was only a probe.
+    pub(crate) async fn leave(mut self) {
+        let goodbye = async {
+            self.stream.write_all(&[0xE0, 0]).await?;
+            self.stream.shutdown().await
+        };
+        let _it_is_a_courtesy = timeout(Duration::from_secs(1), goodbye).await;
+    }
+}
+
+impl std::fmt::Display for RemoteTerms {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { dialect: Dialect { version, is_bridge }, window, qos_max, packet_bytes_max, .. } = *self;
+        write!(
+            f,
+            "MQTT {}{}",
+            String::from(MqttVersion(version)),
+            if is_bridge { " with the bridge bit" } else { "" }
+        )?;
+        write!(f, ", window {window}, QoS {} at most, keep alive {} s", qos_max as u8, self.keep_alive.as_secs())?;
+        let all = [
+            (packet_bytes_max < 1 << 28).then(|| format!("packets of {packet_bytes_max} bytes")),
+            (!self.retains).then(|| "no retained messages".to_owned()),
+            self.is_resumed.then(|| "session resumed".to_owned()),
+            (!self.name.is_foreign()).then(|| format!("the Primer {}", self.name.as_str())),
+            (!self.cloud.name.is_empty()).then(|| format!("limits of {}", self.cloud.name)),
+        ];
+        all.into_iter().flatten().try_for_each(|text| write!(f, ", {text}"))
+    }
+}

@@ -1,0 +1,357 @@
+//! The outbox of a bridge: a queue for each lane, and the choice of the next message.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use primer::{
+    Browse, ConsumeOptions, Consumer, Definition, Delivery, Full, Group, Keeping, KeyOf, Node, Queue,
+    error::QueueError, face::name::DEAD,
+};
+use primer_broker::bridging::{Bridging, OutletRoute};
+use primer_core::limits::PRIORITY_DEFAULT;
+use tokio::time::Instant;
+
+use crate::{
+    definition::{Overflow, Size, Time},
+    limits::{LIVE_BYTES, OUTBOX_BYTES, PARTS_MAX, REFUSAL_PAUSE, STUB_BYTES},
+    plan::{LIVE, Plan},
+};
+
+/// Names of the group of one connection, and of the group of several connections, which keeps each topic in order.
+const GROUPS: [&str; 2] = ["bridge", "bridge.by-topic"];
+/// Lower lanes get one of this many messages, so that none starves.
+const LOWER_TURN: usize = 8;
+/// Bytes leased by a connection from a lane, estimated by the average size of the messages.
+const LEASED_BYTES: usize = 8 << 20;
+
+/// Queue of a lane.
+#[derive(Debug, Clone)]
+pub(crate) struct LaneSpec {
+    pub(crate) queue: Queue,
+    pub(crate) group: Arc<Group>,
+    pub(crate) priority: u8,
+    pub(crate) is_live: bool,
+    /// True if no mapping names the lane any more. Such a lane is deleted once empty.
+    pub(crate) is_former: bool,
+}
+
+impl LaneSpec {
+    /// Returns the publishing time of the oldest message, in milliseconds since 1970.
+    pub(crate) async fn oldest_unix_ms(&self) -> Option<u64> {
+        let page = self.queue.browse(&Browse { messages_max: 1, ..Browse::default() }).await;
+        page.messages.first().map(|oldest| oldest.envelope.time_unix_ms())
+    }
+}
+
+/// Returns the number of messages in all lanes.
+pub(crate) fn backlog(lanes: &[LaneSpec]) -> usize {
+    lanes.iter().map(|lane| lane.queue.info().messages).sum()
+}
+
+/// Creates or changes the queues of a bridge. Returns the main lane first, and the routes into the lanes.
+pub(crate) fn prepare(
+    broker: &Bridging,
+    bridge: &str,
+    plan: &Plan,
+) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
+    let main = format!("bridge/{bridge}");
+    let (node, mut lanes) = (broker.node(), Vec::<LaneSpec>::new());
+    let mut lane_of = |(lane, priority): (Option<&str>, u8)| -> Result<LaneSpec, QueueError> {
+        let name = lane.map_or_else(|| main.clone(), |lane| format!("{main}/{lane}"));
+        if let Some(known) = lanes.iter().find(|known| known.queue.name() == name) {
+            return Ok(known.clone());
+        }
+        let queue = define(node, &name, definition(broker, &name, plan, lane))?;
+        let is_live = lane == Some(LIVE);
+        lanes.push(LaneSpec { group: group(&queue, plan)?, queue, priority, is_live, is_former: false });
+        Ok(lanes[lanes.len() - 1].clone())
+    };
+    lane_of((None, plan.of_lane(None).find_map(|one| one.priority).unwrap_or(PRIORITY_DEFAULT)))?;
+    let mut routes = Vec::new();
+    for route in &plan.out {
+        let (lane, mapping) = (lane_of(plan.lane_of(route))?, &route.mapping);
+        routes.push(OutletRoute {
+            filter: mapping.topic.clone(),
+            except: mapping.except.clone(),
+            queue: lane.queue,
+            ttl_ms: mapping.ttl.map(Time::ms),
+            is_live_only: lane.is_live,
+            is_live_first: mapping.live_first.unwrap_or(plan.definition.live_first),
+        });
+    }
+    let prefix = format!("{main}/");
+    for queue in node.queues(Some(&prefix), 4 * PARTS_MAX).into_iter().filter(|one| one.name().starts_with(&prefix)) {
+        let is_lane = queue.info().groups.iter().any(|group| GROUPS.contains(&&*group.name));
+        if is_lane && lanes.iter().all(|lane| lane.queue.name() != queue.name()) {
+            let is_live = queue.name()[prefix.len()..] == *LIVE;
+            lanes.push(LaneSpec { group: group(&queue, plan)?, queue, priority: 0, is_live, is_former: true });
+        }
+    }
+    Ok((lanes, routes))
+}
+
+fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) -> Definition {
+    let (bridge, options) = (&plan.definition, broker.options());
+    let memory = options.node.memory_bytes_max;
+    let disk = options.data.as_ref().filter(|_| lane != Some(LIVE)).map(|data| data.store.budget_bytes);
+    let bytes = plan.of_lane(lane).find_map(|one| one.bytes_max).or(bridge.bytes_max).unwrap_or(Size(OUTBOX_BYTES));
+    let messages = plan.of_lane(lane).find_map(|one| one.messages_max).or(bridge.messages_max);
+    let overflow = plan.of_lane(lane).find_map(|one| one.overflow).unwrap_or(bridge.overflow);
+    let queued = Definition {
+        bytes_max: bytes.bytes().min(disk.map_or(memory, |disk| Size(disk).bytes()) / 4),
+        messages_max: messages.unwrap_or(memory / 4 / STUB_BYTES),
+        overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
+        ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),
+        deliveries_max: 0,
+        group_expiry: None,
+        key: KeyOf::Topic, // also for one connection, because more can be added while messages wait
+        by_key: bridge.connections > 1,
+        ..Definition::default()
+    };
+    let Definition { sync, copies, short, copy_sync, .. } = broker.node().defined_as(name);
+    if lane == Some(LIVE) {
+        let bytes_max = queued.bytes_max.min(LIVE_BYTES);
+        return Definition { bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
+    }
+    Definition { sync, copies, short, copy_sync, ..queued }
+}
+
+fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {
+    // A remote that refuses everything must not cost more messages than an outage.
+    let (dead, Definition { messages_max, bytes_max, .. }) = (format!("{DEAD}{name}"), &definition);
+    if node.defined_as(&dead) == Definition::dead_letters() {
+        let usual = Definition::dead_letters();
+        let (messages_max, bytes_max) = (usual.messages_max.max(*messages_max), usual.bytes_max.max(*bytes_max));
+        node.define(&dead, Definition { messages_max, bytes_max, ..usual })?;
+        node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.defined_as(&dead)))?;
+    }
+    match node.find_queue(name) {
+        Some(queue) if *queue.definition() == definition => Ok(queue),
+        Some(queue) => queue.redefine(definition).map(|()| queue),
+        None => node.create_queue(name, definition),
+    }
+}
+
+/// Returns the group of the bridge. After a change of `connections`, the new group gets all waiting messages.
+fn group(queue: &Queue, plan: &Plan) -> Result<Arc<Group>, QueueError> {
+    let is_shared = plan.definition.connections > 1;
+    let options = Definition { by_key: is_shared, ..Definition::default() }.group();
+    let group = queue.group_with(GROUPS[usize::from(is_shared)], options, false)?;
+    let other = GROUPS[usize::from(!is_shared)];
+    if queue.info().groups.iter().any(|one| one.name == other) {
+        queue.group(other)?.remove();
+    }
+    Ok(Arc::new(group))
+}
+
+/// Consumers of one connection. Dropping the consumers returns the untaken messages.
+#[derive(Debug)]
+pub(crate) struct Lanes {
+    /// Lanes, highest priority first.
+    all: Vec<Lane>,
+    prefetch: usize,
+    /// Number of messages that were taken.
+    turn: usize,
+}
+
+#[derive(Debug)]
+struct Lane {
+    spec: LaneSpec,
+    consumer: Option<Consumer>,
+    /// Number of messages that the consumer may lease.
+    credit: usize,
+    /// Message that was taken and has to wait.
+    first: Option<Delivery>,
+    /// Pause after the last refusal; zero once the remote has accepted a message.
+    pause: Duration,
+    resume_at: Option<Instant>,
+}
+
+impl Lanes {
+    pub(crate) fn new(specs: &[LaneSpec], prefetch: usize) -> Self {
+        let mut lanes = Self { all: Vec::new(), prefetch, turn: 0 };
+        lanes.change(specs, prefetch);
+        lanes
+    }
+
+    /// Applies changed lanes. A remaining lane keeps consumer and order.
+    pub(crate) fn change(&mut self, specs: &[LaneSpec], prefetch: usize) {
+        let mut before = std::mem::take(&mut self.all);
+        for spec in specs.iter().cloned() {
+            let known = before.extract_if(.., |lane| lane.spec.queue.name() == spec.queue.name()).next();
+            let mut lane = known.unwrap_or_else(|| Lane::new(spec.clone()));
+            lane.spec = spec;
+            self.all.push(lane);
+        }
+        self.all.sort_by_key(|lane| std::cmp::Reverse(lane.spec.priority));
+        self.prefetch = prefetch;
+    }
+
+    /// Takes the next message, with true for the lane of QoS 0. `is_busy` returns true if messages of a queue are
+    /// unacknowledged.
+    pub(crate) fn next(
+        &mut self,
+        cx: &Context<'_>,
+        now: Instant,
+        is_busy: impl Fn(&str) -> bool,
+    ) -> Option<(Delivery, bool)> {
+        let found = (0..2 * self.all.len()).find_map(|step| {
+            let at = choice(|at| Some(self.all.get(at)?.spec.priority), self.all.len(), self.turn, step)?;
+            let lane = &mut self.all[at];
+            Some((lane.next(cx, now, self.prefetch, &is_busy)?, lane.spec.is_live))
+        });
+        self.turn += usize::from(found.is_some());
+        found
+    }
+
+    /// Returns a message to the front of the lane.
+    pub(crate) fn put_back(&mut self, delivery: Delivery) {
+        if let Some(lane) = self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue()) {
+            lane.first = Some(delivery);
+        }
+    }
+
+    /// Returns a message after a passing refusal. The lane rests, and then sends single messages until
+    /// the remote accepts a message.
+    pub(crate) fn postpone(&mut self, now: Instant, delivery: Delivery) {
+        if let Some(lane) = self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue()) {
+            lane.close();
+            if lane.resume_at.is_none() {
+                lane.pause = (lane.pause * 2).clamp(REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
+                lane.resume_at = Some(now + lane.pause);
+            }
+        }
+        let _its_lease_has_no_end = delivery.release();
+    }
+
+    /// Notes that the remote has accepted a message.
+    pub(crate) fn recover(&mut self, delivery: &Delivery) {
+        let probing = self.all.iter_mut().filter(|lane| !lane.pause.is_zero() && lane.resume_at.is_none());
+        probing.filter(|lane| lane.spec.queue.name() == delivery.queue()).for_each(|lane| lane.pause = Duration::ZERO);
+    }
+
+    /// Replaces the consumers of lanes whose messages have become much larger or smaller, since leases take memory.
+    pub(crate) fn review(&mut self) {
+        for lane in self.all.iter_mut().filter(|lane| lane.consumer.is_some()) {
+            if lane.fitting(self.prefetch).is_some_and(|fits| fits < lane.credit / 2 || fits / 2 > lane.credit) {
+                lane.close();
+            }
+        }
+    }
+
+    /// Ends all pauses.
+    pub(crate) fn hurry(&mut self, now: Instant) {
+        self.all.iter_mut().for_each(|lane| lane.resume_at = lane.resume_at.map(|_| now));
+    }
+
+    /// Returns the next end of a pause.
+    pub(crate) fn resume_at(&self, now: Instant) -> Option<Instant> {
+        self.all.iter().filter_map(|lane| lane.resume_at).filter(|at| *at > now).min()
+    }
+
+    pub(crate) fn is_any_paused(&self) -> bool {
+        self.all.iter().any(|lane| !lane.pause.is_zero())
+    }
+
+    pub(crate) fn backlog(&self) -> usize {
+        self.all.iter().map(|lane| lane.spec.queue.info().messages).sum()
+    }
+
+    /// Returns the messages that were not taken, so that no returned message is dealt to this connection again.
+    pub(crate) fn close(&mut self) {
+        self.all.iter_mut().for_each(Lane::close);
+    }
+}
+
+/// Returns the lane to ask at a step of a turn. The first `count` steps ask the lower lanes, in each eighth turn
+/// only. The other steps go by priority, in rotation among equal priorities.
+fn choice(priority_of: impl Fn(usize) -> Option<u8>, count: usize, turn: usize, step: usize) -> Option<usize> {
+    let priority_of = &priority_of;
+    let equals = |at| (0..count).filter(move |other| priority_of(*other) == priority_of(at));
+    let round = turn / LOWER_TURN;
+    let Some(at) = step.checked_sub(count) else {
+        let upper = (turn % LOWER_TURN == LOWER_TURN - 1).then(|| equals(0).count())?;
+        return (step < count - upper).then(|| upper + (round + step) % (count - upper));
+    };
+    let begin = equals(at).next()?;
+    Some(begin + (at - begin + turn - round) % equals(at).count())
+}
+
+impl Lane {
+    const fn new(spec: LaneSpec) -> Self {
+        Self { spec, consumer: None, credit: 0, first: None, pause: Duration::ZERO, resume_at: None }
+    }
+
+    fn next(
+        &mut self,
+        cx: &Context<'_>,
+        now: Instant,
+        prefetch: usize,
+        is_busy: impl Fn(&str) -> bool,
+    ) -> Option<Delivery> {
+        if !self.pause.is_zero() && (self.resume_at.is_some_and(|at| now < at) || is_busy(self.spec.queue.name())) {
+            return None;
+        }
+        self.resume_at = None;
+        if self.first.is_some() {
+            return self.first.take();
+        }
+        if self.consumer.is_none() {
+            self.credit = self.fitting(prefetch).unwrap_or(prefetch);
+            let prefetch = u32::try_from(self.credit).unwrap_or(u32::MAX);
+            let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) };
+            self.consumer = self.spec.group.consume_with(options).ok();
+        }
+        match self.consumer.as_mut()?.poll_next_delivery(cx) {
+            Poll::Ready(delivery) => {
+                self.consumer.take_if(|_| delivery.is_none()); // the supervisor creates a deleted queue again
+                delivery
+            }
+            Poll::Pending => None,
+        }
+    }
+
+    /// Returns the credit for the present sizes of messages; `None` if the lane is empty.
+    fn fitting(&self, prefetch: usize) -> Option<usize> {
+        let info = self.spec.queue.info();
+        Some(LEASED_BYTES.saturating_mul(info.messages).checked_div(info.bytes)?.max(4).min(prefetch))
+    }
+
+    fn close(&mut self) {
+        self.consumer = None;
+        let _its_lease_has_no_end = self.first.take().map(Delivery::release);
+    }
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of 160 messages that each lane sends, if the lanes in `busy` always have messages.
+    fn shares(priorities: &[u8], busy: &[usize]) -> Vec<usize> {
+        let (count, mut sent) = (priorities.len(), vec![0; priorities.len()]);
+        for turn in 0..160 {
+            let mut asked =
+                (0..2 * count).filter_map(|step| choice(|at| priorities.get(at).copied(), count, turn, step));
+            sent[asked.find(|at| busy.contains(at)).unwrap()] += 1;
+        }
+        sent
+    }
+
+    #[test]
+    fn lower_lanes_get_every_eighth_message_and_equal_lanes_take_turns() {
+        assert_eq!(shares(&[4], &[0]), [160]);
+        assert_eq!(shares(&[5, 4], &[0, 1]), [140, 20]);
+        assert_eq!(shares(&[5, 5, 4, 1], &[0, 1, 2, 3]), [70, 70, 10, 10]);
+        assert_eq!(shares(&[5, 4, 1], &[1, 2]), [0, 150, 10]);
+    }
+}

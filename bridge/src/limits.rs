@@ -1,0 +1,80 @@
+//! Limits of bridges, with reasons.
+
+use std::time::Duration;
+
+/// Maximum number of bridges of a broker. Each publish is compared with the mappings of all bridges.
+pub(crate) const BRIDGES_MAX: usize = 100;
+/// Maximum number of mappings in each direction.
+pub(crate) const MAPPINGS_MAX: usize = 1_000;
+/// Maximum number of addresses, of lanes, and of connections of a bridge.
+pub(crate) const PARTS_MAX: usize = 16;
+
+/// Default size of a lane, which three days of a busy gateway fit into.
+pub(crate) const OUTBOX_BYTES: u64 = 1 << 30;
+/// Memory for a message that waits on the disk, rounded up.
+pub(crate) const STUB_BYTES: usize = 64;
+/// Time before an unused lane is deleted. Publishers and other nodes may still be filling the lane.
+pub(crate) const LANE_GRACE: Duration = Duration::from_secs(2);
+/// Size of the lane for QoS 0, which only evens out bursts.
+pub(crate) const LIVE_BYTES: usize = 32 << 20;
+
+/// Default window in MQTT 5.0, where the remote can ask for less, and before 5.0.
+pub(crate) const WINDOW_V5: u16 = 1_000;
+pub(crate) const WINDOW_V3: u16 = 100;
+/// Window for QoS 2 before 5.0. mosquitto acknowledges and drops publishes beyond 20 open exchanges.
+pub(crate) const EXCHANGES_V3_MAX: usize = 10;
+/// Last packet identifier for QoS 2. The range is small, because a new process releases the whole range.
+pub(crate) const EXCHANGE_ID_MAX: u16 = 256;
+/// Largest window, which leaves identifiers for requests and for the messages of the last connection.
+pub(crate) const WINDOW_MAX: u16 = 30_000;
+
+/// Output at which a link takes no further message, so that an urgent lane does not wait behind much.
+pub(crate) const OUTPUT_BYTES: usize = 64 << 10;
+/// Limit of unread answers. A link with more output stops reading.
+pub(crate) const ANSWERS_BYTES_MAX: usize = 1 << 20;
+pub(crate) const READ_BYTES: usize = 64 << 10;
+/// Part of a packet beyond which further bytes count as progress, because the remote's answers wait behind the packet.
+pub(crate) const LARGE_BYTES: usize = 4 << 10;
+/// Interval in which a busy link looks at the sizes of the waiting messages.
+pub(crate) const REVIEW: Duration = Duration::from_millis(100);
+/// Turns of a link before other tasks run.
+pub(crate) const TURNS_MAX: usize = 8;
+/// Number of received publishes without an outcome at which a link stops reading. Binds only before 5.0.
+pub(crate) const OPEN_PUBLISHES_MAX: usize = 65_535;
+
+/// Number of hang-ups after one message at which the message becomes a dead letter.
+pub(crate) const STRIKES_MAX: u8 = 3;
+/// Duration of sending a topic straight to the dead letters, after hang-ups on two messages of the topic.
+pub(crate) const DENIED_TOPIC: Duration = Duration::from_secs(600);
+/// First and longest pause after a refusal that may pass.
+pub(crate) const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+/// Life of a link after which the backoff begins anew.
+pub(crate) const STEADY: Duration = Duration::from_secs(30);
+/// Time for the window to drain before a link is closed.
+pub(crate) const DRAIN: Duration = Duration::from_secs(5);
+/// Interval of probes of the first address, and longest interval if that address fails again and again.
+pub(crate) const FAILBACK: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(600));
+/// Interval in which a link repeats refused subscriptions and releases unused identifiers.
+pub(crate) const UPKEEP: Duration = Duration::from_secs(60);
+
+/// Number of sent messages, and time in milliseconds, for which an echo is expected.
+pub(crate) const ECHOES: (usize, u64) = (200_000, 30_000);
+/// Silence marking the end of the retained messages of a new subscription.
+pub(crate) const REPLAY_SILENCE: Duration = Duration::from_secs(2);
+/// Maximum number of topics that are compared in one replay.
+pub(crate) const REPLAY_TOPICS_MAX: usize = 1 << 20;
+/// Longest time for which one direction of a two-way bridge waits for the backlog of the other direction.
+pub(crate) const PRECEDENCE: Duration = Duration::from_secs(10);
+/// Silence marking the end of the remote's backlog.
+pub(crate) const BACKLOG_SILENCE: Duration = Duration::from_millis(200);
+
+/// Default size of the body of a POST.
+pub(crate) const BODY_BYTES: usize = 1 << 20;
+/// Bytes of a response to read, and bytes to show.
+pub(crate) const RESPONSE_BYTES: (usize, usize) = (1 << 20, 200);
+/// Longest wait that Retry-After can ask for.
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// Number of time-outs in a row that each halve the batch and double the patience.
+pub(crate) const SLOWNESS_MAX: u32 = 5;
+/// Time for the body of a response, after the status has decided.
+pub(crate) const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);

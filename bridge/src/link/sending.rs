@@ -1,0 +1,417 @@
+//! Messages from the outbox to the remote, and the remote's answers.
+
+use std::{collections::BTreeMap, task::Context, time::Duration};
+
+use primer::Delivery;
+use primer_broker::bridging::Mark;
+use primer_core::{
+    limits::LOAD_WINDOW,
+    properties::{self, Property},
+};
+use primer_mqtt::{
+    ReasonCode,
+    codec::{
+        AckKind, encode_ack,
+        packet::{Ack, PacketId, QoS},
+        publish::PublishFrame,
+    },
+    session::AliasUse,
+};
+use tokio::time::Instant;
+
+use super::{
+    Link,
+    exchanges::Way,
+    hash,
+    window::{Awaits, Flight, History},
+};
+use crate::{
+    greeting::{self, RemoteTerms},
+    limits::{DENIED_TOPIC, EXCHANGES_V3_MAX, OUTPUT_BYTES, STRIKES_MAX},
+    plan::{Plan, qos_of},
+};
+
+/// User property with the time of the publish.
+const TIME: &str = "primer-time";
+/// Subject of the problem of a remote that refuses messages.
+const REFUSING: &str = "refusing";
+/// Maximum number of denied topics.
+const DENIED_MAX: usize = 1_024;
+
+/// Experience with hang-ups caused by messages. AWS hangs up on each topic denied by the policy.
+#[derive(Debug, Default)]
+pub(super) struct Poison {
+    /// Topic of the last such message, and true if the remote has since accepted other topics and not this one.
+    last: Option<(String, bool)>,
+    /// Number of such messages since the last acknowledgement.
+    in_a_row: u32,
+    /// Topics to send no more, each until a time.
+    denied: BTreeMap<String, Instant>,
+}
+
+impl Poison {
+    /// Returns false if the remote seems to hang up on everything.
+    pub(super) const fn is_isolated(&self) -> bool {
+        self.in_a_row < 2
+    }
+
+    fn handle_acceptance(&mut self, topic: &str) {
+        self.in_a_row = 0;
+        self.last.take_if(|(last, _)| last == topic);
+        self.last.iter_mut().for_each(|(_, has_others)| *has_others = true);
+    }
+
+    fn handle_culprit(&mut self, now: Instant, topic: &str) {
+        self.in_a_row += 1;
+        self.denied.retain(|_, until| now < *until);
+        if self.last.as_ref().is_some_and(|(last, has_others)| last == topic && *has_others)
+            && self.denied.len() < DENIED_MAX
+        {
+            self.denied.insert(topic.to_owned(), now + DENIED_TOPIC);
+        }
+        self.last = Some((topic.to_owned(), false));
+    }
+}
+
+/// Returns the hash for recognising a message at the next delivery from the outbox.
+pub(super) fn key_of(delivery: &Delivery) -> u64 {
+    let message = delivery.message();
+    hash((message.topic(), message.properties(), message.payload(), delivery.time_unix_ms()))
+}
+
+pub(super) fn rates(plan: &Plan, terms: &RemoteTerms) -> (Option<f64>, Option<u64>) {
+    (plan.definition.rate.or(terms.cloud.rate), plan.definition.rate_bytes.map(|size| size.0))
+}
+
+/// Returns the number of messages to lease from a lane: the window and the next read from the disk, or a few seconds of
+/// the rate.
+pub(super) fn prefetch(plan: &Plan, terms: &RemoteTerms) -> usize {
+    let window = usize::from(terms.window);
+    rates(plan, terms).0.map_or(usize::MAX, |rate| (rate * 4.0) as usize + 1).min(window + window.min(LOAD_WINDOW))
+}
+
+/// Reason why a message is not sent now.
+enum Obstacle {
+    /// The message stays first.
+    Wait,
+    Expired,
+    /// The message has been at the remote.
+    Looped,
+    /// The remote will never take the message: the name of the reason, and the reason in words.
+    Never(&'static str, String),
+}
+
+impl Link<'_> {
+    /// Sends messages as far as window, rate and output allow. Returns true if any message was taken.
+    pub(super) fn send_messages(&mut self, cx: &Context<'_>, now: Instant) -> bool {
+        let held = Duration::from_millis(self.bridge.broker.held_ms());
+        if self.closing.is_some_and(|closing| !closing.sends_backlog) || !self.is_time(now, now + held) {
+            return false;
+        }
+        self.own = self.bridge.broker.name();
+        let (node, window) =
+            (self.bridge.broker.node(), greeting::window(&self.plan, self.terms.dialect.version).into());
+        let (mut taken, unstored) = (0, self.memory.unstored.count(node));
+        while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
+            let flights = self.memory.window.flights();
+            if flights.len() + unstored >= window {
+                self.memory.unstored.await_room(cx, node, window);
+                break;
+            }
+            let is_full = flights.len() >= usize::from(self.terms.window)
+                || flights.back().is_some_and(|last| last.history.is_suspect);
+            if is_full || self.memory.pace.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
+                break;
+            }
+            let messages = || self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
+            let Some((delivery, is_live)) =
+                self.lanes.next(cx, now, |queue| messages().any(|one| one.queue() == queue))
+            else {
+                break;
+            };
+            match self.publish(now, &delivery, is_live) {
+                Ok(Some((id, awaits, history))) => self.await_answer(now, (id, awaits), Some((delivery, history))),
+                Ok(None) => self.finish(delivery),
+                Err(Obstacle::Wait) => {
+                    self.lanes.put_back(delivery);
+                    break;
+                }
+                Err(Obstacle::Expired) => drop(delivery.release()), // the queue counts it
+                Err(Obstacle::Looped) => {
+                    self.bridge.counters.lock().looped += 1;
+                    self.finished += 1;
+                    self.acknowledged.push(delivery);
+                }
+                Err(Obstacle::Never(reason, why)) => self.bridge.give_up(delivery, reason, &why),
+            }
+            taken += 1;
+        }
+        self.lanes.resume_at(now).into_iter().for_each(|at| self.wake_at = self.wake_at.min(at));
+        taken > 0
+    }
+
+    /// Writes a message. Returns the identifier and the answer to wait for; `None` at QoS 0.
+    fn publish(
+        &mut self,
+        now: Instant,
+        delivery: &Delivery,
+        is_live: bool,
+    ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
+        let (message, now_ms, version) =
+            (delivery.message(), self.bridge.broker.node().clock().now_ms(), self.terms.dialect.version);
+        let ((topic, qos_max), mark) = (self.plan.map_out(message.topic()), Mark::of(message.properties()));
+        let mark = mark.filter(|mark| mark.ends_with(self.own));
+        self.check(now, delivery, &topic, mark, now_ms)?;
+        let qos =
+            if is_live { QoS::AtMostOnce } else { qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce) };
+        let qos = qos.min(self.terms.qos_max);
+        let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| key_of(delivery));
+        let history = key.map(|key| self.memory.window.history(key)).unwrap_or_default();
+        let is_two_way = (delivery.sent().retain || self.expects_echoes()) && self.plan.map_in(&topic).is_some();
+        if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
+            return Err(Obstacle::Wait);
+        }
+        let retain =
+            delivery.sent().retain && self.terms.retains && (mark.is_none() || self.is_still_retained(delivery));
+        let mut own_properties = std::mem::take(&mut self.properties);
+        let mut frame = PublishFrame {
+            dup: false,
+            qos,
+            retain,
+            topic: &topic,
+            packet_id: Some(PacketId::MIN),
+            topic_alias: None,
+            expiry: message.seconds_left(now_ms).filter(|_| !delivery.expires_by_queue()),
+            subscription_ids: &[],
+            forward: self.properties_of(delivery, mark.is_some(), &mut own_properties),
+            payload: message.payload(),
+        };
+        let (len, max) = (frame.encoded_len(version), self.terms.packet_bytes_max);
+        if len == 0 || len > max {
+            return Err(Obstacle::Never(
+                "too_large",
+                format!("the packet has {len} bytes, and the remote takes {max}"),
+            ));
+        }
+        let identified = (qos != QoS::AtMostOnce)
+            .then(|| self.memory.window.identify(key, qos).ok_or(Obstacle::Wait))
+            .transpose()?;
+        (frame.packet_id, frame.dup) = (identified.map(|(id, _)| id), identified.is_some_and(|(_, is_again)| is_again));
+        match if len + 8 <= max { self.aliases.choose(&topic) } else { AliasUse::None } {
+            AliasUse::None => {}
+            AliasUse::Set(alias) => frame.topic_alias = Some(alias),
+            AliasUse::Known(alias) => (frame.topic, frame.topic_alias) = ("", Some(alias)),
+        }
+        frame.encode(version, &mut self.wire.output);
+        if is_two_way && self.expects_echoes() {
+            *self.bridge.echoes.lock().renew(now_ms, hash((&*topic, message.payload())), 0) += 1;
+        }
+        let held = self.memory.pace.spend(now, rates(&self.plan, &self.terms), len);
+        let mut counters = self.bridge.counters.lock();
+        (counters.sent, counters.held_s, self.times.message) =
+            (counters.sent + 1, counters.held_s + held.as_secs_f64(), now);
+        self.properties = own_properties;
+        let Some((id, _)) = identified else { return Ok(None) };
+        if qos == QoS::ExactlyOnce {
+            self.exchanges.set(Way::Out, id, key);
+        }
+        Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
+    }
+
+    fn check(
+        &self,
+        now: Instant,
+        delivery: &Delivery,
+        topic: &str,
+        mark: Option<Mark<'_>>,
+        now_ms: u64,
+    ) -> Result<(), Obstacle> {
+        if delivery.message().is_expired(now_ms) {
+            Err(Obstacle::Expired)
+        } else if mark.is_some_and(|mark| mark.has_passed(self.terms.name)) {
+            Err(Obstacle::Looped)
+        } else if self.memory.poison.denied.get(delivery.topic()).is_some_and(|until| now < *until) {
+            Err(Obstacle::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
+        } else {
+            self.terms
+                .cloud
+                .objection(topic, delivery.payload().len())
+                .map_or(Ok(()), |why| Err(Obstacle::Never("too_large", why)))
+        }
+    }
+
+    fn has_to_wait(&mut self, now: Instant, qos: QoS, history: History, is_retained_both_ways: bool) -> bool {
+        if history.is_suspect && !self.is_proven {
+            self.send_ping(now); // a remote that hangs up in any case does not answer
+            return true;
+        }
+        let window = &self.memory.window;
+        history.is_suspect && !window.flights().is_empty()
+            || qos == QoS::ExactlyOnce && !self.terms.dialect.version.is_v5() && window.exchanges() >= EXCHANGES_V3_MAX
+            || is_retained_both_ways && self.is_receiving_backlog(now)
+    }
+
+    /// Returns true if the remote sends our own publishes back without a mark.
+    pub(super) const fn expects_echoes(&self) -> bool {
+        !self.terms.dialect.version.is_v5() && (!self.terms.dialect.is_bridge || self.index > 0)
+    }
+
+    /// Returns false if a newer value has replaced a retained message here, which the message must not replace there.
+    fn is_still_retained(&self, delivery: &Delivery) -> bool {
+        match self.bridge.broker.retained(delivery.topic()) {
+            Some(here) if delivery.payload().is_empty() => {
+                here.publisher.as_ref() != Some(&self.bridge.identity.client_id)
+            }
+            Some(here) => here.message.payload() == delivery.payload(),
+            None => delivery.payload().is_empty(),
+        }
+    }
+
+    /// Returns the properties to send: with a mark, and with the time if the bridge stamps.
+    fn properties_of<'p>(&self, delivery: &'p Delivery, is_marked: bool, own: &'p mut Vec<u8>) -> &'p [u8] {
+        let (message, stamps) = (delivery.message(), self.plan.definition.stamp && delivery.header(TIME).is_none());
+        if is_marked && !stamps {
+            return message.properties();
+        }
+        own.clear();
+        if is_marked {
+            own.extend_from_slice(message.properties());
+        } else {
+            self.bridge.broker.mark_anew(&message.parts(), delivery.sent().hops, own);
+        }
+        let _a_number_fits = stamps && properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
+        own
+    }
+
+    /// Notes the packet at the end of the output as unanswered.
+    pub(super) fn await_answer(
+        &mut self,
+        now: Instant,
+        (id, awaits): (PacketId, Awaits),
+        message: Option<(Delivery, History)>,
+    ) {
+        if self.memory.window.flights().is_empty() {
+            self.times.waiting = now;
+        }
+        let (message, history) = message.unzip();
+        self.memory.window.push(Flight {
+            id,
+            awaits,
+            message,
+            history: history.unwrap_or_default(),
+            end: self.wire.end(),
+            sent_at: now,
+        });
+    }
+
+    /// Takes the packet that an answer belongs to out of the window.
+    pub(super) fn take_answered(&mut self, now: Instant, id: PacketId, awaits: Awaits) -> Option<Flight<Delivery>> {
+        let (flight, is_oldest) = self.memory.window.answer(id, awaits)?;
+        if is_oldest {
+            self.times.waiting = now;
+        }
+        Some(flight)
+    }
+
+    /// Handles PUBACK or PUBREC.
+    pub(super) fn handle_ack(&mut self, now: Instant, ack: &Ack<'_>, awaits: Awaits) {
+        let Some(Flight { message: Some(delivery), history, sent_at, .. }) =
+            self.take_answered(now, ack.packet_id, awaits)
+        else {
+            return;
+        };
+        if self.acknowledged.is_empty() {
+            let ms = (now - sent_at).as_secs_f64() * 1e3;
+            self.bridge.show(self.index, |state| {
+                state.ack_ms = Some(state.ack_ms.map_or(ms, |last| last + (ms - last) / 8.0));
+            });
+        }
+        if !ack.reason.is_error() {
+            self.finish(delivery);
+            if awaits == Awaits::PubRec {
+                Delivery::ack_all(self.acknowledged.drain(..)); // before the exchange is removed from the store
+                self.release(now, ack.packet_id);
+            }
+            return;
+        }
+        if awaits == Awaits::PubRec {
+            self.exchanges.set(Way::Out, ack.packet_id, None);
+        }
+        let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
+        let why = format!(
+            "the remote has refused a message to {:?}: {}{said}",
+            self.plan.map_out(delivery.topic()).0,
+            ack.reason
+        );
+        let strikes = history.strikes + u8::from(ack.reason == ReasonCode::UNSPECIFIED_ERROR);
+        let is_final = [ReasonCode::NOT_AUTHORIZED, ReasonCode::TOPIC_NAME_INVALID, ReasonCode::PAYLOAD_FORMAT_INVALID];
+        if is_final.contains(&ack.reason) || strikes >= STRIKES_MAX {
+            self.recover(&delivery);
+            return self.bridge.give_up(delivery, ack.reason.name(), &why);
+        }
+        self.bridge.count_refusal(ack.reason.name());
+        self.bridge.counters.lock().again += 1;
+        self.bridge.show(self.index, |state| {
+            drop(state.problems.insert(REFUSING.to_owned(), format!("{why}; the bridge tries again")));
+        });
+        self.memory.window.remember(key_of(&delivery), None, History { strikes, is_suspect: false });
+        self.lanes.postpone(now, delivery);
+    }
+
+    fn finish(&mut self, delivery: Delivery) {
+        self.bridge.counters.lock().acknowledged += 1;
+        (self.finished, self.memory.timeouts) = (self.finished + 1, 0);
+        self.memory.poison.handle_acceptance(delivery.topic());
+        self.recover(&delivery);
+        self.acknowledged.push(delivery);
+    }
+
+    fn recover(&mut self, delivery: &Delivery) {
+        if self.lanes.is_any_paused() {
+            self.lanes.recover(delivery);
+            if !self.lanes.is_any_paused() {
+                self.bridge.show(self.index, |state| drop(state.problems.remove(REFUSING)));
+            }
+        }
+    }
+
+    /// Sends PUBREL, once the store has forgotten the exchange.
+    pub(super) fn release(&mut self, now: Instant, id: PacketId) {
+        self.exchanges.set(Way::Out, id, None);
+        encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.terms.dialect.version, &mut self.wire.output);
+        self.await_answer(now, (id, Awaits::PubComp), None);
+    }
+
+    /// Gives up a message on which the remote has hung up each time.
+    pub(super) fn condemn(&mut self, delivery: Delivery) {
+        let topic = self.plan.map_out(delivery.topic()).0;
+        let why = format!(
+            "the remote has hung up {STRIKES_MAX} times on this message to {topic:?}: check its policy and its limits"
+        );
+        self.memory.poison.handle_culprit(Instant::now(), delivery.topic());
+        self.bridge.give_up(delivery, "hang_up", &why);
+    }
+
+    /// Publishes the state of the bridge at the remote, if the definition asks for that.
+    pub(super) fn notify(&mut self, now: Instant, payload: &[u8], qos: QoS) {
+        let Some(topic) = self.plan.definition.notify.as_deref().filter(|_| self.index == 0) else { return };
+        let qos = qos.min(self.terms.qos_max);
+        let packet_id =
+            (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
+        let (retain, topic_alias, expiry) = (self.terms.retains, None, None);
+        let frame = PublishFrame {
+            dup: false,
+            qos,
+            retain,
+            topic,
+            packet_id,
+            topic_alias,
+            expiry,
+            subscription_ids: &[],
+            forward: &[],
+            payload,
+        };
+        frame.encode(self.terms.dialect.version, &mut self.wire.output);
+        packet_id.into_iter().for_each(|id| self.await_answer(now, (id, Awaits::PubAck), None));
+    }
+}

@@ -1,0 +1,410 @@
+//! Checked form of a definition: endpoints, topic maps and lanes.
+
+use std::{borrow::Cow, ops::RangeInclusive, sync::OnceLock, time::Duration};
+
+use hyper::header::{HeaderName, HeaderValue};
+use primer_broker::cluster::is_host;
+use primer_core::{
+    address::{CONTROL, LOG, QUEUE, STREAM, Target},
+    limits::{PRIORITY_DEFAULT, PRIORITY_MAX},
+    quantity::time_text,
+    text, topic,
+};
+use primer_dial::{Server, Tls, url};
+use primer_mqtt::codec::packet::QoS;
+
+use crate::{
+    cloud::{self, Cloud},
+    definition::{BridgeDefinition, DefinitionError, Mapping, Time, shown_url},
+    limits::{MAPPINGS_MAX, PARTS_MAX, WINDOW_MAX},
+    topic_map::TopicMap,
+};
+
+/// Name of the lane for mappings with QoS 0.
+pub(crate) const LIVE: &str = "live";
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A valid definition.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) definition: BridgeDefinition,
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) out: Vec<Route>,
+    pub(crate) inward: Vec<Route>,
+    /// Routes of earlier definitions, for the messages that were collected under those definitions.
+    former: OnceLock<Vec<Route>>,
+}
+
+/// One address of the remote.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    /// URL without secrets.
+    pub(crate) shown: String,
+    pub(crate) server: Server,
+    pub(crate) cloud: Cloud,
+    /// Path and query of an HTTP remote; `None` for a broker.
+    pub(crate) http_target: Option<String>,
+}
+
+/// A valid mapping.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) mapping: Mapping,
+    pub(crate) qos: QoS,
+    map: TopicMap,
+    /// True for a subscription to a queue or a log.
+    is_queue: bool,
+}
+
+fn wrong(key: &'static str, why: impl Into<String>) -> DefinitionError {
+    DefinitionError { key, mapping: None, why: why.into() }
+}
+
+fn require(holds: bool, key: &'static str, why: impl Into<String>) -> Result<(), DefinitionError> {
+    if holds { Ok(()) } else { Err(wrong(key, why)) }
+}
+
+fn within(key: &'static str, time: Option<Time>, range: RangeInclusive<Duration>) -> Result<(), DefinitionError> {
+    let why = format!("it is {} to {}", time_text(*range.start()), time_text(*range.end()));
+    require(time.is_none_or(|time| range.contains(&time.0)), key, why)
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+}
+
+impl BridgeDefinition {
+    /// Checks the definition and the name of the bridge. Reads no files.
+    ///
+    /// # Errors
+    /// Returns the first fault.
+    pub fn check(&self, name: &str) -> Result<(), DefinitionError> {
+        Plan::new(name, self.clone()).map(drop)
+    }
+}
+
+impl Plan {
+    pub(crate) fn new(name: &str, definition: BridgeDefinition) -> Result<Self, DefinitionError> {
+        require(is_name(name), "name", "the name of a bridge has 1 to 64 letters, digits, -, _ and .")?;
+        let addresses = &definition.address.0;
+        let why = format!("a bridge has 1 to {PARTS_MAX} addresses, such as \"mqtts://broker.example\"");
+        require((1..=PARTS_MAX).contains(&addresses.len()), "address", why)?;
+        check_numbers(&definition)?;
+        check_texts(&definition)?;
+        let endpoints = addresses.iter().map(|one| Endpoint::new(one, &definition)).collect::<Result<_, _>>()?;
+        let (out, inward) = (routes("out", &definition.out)?, routes("in", &definition.inward)?);
+        let plan = Self { definition, endpoints, out, inward, former: OnceLock::new() };
+        plan.check_lanes()?;
+        plan.endpoints.iter().try_for_each(|endpoint| plan.check_remote(endpoint))?;
+        Ok(plan)
+    }
+
+    /// Keeps earlier `out` mappings for topics without a present mapping. Returns the mappings for the next plan.
+    pub(crate) fn inherit(&self, earlier: Vec<Mapping>) -> Vec<Mapping> {
+        let gone = earlier.into_iter().filter(|one| !self.definition.out.contains(one)).take(MAPPINGS_MAX);
+        let former = self.former.get_or_init(|| gone.filter_map(|one| Route::new(&one, true).ok()).collect());
+        self.out.iter().chain(former).map(|route| route.mapping.clone()).collect()
+    }
+
+    pub(crate) fn is_http(&self) -> bool {
+        self.endpoints.first().is_some_and(|first| first.http_target.is_some())
+    }
+
+    /// Returns true if the remote has to keep a session: for the messages to receive, or for exchanges at QoS 2.
+    pub(crate) fn keeps_session(&self, is_first: bool) -> bool {
+        let has_state = is_first && !self.inward.is_empty() || self.out.iter().any(|one| one.qos == QoS::ExactlyOnce);
+        has_state && !self.definition.session_expiry.0.is_zero()
+    }
+
+    /// Returns true if an open connection can go on under the other plan.
+    pub(crate) fn connects_like(&self, other: &Self) -> bool {
+        let same = BridgeDefinition::default();
+        let rest = |plan: &Self| BridgeDefinition {
+            out: Vec::new(),
+            inward: Vec::new(),
+            rate: None,
+            rate_bytes: None,
+            stamp: same.stamp,
+            hold: same.hold,
+            bytes_max: None,
+            messages_max: None,
+            overflow: same.overflow,
+            ttl: None,
+            live_first: same.live_first,
+            retry: Vec::new(),
+            ..plan.definition.clone()
+        };
+        let sessions = |plan: &Self| [true, false].map(|is_first| plan.keeps_session(is_first));
+        rest(self) == rest(other) && sessions(self) == sessions(other)
+    }
+
+    /// Returns the remote topic and the highest QoS of a message in the outbox. A topic without a mapping stays.
+    pub(crate) fn map_out<'t>(&self, name: &'t str) -> (Cow<'t, str>, QoS) {
+        let route = self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name));
+        route.map_or((Cow::Borrowed(name), QoS::AtLeastOnce), |route| (route.map.apply(name), route.qos))
+    }
+
+    /// Returns the local topic of a message of the remote; `None` if the message is not wanted.
+    /// The flag is true for a message of a queue or a log. Such messages have any topic, so their mappings come last.
+    pub(crate) fn map_in<'t>(&self, name: &'t str) -> Option<(Cow<'t, str>, bool)> {
+        let found = self
+            .inward
+            .iter()
+            .filter(|route| route.takes(name))
+            .min_by_key(|route| route.is_queue && !route.names(name));
+        found.map(|route| (route.map.apply(name), route.is_queue))
+    }
+
+    /// Returns the lane and the priority of a mapping; `None` stands for the main lane.
+    pub(crate) fn lane_of<'r>(&self, route: &'r Route) -> (Option<&'r str>, u8) {
+        let lane = if route.qos == QoS::AtMostOnce { Some(LIVE) } else { route.mapping.lane.as_deref() };
+        let given = self.of_lane(lane).find_map(|mapping| mapping.priority);
+        (lane, given.unwrap_or(PRIORITY_DEFAULT + u8::from(lane.is_some_and(|lane| lane != LIVE))))
+    }
+
+    /// Returns the mappings of a lane.
+    pub(crate) fn of_lane(&self, lane: Option<&str>) -> impl Iterator<Item = &Mapping> {
+        let all = self.out.iter().map(|route| &route.mapping);
+        all.filter(move |one| if one.qos == Some(0) { lane == Some(LIVE) } else { one.lane.as_deref() == lane })
+    }
+
+    fn check_lanes(&self) -> Result<(), DefinitionError> {
+        let mut lanes: Vec<_> = self.out.iter().map(|route| self.lane_of(route).0).collect();
+        lanes.sort_unstable();
+        lanes.dedup();
+        require(lanes.len() <= PARTS_MAX, "out", format!("a bridge has {PARTS_MAX} lanes at most"))?;
+        for lane in lanes {
+            let differ = |value: fn(&Mapping) -> Option<u64>| {
+                let mut given = self.of_lane(lane).filter_map(value);
+                given.next().is_some_and(|first| given.any(|other| other != first))
+            };
+            let is_split = differ(|one| one.priority.map(u64::from))
+                || differ(|one| one.bytes_max.map(|size| size.0))
+                || differ(|one| one.messages_max.map(|count| count as u64))
+                || differ(|one| one.overflow.map(|policy| policy as u64));
+            let why = "two mappings of one lane give it different bounds or priorities: give one of them a `lane`";
+            require(!is_split, "out", why)?;
+        }
+        Ok(())
+    }
+
+    fn check_remote(&self, Endpoint { cloud, http_target, .. }: &Endpoint) -> Result<(), DefinitionError> {
+        let (definition, name) = (&self.definition, cloud.name);
+        require(http_target.is_some() == self.is_http(), "address", "all addresses are brokers, or all are HTTP")?;
+        require(!self.is_http() || self.inward.is_empty(), "in", "a bridge to HTTP only sends")?;
+        let why = format!("{name} takes {} filters", cloud.filters_max.1);
+        require(self.inward.len() <= cloud.filters_max.1, "in", why)?;
+        let fits = definition.client_id.as_ref().is_none_or(|id| id.len() <= cloud.client_id_bytes_max);
+        require(fits, "client_id", format!("the remote takes {} bytes", cloud.client_id_bytes_max))?;
+        if *cloud != Cloud::IOT_HUB {
+            return Ok(());
+        }
+        let device =
+            definition.client_id.as_deref().ok_or_else(|| wrong("client_id", format!("{name} needs the device's")))?;
+        let events = format!("devices/{device}/messages/events/");
+        let is_own = |one: &Mapping| {
+            [&*events, "$iothub/"].iter().any(|own| one.to.as_ref().unwrap_or(&one.topic).starts_with(own))
+        };
+        let why = format!("{name} hangs up on other topics than its own: write to = \"{events}\"");
+        definition
+            .out
+            .iter()
+            .position(|one| !is_own(one))
+            .map_or(Ok(()), |at| Err(DefinitionError { key: "out", mapping: Some(at), why }))
+    }
+}
+
+fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
+    let (zero, ms, second) = (Duration::ZERO, Duration::from_millis(1), Duration::from_secs(1));
+    within("keep_alive", Some(definition.keep_alive), zero..=second * u16::MAX.into())?;
+    within("ack_timeout", Some(definition.ack_timeout), 100 * ms..=DAY)?;
+    within("dead_after", definition.dead_after, second..=DAY)?;
+    within("hold", Some(definition.hold), zero..=10 * second)?;
+    within("lazy", definition.lazy.map(|lazy| lazy.idle), zero..=365 * DAY)?;
+    definition.retry.iter().try_for_each(|time| within("retry", Some(*time), 10 * ms..=DAY))?;
+    let is_ordered = definition.retry.len() <= 3 && definition.retry.iter().take(2).is_sorted_by_key(|time| time.0);
+    require(is_ordered, "retry", "it is [FIRST, LONGEST, STEADY], such as [\"1s\", \"60s\", \"30s\"]")?;
+    require(definition.rate.is_none_or(|rate| (0.001..=1e9).contains(&rate)), "rate", "it is 0.001 a second or more")?;
+    let window = definition.receive_maximum.map(u64::from);
+    require(window.is_none_or(|window| window > 0), "receive_maximum", format!("it is 1 to {WINDOW_MAX}"))?;
+    require((1..=PARTS_MAX).contains(&definition.connections), "connections", format!("it is 1 to {PARTS_MAX}"))?;
+    require((1..=10_000).contains(&definition.batch), "batch", "it is 1 to 10,000")?;
+    for (key, value) in [
+        ("rate_bytes", definition.rate_bytes.map(|size| size.0)),
+        ("max_packet_size", definition.max_packet_size.map(|size| size.0)),
+        ("bytes_max", definition.bytes_max.map(|size| size.0)),
+        ("messages_max", definition.messages_max.map(|count| count as u64)),
+        ("ttl", definition.ttl.map(Time::ms)),
+        ("lazy", definition.lazy.map(|lazy| lazy.messages as u64)),
+    ] {
+        require(value != Some(0), key, "it is above 0; leave it out for the default")?;
+    }
+    Ok(())
+}
+
+fn check_texts(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
+    let BridgeDefinition { client_id, username, password, password_file, sas_key, certfile, keyfile, .. } = definition;
+    let is_text = |text: &String| (1..=60_000).contains(&text.len()) && text::is_clean(text);
+    let why = "it has 1 to 60,000 bytes, and no control characters";
+    require(client_id.as_ref().is_none_or(is_text), "client_id", why)?;
+    require(username.as_ref().is_none_or(is_text), "username", why)?;
+    let passwords = [password.is_some(), password_file.is_some(), sas_key.is_some()].into_iter().filter(|is| *is);
+    require(passwords.count() <= 1, "password", "give only one of password, password_file and sas_key")?;
+    let is_key = sas_key.as_ref().is_none_or(|key| cloud::sas_token("", "", key, 0).is_some());
+    require(is_key, "sas_key", "it is the primary key of the device, in base64")?;
+    require(certfile.is_some() == keyfile.is_some(), "certfile", "certfile and keyfile go together")?;
+    if let Some(Err(error)) = definition.notify.as_deref().map(topic::check_topic) {
+        return Err(wrong("notify", format!("the topic {error}")));
+    }
+    for (name, value) in &definition.headers {
+        let is_valid = HeaderName::try_from(name).is_ok() && HeaderValue::try_from(value).is_ok();
+        require(is_valid, "headers", format!("{name:?} or its value cannot stand in a header"))?;
+    }
+    Ok(())
+}
+
+impl Endpoint {
+    fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
+        let shown = shown_url(address);
+        let fault = |why: &str| wrong("address", format!("{shown}: {why}"));
+        let has_tls_files = definition.cafile.is_some() || definition.capath.is_some() || definition.certfile.is_some();
+        let url = parse_url(address).map_err(|why| fault(&why))?;
+        let (is_tls, port) = match url.scheme.as_str() {
+            "mqtt" | "tcp" => (false, 1883),
+            "mqtts" | "ssl" => (true, 8883),
+            "ws" | "http" => (false, 80),
+            "wss" | "https" => (true, 443),
+            _ => return Err(fault("the schemes are mqtt, mqtts, ws, wss, http and https")),
+        };
+        if url.username.is_some() {
+            return Err(fault("give the login with `username` and `password`"));
+        } else if has_tls_files && !is_tls {
+            return Err(fault("the bridge has certificates, and this scheme has no TLS: write mqtts, wss or https"));
+        } else if !url.host.contains(':') && !is_host(&url.host) {
+            return Err(fault("it names no valid host"));
+        }
+        let (is_http, port) = (url.scheme.starts_with("http"), url.port.unwrap_or(port));
+        let cloud = if is_http { Cloud::NONE } else { Cloud::of(&url.host) };
+        let path = url.path.map(|path| format!("/{path}"));
+        if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {
+            return Err(fault("its path has characters that need percent-encoding"));
+        }
+        let websocket = url.scheme.starts_with("ws");
+        let alpn = (cloud == Cloud::AWS && port == 443 && !websocket).then(|| "x-amzn-mqtt-ca".to_owned());
+        let hub_path = (cloud == Cloud::IOT_HUB).then(|| "/$iothub/websocket".to_owned());
+        let server = Server {
+            host: Some(url.host),
+            port: Some(port),
+            bind: definition.bind,
+            websocket,
+            websocket_path: path.clone().or(hub_path),
+            proxy: definition.proxy.as_deref().map(proxy).transpose()?,
+            tls: Tls { is_off: !is_tls, alpn: definition.alpn.clone().or(alpn), ..tls(definition)? },
+            patience: Some((definition.ack_timeout.0 / 3).max(Duration::from_secs(2))),
+            dead_after: definition.dead_after.map(|time| time.0),
+            unix: None,
+        };
+        Ok(Self { shown, server, cloud, http_target: is_http.then(|| path.unwrap_or_else(|| "/".to_owned())) })
+    }
+}
+
+/// Parses a URL. The error never quotes a password.
+fn parse_url(text: &str) -> Result<url::Url, String> {
+    let advice = "it is no valid URL; percent-encode /, ? and @ in a password";
+    url::parse(text).map_err(|why| if text.contains('@') { advice.to_owned() } else { why })
+}
+
+fn proxy(text: &str) -> Result<url::Url, DefinitionError> {
+    let url = parse_url(text).map_err(|why| wrong("proxy", why))?;
+    require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "the schemes are http and socks5h")?;
+    Ok(url)
+}
+
+fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
+    let version = match definition.tls_version.as_deref().map(|text| text.trim_start_matches("tlsv")) {
+        None | Some("1.2") => None,
+        Some("1.3") => Some(13),
+        Some(_) => return Err(wrong("tls_version", "it is \"1.2\" or \"1.3\"")),
+    };
+    Ok(Tls {
+        cafile: definition.cafile.clone(),
+        capath: definition.capath.clone(),
+        os_certs: definition.tls_use_os_certs || definition.cafile.is_none() && definition.capath.is_none(),
+        cert: definition.certfile.clone(),
+        key: definition.keyfile.clone(),
+        insecure: definition.insecure,
+        version,
+        ciphers: definition.ciphers.clone(),
+        ..Tls::default()
+    })
+}
+
+fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, DefinitionError> {
+    require(mappings.len() <= MAPPINGS_MAX, key, format!("a bridge has {MAPPINGS_MAX} of these at most"))?;
+    let route =
+        |(at, one)| Route::new(one, key == "out").map_err(|why| DefinitionError { key, mapping: Some(at), why });
+    mappings.iter().enumerate().map(route).collect()
+}
+
+impl Route {
+    fn new(mapping: &Mapping, is_out: bool) -> Result<Self, String> {
+        let Mapping { topic: whole, to, except, lane, priority, ttl, bytes_max, messages_max, .. } = mapping;
+        for filter in except.iter().chain([whole]) {
+            topic::check_filter(filter).map_err(|error| format!("the filter {filter:?} {error}"))?;
+        }
+        let filter = topic::split_shared(whole).ok().flatten().map_or(whole.as_str(), |(_, filter)| filter);
+        let is_queue = [QUEUE, LOG, STREAM].iter().any(|prefix| filter.starts_with(prefix));
+        let local = to.as_deref().or((!is_queue).then_some(filter)).unwrap_or_default();
+        let of_lane = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
+        let faults = [
+            (
+                is_out && (is_queue || filter != whole),
+                "`topic` is a filter of plain topics; a rule can forward a queue",
+            ),
+            (
+                !is_out && (of_lane || ttl.is_some() || mapping.overflow.is_some() || mapping.live_first.is_some()),
+                "lanes and their bounds are for `out`",
+            ),
+            (
+                !is_out && (local.starts_with(CONTROL) || Target::parse(local, u32::MAX).is_err()),
+                "a bridge cannot publish to this topic",
+            ),
+            (mapping.qos > Some(2), "qos is 0, 1 or 2"),
+            (mapping.qos == Some(0) && lane.is_some(), "with qos = 0 nothing waits in a lane"),
+            (
+                lane.as_deref().is_some_and(|lane| !is_name(lane) || lane == LIVE),
+                "the name of a lane has 1 to 64 letters, digits, -, _ and ., and is not \"live\"",
+            ),
+            (*priority > Some(PRIORITY_MAX), "priorities are 0 to 9"),
+            (
+                ttl.map(Time::ms) == Some(0) || bytes_max.is_some_and(|size| size.0 == 0) || *messages_max == Some(0),
+                "bounds are above 0",
+            ),
+        ];
+        if let Some((_, why)) = faults.into_iter().find(|(is_wrong, _)| *is_wrong) {
+            return Err(format!("{whole:?}: {why}"));
+        }
+        // Messages of a queue or a log keep the topics to which they were published.
+        let map = TopicMap::new(if is_queue { "#" } else { filter }, to.as_deref())?;
+        Ok(Self { mapping: mapping.clone(), qos: qos_of(mapping.qos.unwrap_or(1)), map, is_queue })
+    }
+
+    fn takes(&self, name: &str) -> bool {
+        (self.map.matches(name) || self.names(name))
+            && !self.mapping.except.iter().any(|filter| topic::matches(filter, name))
+    }
+
+    /// Returns true if a topic is the address of this route's queue.
+    fn names(&self, name: &str) -> bool {
+        self.is_queue && name.starts_with('$') && self.mapping.topic.ends_with(name)
+    }
+}
+
+pub(crate) const fn qos_of(number: u8) -> QoS {
+    match number {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        _ => QoS::ExactlyOnce,
+    }
+}

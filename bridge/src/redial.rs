@@ -1,0 +1,111 @@
+//! Choice of the next address and pause. Pure: one seed replays all.
+
+use std::time::Duration;
+
+use crate::{definition::BridgeDefinition, limits::STEADY};
+
+/// End of an attempt to connect, or of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Setback {
+    /// No link came about.
+    Failed,
+    /// The link was lost after this time.
+    Lost(Duration),
+    /// The link was lost, and another one is likely to get further: the backlog has shrunk, or a message is suspect.
+    Interrupted,
+    /// Another client with the same identifier has taken the session. That may be another node of a split cluster.
+    TakenOver,
+}
+
+#[derive(Debug)]
+pub(crate) struct Redial {
+    /// Index of the address to try.
+    pub(crate) address: usize,
+    /// Number of addresses that have failed since the last pause.
+    failures: usize,
+    pause: Duration,
+    random: u64,
+}
+
+impl Redial {
+    pub(crate) const fn new(seed: u64) -> Self {
+        Self { address: 0, failures: 0, pause: Duration::ZERO, random: seed }
+    }
+
+    /// Begins again at the first address.
+    pub(crate) const fn reset(&mut self) {
+        (self.address, self.failures, self.pause) = (0, 0, Duration::ZERO);
+    }
+
+    /// Chooses the next address, and returns the pause. All addresses are tried between two pauses, which
+    /// grow with decorrelated jitter (Brooker, "Exponential Backoff and Jitter", 2015).
+    pub(crate) fn handle(&mut self, setback: Setback, definition: &BridgeDefinition) -> Duration {
+        let (times, addresses) = (&definition.retry, definition.address.0.len());
+        let first = times.first().map_or(Duration::from_secs(1), |time| time.0);
+        let longest =
+            times.get(1).map_or(if times.is_empty() { Duration::from_secs(60) } else { first }, |time| time.0);
+        match setback {
+            Setback::Interrupted => {
+                (self.failures, self.pause) = (0, Duration::ZERO);
+                self.between(first / 2, first)
+            }
+            Setback::TakenOver => self.between(longest / 2, longest),
+            Setback::Lost(life) if life >= times.get(2).map_or(STEADY, |time| time.0) => {
+                let next = (self.address + 1) % addresses;
+                self.reset();
+                self.address = if definition.prefer_first { 0 } else { next };
+                self.between(Duration::ZERO, first)
+            }
+            Setback::Failed | Setback::Lost(_) => {
+                (self.address, self.failures) = ((self.address + 1) % addresses, (self.failures + 1) % addresses);
+                if self.failures > 0 {
+                    return Duration::ZERO;
+                }
+                self.pause = self.between(first, (self.pause * 3).max(first.mul_f64(1.25))).min(longest);
+                self.pause
+            }
+        }
+    }
+
+    /// Returns a random time (SplitMix64).
+    fn between(&mut self, least: Duration, most: Duration) -> Duration {
+        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        least + (most - least).mul_f64((mixed >> 11) as f64 / (1_u64 << 53) as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::Addresses;
+
+    #[test]
+    fn three_days_of_outage_try_every_address_each_minute_and_without_haste() {
+        let definition = BridgeDefinition { address: Addresses(vec![String::new(); 3]), ..BridgeDefinition::default() };
+        for seed in 0..100 {
+            let (mut redial, mut passed, mut rounds) = (Redial::new(seed), Duration::ZERO, 0);
+            while passed < Duration::from_secs(3 * 24 * 3600) {
+                let round = [0; 3].map(|_| (redial.address, redial.handle(Setback::Failed, &definition)));
+                assert_eq!(round[..2], [(0, Duration::ZERO), (1, Duration::ZERO)], "seed {seed}");
+                assert!((1.0..=60.0).contains(&round[2].1.as_secs_f64()), "seed {seed}: {round:?}");
+                (passed, rounds) = (passed + round[2].1, rounds + 1);
+            }
+            assert!(rounds < 10_000, "seed {seed}: {rounds}");
+            redial.address = 2;
+            assert!(redial.handle(Setback::Lost(STEADY), &definition) <= Duration::from_secs(1) && redial.address == 0);
+        }
+    }
+
+    #[test]
+    fn an_address_that_accepts_and_hangs_up_is_left() {
+        let definition = BridgeDefinition { address: Addresses(vec![String::new(); 2]), ..BridgeDefinition::default() };
+        let mut redial = Redial::new(1);
+        assert_eq!(
+            (redial.handle(Setback::Lost(Duration::from_secs(1)), &definition), redial.address),
+            (Duration::ZERO, 1)
+        );
+        assert!(redial.handle(Setback::TakenOver, &definition) >= Duration::from_secs(30));
+    }
+}

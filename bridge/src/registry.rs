@@ -1,0 +1,307 @@
+//! All bridges of a broker, with definitions from the configuration, from commands and from other nodes.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use primer::{Node, Table};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout, timeout_at},
+};
+
+use crate::{
+    bridge::{TABLE, Wish},
+    definition::BridgeDefinition,
+    lanes::LaneSpec,
+    limits::{BRIDGES_MAX, DRAIN, LANE_GRACE},
+    plan::Plan,
+    report::Report,
+    status::BridgeStatus,
+    supervisor::{SYNCED, Supervisor, Surroundings},
+};
+
+/// Interval of the supervision at a lone node, and in a cluster, where the interval delays a take-over.
+const TICK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(100));
+
+pub(crate) struct Registry {
+    pub(crate) around: Surroundings,
+    pub(crate) state: Mutex<RegistryState>,
+    me: Weak<Self>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RegistryState {
+    /// Definitions from the local configuration, preferred to the shared definitions.
+    pub(crate) configured: BTreeMap<String, BridgeDefinition>,
+    pub(crate) running: BTreeMap<String, Running>,
+    /// Number of changes by other nodes when the definitions were last read; `None` if a read is due.
+    read_at: Option<u64>,
+    /// True once the cluster has the present configuration.
+    is_shared: bool,
+    is_stopped: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) supervisor: Supervisor,
+    report: Report,
+    pub(crate) is_configured: bool,
+}
+
+/// Definition in the table.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Entry {
+    keys: Map<String, Value>,
+    /// Node with the definition in a file; `None` for a definition by command.
+    by: Option<String>,
+}
+
+/// Ticks until the bridges or the node stop.
+async fn supervise(registry: Arc<Registry>) {
+    let broker = &registry.around.broker;
+    loop {
+        let is_electing = broker.node().cluster().is_some() && !registry.state.lock().running.is_empty();
+        let _it_is_time_anyway =
+            timeout(if is_electing { TICK.1 } else { TICK.0 }, registry.around.changed.notified()).await;
+        {
+            let mut state = registry.state.lock();
+            if state.is_stopped {
+                return;
+            } else if broker.node().is_stopping() {
+                let wish = Wish::Stop { until: Instant::now(), sends_backlog: false };
+                state.running.values_mut().flat_map(|one| one.supervisor.end(wish)).for_each(|task| task.abort());
+                return;
+            }
+            registry.tick(&mut state);
+        }
+        for status in registry.statuses(|one| one.supervisor.is_in_charge() && one.report.is_due(&one.supervisor)).await
+        {
+            if let Some(one) = registry.state.lock().running.get_mut(&status.name) {
+                one.report.publish(broker, Some(&status));
+            }
+        }
+    }
+}
+
+impl Registry {
+    pub(crate) fn start(around: Surroundings, configured: Vec<(String, BridgeDefinition)>) -> Arc<Self> {
+        let registry = Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() });
+        registry.reconfigure(configured);
+        tokio::spawn(supervise(Arc::clone(&registry)));
+        registry
+    }
+
+    pub(crate) fn reconfigure(&self, configured: Vec<(String, BridgeDefinition)>) {
+        let mut state = self.state.lock();
+        (state.configured, state.read_at, state.is_shared) = (configured.into_iter().collect(), None, false);
+        self.tick(&mut state);
+    }
+
+    pub(crate) async fn stop(&self, deadline: Duration) {
+        let node = self.around.broker.node();
+        let until = Instant::now() + deadline;
+        let wish = Wish::Stop { until, sends_backlog: node.journal().is_none() && node.cluster().is_none() };
+        let tasks: Vec<JoinHandle<()>> = {
+            let mut state = self.state.lock();
+            state.is_stopped = true;
+            state.running.values_mut().flat_map(|one| one.supervisor.end(wish)).collect()
+        };
+        self.around.changed.notify_one();
+        for task in tasks {
+            let _the_rest_waits_in_the_outbox = timeout_at(until + Duration::from_secs(1), task).await;
+        }
+        // Lets another node take over at once.
+        let all = std::mem::take(&mut self.state.lock().running);
+        for (name, one) in all.into_iter().filter(|_| matches!(wish, Wish::Stop { sends_backlog: true, .. })) {
+            if let backlog @ 1.. = crate::lanes::backlog(&one.supervisor.orders().lanes) {
+                tracing::warn!("Bridge {name}: {backlog} messages are lost with this process; --data keeps them");
+            }
+        }
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        self.around.broker.node()
+    }
+
+    pub(crate) async fn statuses(&self, is_wanted: impl Fn(&Running) -> bool) -> Vec<BridgeStatus> {
+        let each =
+            |one: &Running| (one.report.status(&one.supervisor, one.is_configured), one.supervisor.orders().lanes);
+        let all: Vec<(BridgeStatus, Arc<[LaneSpec]>)> =
+            self.state.lock().running.values().filter(|one| is_wanted(one)).map(each).collect();
+        let mut statuses = Vec::new();
+        for (mut status, lanes) in all {
+            for lane in lanes.iter().filter(|_| status.backlog > 0) {
+                let age =
+                    lane.oldest_unix_ms().await.map(|unix_ms| self.node().clock().unix_ms().saturating_sub(unix_ms));
+                status.oldest_ms = status.oldest_ms.max(age);
+            }
+            statuses.push(status);
+        }
+        statuses
+    }
+
+    /// Stores the definition of a command, or removes a bridge, and applies the change.
+    pub(crate) fn define(
+        &self,
+        state: &mut RegistryState,
+        name: &str,
+        definition: Option<&BridgeDefinition>,
+    ) -> Result<(), String> {
+        let entry = definition.map(|definition| Entry { keys: definition.to_keys(), by: None });
+        put(&self.node().shared_table(TABLE), name, entry.as_ref())?;
+        state.read_at = None;
+        self.tick(state);
+        Ok(())
+    }
+
+    /// Applies changed definitions, and ticks each supervisor.
+    pub(crate) fn tick(&self, state: &mut RegistryState) {
+        if state.is_stopped {
+            return;
+        }
+        let changes = self.node().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
+        let is_joined = self.node().cluster().is_some() && !state.is_shared;
+        let mut has_changed = state.read_at.replace(changes) != Some(changes) || is_joined;
+        if has_changed {
+            self.share_configuration(state);
+            self.follow_definitions(state);
+        }
+        for (name, one) in &mut state.running {
+            if one.supervisor.tidy_lanes() {
+                let applied = one.supervisor.apply(one.supervisor.orders().plan, state.configured.contains_key(name));
+                applied
+                    .unwrap_or_else(|error| tracing::error!("Bridge {name}: cannot create its outbox again: {error}"));
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.around
+                .broker
+                .set_outlets(state.running.values().map(|one| Arc::clone(&one.supervisor.outlet)).collect());
+        }
+        for one in state.running.values_mut() {
+            one.supervisor.tick(self.around.seed);
+            one.report.tick(&one.supervisor);
+            if !one.supervisor.is_in_charge() {
+                one.report.forget_published();
+            }
+        }
+    }
+
+    /// Tells the other nodes about the configured bridges, because each node collects the local publishes.
+    fn share_configuration(&self, state: &mut RegistryState) {
+        let own = self.node().cluster().map(|cluster| cluster.node().to_string());
+        let is_new = own.is_some() && !std::mem::replace(&mut state.is_shared, true);
+        let known = entries(self.node());
+        let ended = known.iter().filter(|(name, entry)| match &own {
+            Some(_) => entry.by == own && !state.configured.contains_key(*name),
+            None => entry.by.is_some(),
+        });
+        let changed = state.configured.iter().filter(|_| own.is_some()).filter_map(|(name, definition)| {
+            let entry = Entry { keys: definition.to_keys(), by: own.clone() };
+            known.get(name).is_none_or(|known| is_new && *known != entry).then_some((name, Some(entry)))
+        });
+        for (name, entry) in ended.map(|(name, _)| (name, None)).chain(changed) {
+            if let Err(why) = put(&self.node().shared_table(TABLE), name, entry.as_ref()) {
+                tracing::error!("Bridge {name}: cannot tell the other nodes: {why}");
+            }
+        }
+    }
+
+    fn follow_definitions(&self, state: &mut RegistryState) {
+        let mut wanted = BTreeMap::new();
+        for (name, Entry { keys, by }) in entries(self.node()) {
+            match serde_json::from_value(keys.into()) {
+                Ok(definition) => drop(wanted.insert(name, (definition, by.is_some()))),
+                Err(error) => tracing::error!("Bridge {name}: this version cannot read its definition: {error}"),
+            }
+        }
+        wanted.extend(state.configured.iter().map(|(name, definition)| (name.clone(), (definition.clone(), true))));
+        for (name, one) in state.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
+            self.retire(&name, one);
+        }
+        // A bridge that is missing for a run misses changes of retained messages.
+        if let Some(table) = self.node().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none()) {
+            let is_stale = |(name, part): (&str, &str)| part == SYNCED && !wanted.contains_key(name);
+            for (key, _) in table.entries("") {
+                let _the_next_start_tries_again =
+                    key.split_once('/').is_some_and(is_stale).then(|| table.set(&key, None));
+            }
+        }
+        for (name, (definition, is_configured)) in wanted.into_iter().take(BRIDGES_MAX) {
+            if let Err(why) = self.follow(state, &name, definition, is_configured) {
+                tracing::error!("Bridge {name}: its definition has no effect: {why}");
+            }
+        }
+    }
+
+    fn follow(
+        &self,
+        state: &mut RegistryState,
+        name: &str,
+        definition: BridgeDefinition,
+        is_configured: bool,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let is_local = state.configured.contains_key(name);
+        let Some(one) = state.running.get_mut(name) else {
+            let supervisor = Supervisor::new(&self.around, name, Plan::new(name, definition)?, is_local)?;
+            state.running.insert(name.to_owned(), Running { supervisor, report: Report::new(), is_configured });
+            return Ok(());
+        };
+        one.is_configured = is_configured;
+        if one.supervisor.orders().plan.definition != definition {
+            one.supervisor.apply(Arc::new(Plan::new(name, definition)?), is_local)?;
+        }
+        Ok(())
+    }
+
+    /// Ends a bridge for good. Queues with messages stay.
+    fn retire(&self, name: &str, Running { mut supervisor, mut report, .. }: Running) {
+        tracing::info!("Bridge {name}: removed");
+        report.publish(&self.around.broker, None);
+        let (tasks, lanes) = (supervisor.end(Wish::Remove), supervisor.orders().lanes);
+        let (node, name, me) = (self.node().clone(), name.to_owned(), self.me.clone());
+        tokio::spawn(async move {
+            for task in tasks {
+                let _it_ends_by_itself = timeout(2 * DRAIN, task).await;
+            }
+            tokio::time::sleep(LANE_GRACE).await;
+            let Some(registry) = me.upgrade() else { return };
+            let state = registry.state.lock();
+            if state.running.contains_key(&name) {
+                return; // created again meanwhile
+            }
+            for lane in lanes.iter().filter(|lane| lane.queue.info().messages == 0) {
+                let _another_node_may_be_faster = node.delete_queue(lane.queue.name());
+            }
+            for table in node.find_shared_table(TABLE).into_iter().chain(node.find_table(crate::link::EXCHANGES)) {
+                table.entries(&format!("{name}/")).into_iter().for_each(|(key, _)| drop(table.set(&key, None)));
+            }
+        });
+    }
+}
+
+impl std::fmt::Debug for Registry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Registry").finish_non_exhaustive()
+    }
+}
+
+fn entries(node: &Node) -> BTreeMap<String, Entry> {
+    let all = node.find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
+    all.into_iter()
+        .filter(|(key, _)| !key.contains('/'))
+        .filter_map(|(name, json)| Some((name, serde_json::from_slice(&json).ok()?)))
+        .collect()
+}
+
+fn put(table: &Table, name: &str, entry: Option<&Entry>) -> Result<(), String> {
+    let json = entry.map(serde_json::to_vec).transpose().map_err(|error| error.to_string())?;
+    table.set(name, json.as_deref()).map(drop).map_err(|error| error.to_string())
+}

@@ -1,0 +1,260 @@
+//! Figures of a bridge for people: rates and forecasts, the status, the alarms, and the topics below `$SYS`.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+use primer::{Full, face::name::DEAD};
+use primer_broker::{
+    access::Action,
+    bridging::Bridging,
+    inspect::model::{Finding, Severity},
+};
+use primer_core::readable::span;
+use tokio::time::Instant;
+
+use crate::{
+    bridge::{Orders, Wish},
+    definition::MqttVersion,
+    lanes::LaneSpec,
+    status::{BridgeStatus, LaneStatus, Phase},
+    supervisor::Supervisor,
+};
+
+/// Interval of the samples for the rates.
+const SAMPLE: Duration = Duration::from_secs(1);
+/// Interval for publishing a changed backlog.
+const PUBLISH: Duration = Duration::from_secs(2);
+/// Time without a connection, and time until a lane is full, that are worth an alarm; in milliseconds.
+const DOWN_MS: u64 = 10_000;
+const FULL_SOON_MS: u64 = 3_600_000;
+/// Age at which a backlog is more than a burst, in milliseconds.
+const BEHIND_MS: u64 = 2_000;
+
+/// Recent rates of one lane, each a second.
+#[derive(Debug, Clone, Copy, Default)]
+struct Rates {
+    /// Counters at the last sample: pushed and acknowledged messages.
+    last: Option<(u64, u64)>,
+    pushed: f64,
+    acknowledged: f64,
+}
+
+/// Memory of a bridge's figures.
+#[derive(Debug)]
+pub(crate) struct Report {
+    rates: BTreeMap<String, Rates>,
+    sampled_at: Instant,
+    /// Whether the bridge is connected, and since when.
+    connection: (bool, Instant),
+    /// Retained messages below `$SYS`, by topic.
+    published: BTreeMap<String, String>,
+    published_at: Instant,
+}
+
+impl Report {
+    pub(crate) fn new() -> Self {
+        let (now, rates, published) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
+        Self { rates, sampled_at: now, connection: (false, now), published, published_at: now }
+    }
+
+    pub(crate) fn tick(&mut self, supervisor: &Supervisor) {
+        let (now, is_connected) = (Instant::now(), supervisor.presence.is_connected);
+        if is_connected != self.connection.0 {
+            self.connection = (is_connected, now);
+        }
+        if now < self.sampled_at + SAMPLE {
+            return;
+        }
+        let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
+        let mut before = std::mem::take(&mut self.rates);
+        for lane in &*supervisor.orders().lanes {
+            let (counts, mut rates) = (lane.queue.info().counts, before.remove(lane.queue.name()).unwrap_or_default());
+            if let Some((pushed, acked)) = rates.last.replace((counts.pushed, counts.acked)) {
+                // Devices publish in bursts, and a drain begins at once.
+                rates.pushed += (counts.pushed.saturating_sub(pushed) as f64 / seconds - rates.pushed) / 8.0;
+                rates.acknowledged += (counts.acked.saturating_sub(acked) as f64 / seconds - rates.acknowledged) / 2.0;
+            }
+            rates.acknowledged = if is_connected { rates.acknowledged } else { 0.0 };
+            self.rates.insert(lane.queue.name().to_owned(), rates);
+        }
+    }
+
+    /// Returns the status without the age of the backlog, which may need the disk.
+    pub(crate) fn status(&self, supervisor: &Supervisor, is_configured: bool) -> BridgeStatus {
+        let (bridge, Orders { plan, lanes, wish, .. }) = (&supervisor.bridge, supervisor.orders());
+        let links = bridge.links.lock().clone();
+        let worst = links.values().min_by_key(|link| link.phase).cloned().unwrap_or_default();
+        let known = [&worst.address, &supervisor.presence.address, &plan.endpoints[0].shown];
+        let mut status = BridgeStatus {
+            name: bridge.name.clone(),
+            state: if let Wish::Rest(phase) = wish { phase } else { worst.phase },
+            is_connected: supervisor.presence.is_connected,
+            node: supervisor.presence.node.clone(),
+            is_configured,
+            address: known.into_iter().find(|one| !one.is_empty()).cloned().unwrap_or_default(),
+            client_id: bridge.client_id(&plan, 0),
+            since_ms: self.connection.1.elapsed().as_millis() as u64,
+            error: worst.error,
+            retry_in_ms: worst.retry_at.map(|at| (at - Instant::now()).as_millis() as u64),
+            version: worst
+                .version
+                .filter(|_| worst.phase == Phase::Connected)
+                .map(|version| MqttVersion(version).into()),
+            window: links.values().map(|link| link.window).sum(),
+            in_flight: links.values().map(|link| link.in_flight).sum(),
+            ack_ms: worst.ack_ms,
+            counters: bridge.counters.lock().clone(),
+            problems: links
+                .into_values()
+                .flat_map(|link| link.problems.into_values())
+                .chain(denials(supervisor))
+                .collect(),
+            ..BridgeStatus::default()
+        };
+        status.counters.denied = bridge.outlet.denied.load(Ordering::Relaxed);
+        lanes.iter().for_each(|lane| self.add_lane(&mut status, lane));
+        status.lanes.sort_by_key(|lane| std::cmp::Reverse(lane.priority));
+        let shrinks = status.out_rate - status.in_rate;
+        let is_behind = status.backlog > status.in_flight;
+        status.drain_ms = (shrinks > 0.01 && is_behind).then(|| (status.backlog as f64 / shrinks * 1e3) as u64);
+        status
+    }
+
+    fn add_lane(&self, status: &mut BridgeStatus, lane: &LaneSpec) {
+        let (info, rates) = (lane.queue.info(), self.rates.get(lane.queue.name()).copied().unwrap_or_default());
+        let dead = lane.queue.node().find_queue(&format!("{DEAD}{}", info.name));
+        (status.backlog, status.backlog_bytes) = (status.backlog + info.messages, status.backlog_bytes + info.bytes);
+        (status.in_rate, status.out_rate) = (status.in_rate + rates.pushed, status.out_rate + rates.acknowledged);
+        let (growth, each) = (rates.pushed - rates.acknowledged, info.bytes / info.messages.max(1));
+        if growth > 0.001 && info.messages > status.in_flight {
+            let capacity = (info.definition.bytes_max / each.max(1)).min(info.definition.messages_max);
+            let has_dropped = info.definition.overflow == Full::DropOldest && info.counts.trimmed > 0;
+            let room = if has_dropped && info.messages >= capacity / 10 * 9 {
+                0
+            } else {
+                capacity.saturating_sub(info.messages)
+            };
+            status.full_ms = status.full_ms.into_iter().chain([(room as f64 / growth * 1e3) as u64]).min();
+        }
+        let paused = info.is_paused.then(|| format!("the outbox is paused: `primer queue resume {}`", info.name));
+        status.problems.extend(paused);
+        status.lanes.push(LaneStatus {
+            queue: info.name.to_string(),
+            priority: lane.priority,
+            messages: info.messages,
+            bytes: info.bytes,
+            bytes_max: info.definition.bytes_max,
+            dropped: info.counts.trimmed + info.counts.evicted + info.counts.refused,
+            expired: info.counts.expired,
+            dead_letters: dead.map_or(0, |dead| dead.info().messages),
+        });
+    }
+
+    /// Returns true if the topics below `$SYS` have to be published.
+    pub(crate) fn is_due(&self, supervisor: &Supervisor) -> bool {
+        let state = self.published.iter().find(|(topic, _)| topic.ends_with("/state")).map(|(_, state)| state == "1");
+        state != Some(supervisor.presence.is_connected) || self.published_at.elapsed() >= PUBLISH
+    }
+
+    /// Publishes the changed topics below `$SYS`. Without a status, deletes all topics.
+    pub(crate) fn publish(&mut self, broker: &Bridging, status: Option<&BridgeStatus>) {
+        let all = status.into_iter().flat_map(|status| {
+            // A bridge that is still making its first attempt has no state, as in mosquitto.
+            let is_known = status.is_connected
+                || status.error.is_some()
+                || status.state != Phase::Connecting
+                || status.counters.connects > 0;
+            let values = [
+                ("state", is_known.then(|| u8::from(status.is_connected).to_string())),
+                ("address", Some(status.address.clone())),
+                ("backlog", Some(status.backlog.to_string())),
+                ("oldest", Some((status.oldest_ms.unwrap_or(0) / 1000).to_string())),
+            ];
+            // mosquitto has the client identifier in the topic, and people look for the name.
+            let names = [status.client_id.replace(['+', '#'], "_"), status.name.clone()];
+            let values = values.into_iter().filter_map(|(key, value)| Some((key, value?)));
+            values.flat_map(move |(key, value)| {
+                names.clone().map(|name| (format!("$SYS/broker/connection/{name}/{key}"), value.clone()))
+            })
+        });
+        let before = std::mem::replace(&mut self.published, all.collect());
+        before
+            .keys()
+            .filter(|topic| !self.published.contains_key(*topic))
+            .for_each(|topic| broker.publish_state(topic, ""));
+        for (topic, value) in self.published.iter().filter(|(topic, value)| before.get(*topic) != Some(value)) {
+            broker.publish_state(topic, value);
+        }
+        self.published_at = Instant::now();
+    }
+
+    /// Leaves the topics below `$SYS` to another node.
+    pub(crate) fn forget_published(&mut self) {
+        self.published.clear();
+    }
+}
+
+/// Returns the mappings that the ACL keeps from working.
+fn denials(supervisor: &Supervisor) -> Vec<String> {
+    let (bridge, plan) = (&supervisor.bridge, supervisor.orders().plan);
+    let reads = plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), Action::Read, "read"));
+    let locals = plan.inward.iter().filter(|route| route.mapping.to.is_some() || !route.mapping.topic.starts_with('$'));
+    let locals = locals
+        .map(|route| route.mapping.to.as_ref().unwrap_or(&route.mapping.topic))
+        .filter(|local| !local.contains('{'));
+    let writes = locals.map(|local| (local, local.replace(['+', '#'], "x"), Action::Write, "write"));
+    let denial = |(pattern, topic, action, word): (&String, String, Action, &str)| {
+        let why = bridge.broker.denial(&bridge.identity, &topic, action)?;
+        Some(format!(
+            "it may not {word} {pattern} ({why}): add `user bridge/{}` and `topic {word} {pattern}` to the ACL file",
+            bridge.name
+        ))
+    };
+    reads.chain(writes).filter_map(denial).take(10).collect()
+}
+
+/// Returns the alarms of a bridge.
+pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
+    let BridgeStatus { name, backlog, .. } = status;
+    let alarm = |severity, kind: &str, text: String, advice: String| Finding {
+        severity,
+        name: kind.to_owned(),
+        text,
+        advice,
+        client: None,
+        queue: None,
+    };
+    let is_trying = matches!(status.state, Phase::Connecting | Phase::Disconnected);
+    let down = (is_trying || status.state == Phase::Standby && !status.is_connected)
+        .then_some(status.since_ms)
+        .filter(|ms| *ms >= DOWN_MS);
+    let down = down.map(|ms| {
+        let why =
+            status.error.as_deref().unwrap_or(if is_trying { "it is connecting" } else { "no node is connected" });
+        let text =
+            format!("the bridge {name} has had no connection for {}, and {backlog} messages wait: {why}", span(ms));
+        alarm(Severity::Warning, "bridge_down", text, format!("`primer bridge test {name}` shows each step"))
+    });
+    let full =
+        status.full_ms.filter(|ms| *ms < FULL_SOON_MS && (*ms == 0 || status.oldest_ms >= Some(BEHIND_MS))).map(|ms| {
+            let (severity, when) = if ms == 0 {
+                (Severity::Fault, "is full".to_owned())
+            } else {
+                (Severity::Warning, format!("is full in {}", span(ms)))
+            };
+            alarm(
+                severity,
+                "bridge_full",
+                format!("the outbox of the bridge {name} {when}"),
+                "raise bytes_max, or send less".to_owned(),
+            )
+        });
+    let problems = status.problems.iter().map(|text| {
+        alarm(
+            Severity::Fault,
+            "bridge_refused",
+            format!("the bridge {name}: {text}"),
+            format!("see `primer bridge show {name}`"),
+        )
+    });
+    down.into_iter().chain(full).chain(problems).collect()
+}

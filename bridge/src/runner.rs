@@ -1,0 +1,302 @@
+//! Task of one connection of a bridge: waits, connects, runs the link, and follows the supervisor's orders.
+
+use std::{future::pending, hash::BuildHasher, sync::Arc, time::Duration};
+
+use primer_mqtt::codec::packet::QoS;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    bridge::{Bridge, LinkState, Orders, Wish},
+    greeting::{Caller, Dialect, Opened},
+    http::Poster,
+    lanes,
+    limits::{DRAIN, FAILBACK},
+    link::{Closing, Link, Memory},
+    plan::Plan,
+    redial::{Redial, Setback},
+    status::Phase,
+};
+
+/// Interval between a lazy bridge's looks at the outbox.
+const LAZY_LOOK: Duration = Duration::from_millis(250);
+
+pub(crate) struct Runner {
+    bridge: Arc<Bridge>,
+    index: usize,
+    changes: watch::Receiver<Orders>,
+    orders: Orders,
+    redial: Redial,
+    memory: Memory,
+    /// Dialect that has worked, by address.
+    dialects: Vec<Option<Dialect>>,
+    /// Interval of the probes of the first address.
+    failback: Duration,
+    /// [Slowness](Poster::slowness) of an HTTP remote.
+    slowness: u32,
+}
+
+/// Meaning of new orders for a connection.
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    /// The connection can go on. The flag is true if an operator asks to try again at once.
+    Minor(bool),
+    Close(Closing),
+}
+
+impl Runner {
+    pub(crate) fn new(bridge: &Arc<Bridge>, index: usize, seed: u64) -> Self {
+        let mut changes = bridge.orders.subscribe();
+        let orders = changes.borrow_and_update().clone();
+        let redial = Redial::new(foldhash::quality::FixedState::with_seed(seed).hash_one((&bridge.name, index)));
+        let (bridge, memory) = (Arc::clone(bridge), Memory::default());
+        Self { bridge, index, changes, orders, redial, memory, dialects: Vec::new(), failback: FAILBACK.0, slowness: 0 }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let mut plan = Arc::clone(&self.orders.plan);
+        while self.index < self.orders.plan.definition.connections {
+            if !plan.connects_like(&self.orders.plan) {
+                self.redial.reset();
+                self.dialects.clear();
+            }
+            plan = Arc::clone(&self.orders.plan);
+            self.dialects.resize(plan.endpoints.len(), None);
+            match self.orders.wish {
+                Wish::Stop { .. } | Wish::Remove => break,
+                Wish::Rest(phase) => {
+                    self.bridge.show(self.index, |state| *state = LinkState { phase, ..LinkState::default() });
+                    self.memory = Memory::default(); // another node may use the session
+                    self.redial.reset();
+                    next_change(&mut self.changes, &mut self.orders, self.index).await;
+                }
+                Wish::Run => {
+                    if let Some((why, setback, least)) = self.attempt(&plan).await {
+                        self.back_off(&plan, why, setback, least).await;
+                    }
+                }
+            }
+        }
+        self.bridge.links.lock().remove(&self.index);
+    }
+
+    /// Connects and runs until the connection ends. Returns the reason, and the least pause that the remote asks for.
+    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(String, Setback, Duration)> {
+        self.await_messages(plan).await?;
+        let (bridge, endpoint) = (Arc::clone(&self.bridge), &plan.endpoints[self.redial.address]);
+        bridge.show(self.index, |state| {
+            (state.phase, state.retry_at) = (Phase::Connecting, None);
+            state.address.clone_from(&endpoint.shown);
+        });
+        if plan.is_http() {
+            return self.post(plan).await;
+        }
+        bridge.share_client_id(plan);
+        let client_id = bridge.client_id(plan, self.index);
+        let connecting =
+            self.caller(&bridge, plan, self.redial.address, &client_id).connect(self.dialects[self.redial.address]);
+        let mut opened = match self.unless_closed(connecting).await? {
+            Ok(opened) => opened,
+            Err(why) => return Some((why, Setback::Failed, Duration::ZERO)),
+        };
+        loop {
+            match self.serve(plan, &client_id, opened).await {
+                (_, Some(first)) if self.orders.wish == Wish::Run && plan.connects_like(&self.orders.plan) => {
+                    opened = first;
+                }
+                (end, _) => return end.map(|(why, setback)| (why, setback, Duration::ZERO)),
+            }
+            self.redial.reset();
+            self.failback = (self.failback * 2).min(FAILBACK.1);
+        }
+    }
+
+    /// Runs a link. Returns the reason of the end, and a connection if the first address is back.
+    async fn serve(
+        &mut self,
+        plan: &Plan,
+        client_id: &str,
+        opened: Opened,
+    ) -> (Option<(String, Setback)>, Option<Opened>) {
+        let (bridge, address, terms, begun) =
+            (Arc::clone(&self.bridge), self.redial.address, opened.terms, Instant::now());
+        let shown = &plan.endpoints[address].shown;
+        self.dialects[address] = Some(terms.dialect);
+        tracing::info!("Bridge {}: connected to {shown} as {client_id:?}: {terms}", bridge.name);
+        bridge.counters.lock().connects += 1;
+        bridge.show(self.index, |state| {
+            let (address, version, window) = (shown.clone(), Some(terms.dialect.version), terms.window.into());
+            *state = LinkState {
+                phase: state.phase,
+                address,
+                version,
+                window,
+                terms: terms.to_string(),
+                ..LinkState::default()
+            };
+            if terms.qos_max == QoS::AtMostOnce && plan.out.iter().any(|route| route.qos != QoS::AtMostOnce) {
+                let why = "the remote takes only QoS 0, so a lost connection loses the messages on the way";
+                state.problems.insert("qos".to_owned(), why.to_owned());
+            }
+        });
+        let is_wanted = address > 0 && plan.definition.prefer_first;
+        let returning = await_first(self.caller(&bridge, plan, 0, client_id), self.dialects[0], self.failback);
+        let (mut returning, mut first, mut is_closing) = (std::pin::pin!(returning), None, false);
+        let mut link =
+            Link::new((&bridge, self.index), &self.orders, opened, format!("{shown} {client_id}"), &mut self.memory);
+        let ending = loop {
+            tokio::select! {
+                biased;
+                change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
+                    Change::Minor(is_retry) if !is_closing => link.follow(&self.orders, is_retry),
+                    Change::Minor(_) => {}
+                    Change::Close(closing) => {
+                        is_closing = true;
+                        link.close(closing);
+                    }
+                },
+                ending = link.run() => break ending,
+                opened = &mut returning, if is_wanted && !is_closing && first.is_none() => {
+                    first = Some(opened);
+                    link.close(Closing::soon());
+                }
+            }
+        };
+        let end = link.end(ending).await;
+        if address == 0 && begun.elapsed() > FAILBACK.1 {
+            self.failback = FAILBACK.0;
+        }
+        self.bridge.show(self.index, |state| (state.phase, state.in_flight) = (Phase::Connecting, 0));
+        (end.filter(|_| !is_closing), first)
+    }
+
+    /// Sends to an HTTP remote until a request fails.
+    async fn post(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
+        let (bridge, begun) = (Arc::clone(&self.bridge), Instant::now());
+        let mut poster = Poster::new((&bridge, self.index), &self.orders, self.redial.address, self.slowness);
+        let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
+        let result = loop {
+            tokio::select! {
+                biased;
+                change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
+                    Change::Minor(_) => poster.follow(&self.orders),
+                    Change::Close(closing) => break poster.finish(closing).await,
+                },
+                failure = poster.run() => break Err(failure),
+                () = sleep_until(begun + 4 * FAILBACK.0), if is_stand_in => {
+                    self.redial.reset(); // a request is the only probe that HTTP has
+                    break poster.finish(Closing::soon()).await;
+                }
+            }
+        };
+        self.slowness = poster.slowness;
+        let setback = if poster.has_progress() { Setback::Interrupted } else { Setback::Failed };
+        result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, setback, least))
+    }
+
+    async fn back_off(&mut self, plan: &Plan, why: String, setback: Setback, least: Duration) {
+        let (shown, pause) =
+            (&plan.endpoints[self.redial.address].shown, self.redial.handle(setback, &plan.definition));
+        let retry_at = Instant::now() + pause.max(least);
+        self.bridge.show(self.index, |state| {
+            state.problems.clear();
+            if state.logged.insert(shown.clone(), why.clone()).as_ref() != Some(&why) {
+                tracing::warn!("Bridge {}: {shown}: {why}. The bridge tries again", self.bridge.name);
+            }
+            (state.phase, state.error, state.retry_at) = (Phase::Disconnected, Some(why), Some(retry_at));
+        });
+        while self.orders.wish == Wish::Run && plan.connects_like(&self.orders.plan) {
+            tokio::select! {
+                biased;
+                change = next_change(&mut self.changes, &mut self.orders, self.index) => {
+                    if let Change::Minor(true) = change {
+                        return self.redial.reset();
+                    }
+                }
+                () = sleep_until(retry_at) => return,
+            }
+        }
+    }
+
+    /// Waits until a lazy bridge has a reason to connect. Returns `None` if new orders come first.
+    async fn await_messages(&mut self, plan: &Plan) -> Option<()> {
+        let Some(lazy) = plan.definition.lazy else { return Some(()) };
+        let mut first_seen = None;
+        loop {
+            let backlog = lanes::backlog(&self.orders.lanes);
+            first_seen = (backlog > 0).then(|| first_seen.unwrap_or_else(Instant::now));
+            let has_failed =
+                self.bridge.links.lock().get(&self.index).is_some_and(|state| state.phase == Phase::Disconnected);
+            if backlog >= lazy.messages || first_seen.is_some_and(|at| has_failed || at.elapsed() >= lazy.age.0) {
+                return Some(());
+            }
+            self.bridge.show(self.index, |state| (state.phase, state.error) = (Phase::Idle, None));
+            tokio::select! {
+                biased;
+                change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
+                    Change::Minor(true) => return Some(()),
+                    Change::Minor(false) => {}
+                    Change::Close(_) => return None,
+                },
+                () = sleep(LAZY_LOOK) => {}
+            }
+        }
+    }
+
+    /// Runs a future, unless new orders close the connection.
+    async fn unless_closed<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                change = next_change(&mut self.changes, &mut self.orders, self.index) => {
+                    if let Change::Close(_) = change {
+                        return None;
+                    }
+                }
+                done = &mut work => return Some(done),
+            }
+        }
+    }
+
+    fn caller<'c>(&self, bridge: &'c Bridge, plan: &'c Plan, address: usize, client_id: &'c str) -> Caller<'c> {
+        let (endpoint, is_first) = (&plan.endpoints[address], self.index == 0);
+        Caller { bridge, plan, endpoint, client_id, keeps_session: plan.keeps_session(is_first), has_will: is_first }
+    }
+}
+
+/// Waits for new orders. Cancel safe.
+async fn next_change(changes: &mut watch::Receiver<Orders>, orders: &mut Orders, index: usize) -> Change {
+    if changes.changed().await.is_err() {
+        return pending().await; // each runner has its bridge, and so the sender
+    }
+    let before = std::mem::replace(orders, changes.borrow_and_update().clone());
+    let soon = Closing::soon();
+    match orders.wish {
+        Wish::Run if before.plan.connects_like(&orders.plan) => Change::Minor(orders.retries != before.retries),
+        Wish::Run => Change::Close(Closing { ends_session: index >= orders.plan.definition.connections, ..soon }),
+        // The next node waits for nobody.
+        Wish::Rest(Phase::Standby) => Change::Close(Closing { until: soon.until - DRAIN.mul_f64(0.9), ..soon }),
+        Wish::Rest(_) => Change::Close(soon),
+        Wish::Stop { until, sends_backlog } => Change::Close(Closing { until, sends_backlog, ends_session: false }),
+        Wish::Remove => Change::Close(Closing { ends_session: true, ..soon }),
+    }
+}
+
+/// Returns a connection to the first address, once that has answered two probes in a row and has accepted CONNECT. The
+/// link to the stand-in goes on meanwhile.
+async fn await_first(caller: Caller<'_>, dialect: Option<Dialect>, interval: Duration) -> Opened {
+    let mut has_answered = false;
+    loop {
+        sleep(if has_answered { FAILBACK.0 } else { interval }).await;
+        if !has_answered {
+            has_answered = (caller.bridge.dialer)(caller.endpoint.server.clone()).await.is_ok();
+        } else if let Ok(opened) = caller.connect(dialect).await {
+            return opened;
+        } else {
+            has_answered = false;
+        }
+    }
+}

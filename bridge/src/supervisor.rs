@@ -1,0 +1,262 @@
+//! Supervision of a bridge: queues and outlet, the election in a cluster, tasks, and retained messages.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
+
+use primer::{Consumer, Group, error::QueueError};
+use primer_broker::bridging::{Bridging, Outlet, OutletRoute};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Notify, task::JoinHandle, time::Instant};
+
+use crate::{
+    bridge::{Bridge, Dialer, Orders, Wish},
+    lanes,
+    limits::LANE_GRACE,
+    plan::Plan,
+    runner::Runner,
+    status::Phase,
+};
+
+/// Parts of a bridge's lasting state.
+pub(crate) const PAUSED: &str = "paused";
+pub(crate) const SYNCED: &str = "synced";
+const MAPPINGS: &str = "mappings";
+const PRESENCE: &str = "presence";
+
+/// Services that all bridges of a broker use.
+#[derive(Clone)]
+pub(crate) struct Surroundings {
+    pub(crate) broker: Bridging,
+    pub(crate) dialer: Dialer,
+    /// Seed of the pauses between attempts.
+    pub(crate) seed: u64,
+    /// Wakes the task that ticks the supervisors.
+    pub(crate) changed: Arc<Notify>,
+}
+
+/// State of a bridge at the elected node, for the other nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Presence {
+    pub(crate) node: Option<String>,
+    pub(crate) address: String,
+    pub(crate) is_connected: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Supervisor {
+    pub(crate) bridge: Arc<Bridge>,
+    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) presence: Presence,
+    /// True if the configuration of this node defines the bridge.
+    is_local: bool,
+    /// Consumer that is active at the node that runs the bridge.
+    candidate: Option<Consumer>,
+    runners: Vec<JoinHandle<()>>,
+    /// Task that copies retained messages into the outbox.
+    syncing: Option<JoinHandle<()>>,
+    /// True if the retained messages of all mappings are copied.
+    is_synced: bool,
+    applied_at: Instant,
+}
+
+impl Supervisor {
+    pub(crate) fn new(around: &Surroundings, name: &str, plan: Plan, is_local: bool) -> Result<Self, QueueError> {
+        let orders =
+            Orders { plan: Arc::new(plan), lanes: Arc::default(), wish: Wish::Rest(Phase::Standby), retries: 0 };
+        let plan = Arc::clone(&orders.plan);
+        let bridge = Arc::new(Bridge::new(
+            name,
+            &around.broker,
+            orders,
+            Arc::clone(&around.dialer),
+            Arc::clone(&around.changed),
+        ));
+        let outlet = Arc::new(Outlet {
+            identity: Arc::clone(&bridge.identity),
+            routes: Vec::new(),
+            hold_ms: 0,
+            state: Arc::clone(&bridge.outlet),
+        });
+        let (presence, candidate, runners, syncing) = Default::default();
+        let mut supervisor = Self {
+            bridge,
+            outlet,
+            presence,
+            is_local,
+            candidate,
+            runners,
+            syncing,
+            is_synced: false,
+            applied_at: Instant::now(),
+        };
+        supervisor.apply(plan, is_local)?;
+        Ok(supervisor)
+    }
+
+    pub(crate) fn orders(&self) -> Orders {
+        self.bridge.orders.borrow().clone()
+    }
+
+    /// Applies a plan. The caller hands the new outlet to the broker.
+    pub(crate) fn apply(&mut self, plan: Arc<Plan>, is_local: bool) -> Result<(), QueueError> {
+        let (bridge, definition) = (&self.bridge, &plan.definition);
+        let (lanes, mut routes) = lanes::prepare(&bridge.broker, &bridge.name, &plan)?;
+        routes.retain(|_| definition.enabled);
+        if !definition.enabled {
+            bridge.remember(SYNCED, &BTreeSet::<String>::new()); // changes of retained messages are missed from now on
+        }
+        let earlier = if lanes::backlog(&lanes) > 0 { bridge.recall(MAPPINGS) } else { Vec::new() };
+        bridge.remember(MAPPINGS, &plan.inherit(earlier));
+        let (identity, state) = (Arc::clone(&bridge.identity), Arc::clone(&bridge.outlet));
+        self.outlet = Arc::new(Outlet { identity, routes, hold_ms: definition.hold.ms(), state });
+        let is_same_group = self
+            .orders()
+            .lanes
+            .first()
+            .zip(lanes.first())
+            .is_some_and(|(old, new)| old.group.name() == new.group.name());
+        self.candidate.take_if(|candidate| !is_same_group || candidate.is_deleted());
+        (self.is_local, self.is_synced, self.applied_at) = (is_local, false, Instant::now());
+        bridge.orders.send_modify(|orders| (orders.plan, orders.lanes) = (plan, lanes.into()));
+        Ok(())
+    }
+
+    /// Deletes empty former lanes, and idle groups of others, which would keep the sent messages.
+    /// Returns true if the lanes have to be [applied](Self::apply) again.
+    pub(crate) fn tidy_lanes(&mut self) -> bool {
+        let lanes = self.orders().lanes;
+        let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
+        for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.info().messages == 0) {
+            let _another_node_may_be_faster = self.bridge.broker.node().delete_queue(lane.queue.name());
+        }
+        for lane in lanes.iter().filter(|_| self.is_in_charge()) {
+            let idle = lane.queue.info().groups.into_iter().filter(|one| one.figures.consumers == 0);
+            let others = idle.filter(|one| one.name != lane.group.name());
+            others.filter_map(|one| lane.queue.group(&one.name).ok()).for_each(Group::remove);
+        }
+        let is_gone = |lane: &lanes::LaneSpec| lane.queue.is_deleted() || lane.group.info().is_none();
+        self.candidate.take_if(|_| lanes.first().is_some_and(is_gone));
+        lanes.iter().any(is_gone)
+    }
+
+    /// Decides whether this node runs the bridge, and keeps the tasks alive.
+    pub(crate) fn tick(&mut self, seed: u64) {
+        let Orders { plan, wish: before, .. } = self.orders();
+        let is_elected = self.is_elected(&plan);
+        let wish = match () {
+            () if !plan.definition.enabled => Wish::Rest(Phase::Disabled),
+            () if self.bridge.recall(PAUSED) => Wish::Rest(Phase::Paused),
+            () if !is_elected => Wish::Rest(Phase::Standby),
+            () => Wish::Run,
+        };
+        if wish != before {
+            self.bridge.orders.send_modify(|orders| orders.wish = wish);
+        }
+        for index in 0..plan.definition.connections {
+            let start = || tokio::spawn(Runner::new(&self.bridge, index, seed).run());
+            match self.runners.get_mut(index) {
+                Some(runner) if runner.is_finished() => *runner = start(),
+                Some(_) => {}
+                None => self.runners.push(start()),
+            }
+        }
+        if is_elected {
+            let links = self.bridge.links.lock();
+            let is_connected = links.values().any(|link| link.phase == Phase::Connected);
+            let address = links.values().find(|link| link.phase == Phase::Connected).map(|link| link.address.clone());
+            let node = self.bridge.broker.node().cluster().map(|cluster| cluster.name().to_owned());
+            self.presence = Presence { node, address: address.unwrap_or_default(), is_connected };
+            drop(links);
+            if self.presence.node.is_some() {
+                self.bridge.remember(PRESENCE, &self.presence);
+            }
+            self.sync_new_mappings();
+        } else {
+            self.presence = self.bridge.recall(PRESENCE);
+            self.presence.is_connected &= self.is_any_candidate_elsewhere();
+        }
+        self.bridge.outlet.is_connected.store(self.presence.is_connected, Ordering::Relaxed);
+    }
+
+    /// Returns true if this node publishes the state of the bridge.
+    pub(crate) fn is_in_charge(&self) -> bool {
+        self.bridge.broker.node().cluster().is_none() || self.candidate.as_ref().is_some_and(Consumer::is_active)
+    }
+
+    /// Tells the tasks to end, and returns the handles.
+    pub(crate) fn end(&mut self, wish: Wish) -> Vec<JoinHandle<()>> {
+        self.bridge.orders.send_modify(|orders| orders.wish = wish);
+        self.bridge.outlet.is_connected.store(false, Ordering::Relaxed);
+        self.syncing.take().inspect(JoinHandle::abort);
+        std::mem::take(&mut self.runners)
+    }
+
+    fn is_elected(&mut self, plan: &Plan) -> bool {
+        let Some(cluster) = self.bridge.broker.node().cluster() else { return true };
+        // A node that has the definition from another node may lack the certificates.
+        let has_files = || self.is_local || plan.definition.clone().files_mut().all(|(_, file)| file.exists());
+        let may_run = plan.definition.node.as_ref().is_none_or(|node| node == cluster.name())
+            && !self.bridge.broker.options().cluster.node.is_witness
+            && (self.candidate.is_some() || has_files());
+        self.candidate.take_if(|_| !may_run);
+        if may_run && self.candidate.is_none() {
+            self.candidate = self.orders().lanes.first().and_then(|main| main.group.candidate().ok());
+        }
+        self.candidate.as_ref().is_some_and(Consumer::is_active)
+    }
+
+    /// Returns true if the node that has last run the bridge still answers.
+    fn is_any_candidate_elsewhere(&self) -> bool {
+        let peers = self.bridge.broker.node().cluster().map(|cluster| cluster.peers()).unwrap_or_default();
+        peers.iter().any(|peer| peer.link.is_some() && Some(&peer.member.name) == self.presence.node.as_ref())
+    }
+
+    /// Puts the retained messages of each new mapping into the outbox, once.
+    fn sync_new_mappings(&mut self) {
+        if self.is_synced || self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let (plan, known) = (self.orders().plan, self.bridge.recall::<BTreeSet<String>>(SYNCED));
+        let mappings = plan
+            .out
+            .iter()
+            .map(|route| format!("{} {}", route.mapping.topic, route.mapping.to.as_deref().unwrap_or_default()));
+        // A lane for QoS 0 takes nothing before the bridge is connected.
+        let can_take =
+            |route: &OutletRoute| !route.is_live_only || self.bridge.outlet.is_connected.load(Ordering::Relaxed);
+        let all: Vec<(String, &OutletRoute)> = mappings.zip(&self.outlet.routes).collect();
+        let is_new = |(name, route): &(String, &OutletRoute)| {
+            !known.contains(name) && self.bridge.broker.may_have_retained(&route.filter)
+        };
+        let new: Vec<usize> = (0..all.len()).filter(|at| is_new(&all[*at]) && can_take(all[*at].1)).collect();
+        let done: BTreeSet<String> =
+            all.iter().filter(|one| !is_new(one) || can_take(one.1)).map(|(name, _)| name.clone()).collect();
+        self.is_synced = new.is_empty() && all.iter().all(|(name, _)| done.contains(name));
+        if new.is_empty() {
+            return if plan.definition.enabled {
+                self.bridge.remember(SYNCED, &done);
+            };
+        }
+        let (bridge, outlet) = (Arc::clone(&self.bridge), Arc::clone(&self.outlet));
+        self.syncing = Some(tokio::spawn(async move {
+            if copy_retained(&bridge, &outlet, new).await.is_some() {
+                bridge.remember(SYNCED, &done);
+            }
+        }));
+    }
+}
+
+/// Puts the retained messages of some routes into the outbox. Returns the count; `None` if the disk has failed.
+pub(crate) async fn copy_retained(
+    bridge: &Bridge,
+    outlet: &Outlet,
+    routes: impl IntoIterator<Item = usize>,
+) -> Option<usize> {
+    let mut count = 0;
+    for at in routes {
+        count += bridge.broker.copy_retained(outlet, outlet.routes.get(at)?).await?;
+    }
+    Some(count)
+}

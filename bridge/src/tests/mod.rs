@@ -1,0 +1,120 @@
+//! Real brokers and bridges on a simulated network, in simulated time. The seed decides each pause and each fault.
+//!
+//! `PRIMER_SEED=N` replays one seed, and `PRIMER_SEEDS=N` runs more seeds. Decision 0046 lists the scenarios by
+//! number. Disks and processes are real in tests/tests/bridge.
+
+mod changes;
+mod network;
+mod outages;
+mod peer;
+mod refusals;
+mod remote;
+mod topologies;
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+
+use primer_broker::{
+    Broker, Options,
+    access::{Anonymous, Open},
+};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use self::{network::Network, peer::Device};
+use crate::{BridgeDefinition, Bridges, status::BridgeStatus};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Runs a scenario for each seed, with a clock that jumps whenever all tasks wait.
+#[expect(clippy::needless_pass_by_value, reason = "callers pass a closure")]
+fn simulate<T>(seeds: u64, scenario: impl AsyncFn(&Network) -> T) -> Vec<T> {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let seeds = number("PRIMER_SEED").map_or(0..number("PRIMER_SEEDS").unwrap_or(seeds), |seed| seed..seed + 1);
+    seeds.map(|seed| replay(seed, &scenario)).collect()
+}
+
+fn replay<T>(seed: u64, scenario: &impl AsyncFn(&Network) -> T) -> T {
+    println!("PRIMER_SEED={seed}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async { scenario(&Network::new(seed)).await })
+}
+
+/// Waits for a condition, and fails after a simulated time.
+async fn within(seconds: u32, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + SECOND * seconds;
+    while !is_so().await {
+        assert!(Instant::now() < deadline, "{what}: not within {seconds} s");
+        sleep(SECOND / 20).await;
+    }
+}
+
+/// A broker with its bridges, at a host of the network.
+struct Site {
+    broker: Arc<Broker>,
+    bridges: Bridges,
+}
+
+fn definitions(bridges: Value) -> Vec<(String, BridgeDefinition)> {
+    let all: BTreeMap<String, BridgeDefinition> = serde_json::from_value(bridges).unwrap();
+    for (name, definition) in &all {
+        definition.check(name).unwrap();
+    }
+    all.into_iter().collect()
+}
+
+impl Site {
+    fn start(network: &Network, host: &str, configured: Value) -> Self {
+        Self::start_with(network, host, configured, Options::default())
+    }
+
+    fn start_with(network: &Network, host: &str, configured: Value, options: Options) -> Self {
+        let (options, mut bridges) = (Options { listeners: Vec::new(), ..options }, None);
+        let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
+            bridges =
+                Some(Bridges::start_with(bridging, definitions(configured), network.dialer(), network.below(1 << 60)));
+        });
+        let site = Self { broker: Arc::new(broker.unwrap()), bridges: bridges.unwrap() };
+        let broker = Arc::clone(&site.broker);
+        network.listen(host, move |stream| broker.serve_stream(stream, ([10, 0, 0, 1], 1).into()));
+        site
+    }
+
+    /// Connects a client that has subscribed to filters.
+    async fn device(&self, filters: &[&str]) -> Device {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        self.broker.serve_stream(far, ([127, 0, 0, 1], 1).into());
+        Device::connect(near, filters).await
+    }
+
+    /// Publishes numbers, and waits for the acknowledgements.
+    async fn publish(&self, topic: &str, numbers: Range<u32>, qos: u8) {
+        let mut device = self.device(&[]).await;
+        for number in numbers {
+            assert_eq!(device.publish(topic, &number.to_string(), qos, false).await & 0x80, 0);
+        }
+    }
+
+    async fn status(&self) -> BridgeStatus {
+        self.bridges.statuses().await.remove(0)
+    }
+
+    async fn await_connected(&self) {
+        within(120, "connected", async || self.bridges.statuses().await.iter().all(|one| one.is_connected)).await;
+    }
+
+    async fn await_drained(&self, seconds: u32) {
+        within(seconds, "drained", async || self.bridges.statuses().await.iter().all(|one| one.backlog == 0)).await;
+    }
+}
+
+/// Checks that the numbers below `count` have all arrived, each for the first time in order. Returns the number of
+/// repetitions.
+#[track_caller]
+fn repetitions(arrived: &[u32], count: u32) -> usize {
+    let next = arrived.iter().fold(0, |next, number| {
+        assert!(*number <= next, "{number} has arrived before {next}");
+        next.max(number + 1)
+    });
+    assert_eq!(next, count, "messages are missing");
+    arrived.len() - count as usize
+}

@@ -1,0 +1,123 @@
+//! Hosts, and the cables to them, which delay, break and go silent.
+
+use std::{collections::BTreeMap, future::pending, hash::BuildHasher, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split},
+    sync::watch,
+    time::sleep,
+};
+
+use crate::bridge::Dialer;
+
+/// Condition of the cable to a host. Each change ends the open connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cable {
+    Up,
+    /// Connections are reset and refused.
+    Down,
+    /// Nothing passes, and nobody is told.
+    Silent,
+}
+
+struct Host {
+    accept: Box<dyn Fn(DuplexStream) + Send>,
+    cable: watch::Sender<Cable>,
+    dials: usize,
+}
+
+struct State {
+    hosts: BTreeMap<String, Host>,
+    random: u64,
+    /// Time for each byte on a cable.
+    byte_time: Duration,
+}
+
+#[derive(Clone)]
+pub(super) struct Network(Arc<Mutex<State>>);
+
+impl Network {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(State { hosts: BTreeMap::new(), random: seed << 32, byte_time: Duration::ZERO })))
+    }
+
+    /// Returns a random number.
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        let mut state = self.0.lock();
+        state.random += 1;
+        foldhash::quality::FixedState::default().hash_one(state.random) % bound
+    }
+
+    /// Waits for a random time.
+    pub(super) async fn pause(&self, ms_max: u64) {
+        sleep(Duration::from_millis(self.below(ms_max + 1))).await;
+    }
+
+    pub(super) fn listen(&self, host: &str, accept: impl Fn(DuplexStream) + Send + 'static) {
+        let one = Host { accept: Box::new(accept), cable: watch::Sender::new(Cable::Up), dials: 0 };
+        self.0.lock().hosts.insert(host.to_owned(), one);
+    }
+
+    pub(super) fn set(&self, host: &str, cable: Cable) {
+        self.0.lock().hosts[host].cable.send_replace(cable);
+    }
+
+    pub(super) fn slow_down(&self, bytes_a_second: u32) {
+        self.0.lock().byte_time = Duration::from_secs(1) / bytes_a_second;
+    }
+
+    /// Returns the number of attempts to connect to a host.
+    pub(super) fn dials(&self, host: &str) -> usize {
+        self.0.lock().hosts[host].dials
+    }
+
+    pub(super) fn dialer(&self) -> Dialer {
+        let network = self.clone();
+        Arc::new(move |server| {
+            let opened = network.open(server.host());
+            Box::pin(async move {
+                if opened.as_ref().is_err_and(|cable| *cable == Cable::Silent) {
+                    sleep(server.patience.unwrap()).await;
+                }
+                opened.map(|stream| Box::new(stream) as _).map_err(|cable| format!("the cable is {cable:?}"))
+            })
+        })
+    }
+
+    fn open(&self, host: &str) -> Result<DuplexStream, Cable> {
+        let mut state = self.0.lock();
+        let host = state.hosts.get_mut(host).ok_or(Cable::Down)?;
+        host.dials += 1;
+        let (mut cable, (near, near_end), (far, far_end)) = (host.cable.subscribe(), duplex(1 << 16), duplex(1 << 16));
+        if *cable.borrow() != Cable::Up {
+            return Err(*cable.borrow());
+        }
+        (host.accept)(far);
+        let (network, mut near_end, mut far_end) = (self.clone(), split(near_end), split(far_end));
+        tokio::spawn(async move {
+            let there = network.pass(&mut near_end.0, &mut far_end.1);
+            let back = network.pass(&mut far_end.0, &mut near_end.1);
+            let both = async { tokio::join!(biased; there, back) };
+            tokio::select! { biased; _ = cable.changed() => {}, _ = both => {} }
+            if *cable.borrow() == Cable::Silent {
+                pending::<()>().await;
+            }
+        });
+        Ok(near)
+    }
+
+    /// Passes bytes in pieces of any length, each after a delay.
+    async fn pass(&self, from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) {
+        let mut buffer = vec![0; 1 << 14];
+        while let Ok(len @ 1..) = from.read(&mut buffer).await {
+            let (first, second) = buffer[..len].split_at(self.below(len as u64) as usize);
+            for piece in [first, second] {
+                let byte_time = self.0.lock().byte_time;
+                sleep(byte_time * piece.len() as u32 + Duration::from_millis(self.below(11))).await;
+                let _the_reader_may_be_gone = to.write_all(piece).await;
+            }
+        }
+        let _the_reader_may_be_gone = to.shutdown().await;
+    }
+}

@@ -1,0 +1,82 @@
+//! Trial connection to each address of a bridge, with a sentence for each step. Disturbs neither the bridge's link nor
+//! its session.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use primer_dial::Server;
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    bridge::Bridge,
+    greeting::{self, Caller},
+    plan::{Endpoint, Plan},
+    status::{Phase, TrialStep},
+};
+
+/// Time for all addresses, within which a client of the commands still waits.
+const PATIENCE: Duration = Duration::from_secs(24);
+
+pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
+    let (plan, mut steps) = (bridge.orders.borrow().plan.clone(), Vec::new());
+    for endpoint in &plan.endpoints {
+        let (mut texts, until) = (Vec::new(), Instant::now() + PATIENCE / plan.endpoints.len() as u32);
+        let tried = timeout_at(until, try_one(bridge, &plan, endpoint, &mut texts)).await;
+        let fault = tried.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
+        let all = texts.into_iter().map(|text| (true, text)).chain(fault.map(|text| (false, text)));
+        steps.extend(all.map(|(is_fine, text)| TrialStep { address: endpoint.shown.clone(), is_fine, text }));
+    }
+    steps
+}
+
+async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut Vec<String>) -> Result<(), String> {
+    if greeting::password(plan).await?.is_some() {
+        steps.push("the password is at hand".to_owned());
+    }
+    let whole = &endpoint.server;
+    let tcp = Server { websocket: false, tls: primer_dial::Tls { is_off: true, ..whole.tls.clone() }, ..whole.clone() };
+    let layers = [
+        Some((
+            tcp,
+            if whole.proxy.is_some() {
+                "the proxy opens a connection"
+            } else {
+                "the name is known, and the port answers"
+            },
+        )),
+        whole.is_tls().then(|| {
+            (Server { websocket: false, ..whole.clone() }, "TLS works, and the remote's certificate is trusted")
+        }),
+        whole.websocket.then(|| (whole.clone(), "the remote speaks WebSocket")),
+    ];
+    for (server, text) in layers.into_iter().flatten() {
+        let begun = Instant::now();
+        (bridge.dialer)(server).await?;
+        steps.push(format!("{text} ({} ms)", begun.elapsed().as_millis()));
+    }
+    if plan.is_http() {
+        return Ok(());
+    }
+    let live = bridge
+        .links
+        .lock()
+        .values()
+        .find(|link| link.phase == Phase::Connected && link.address == endpoint.shown)
+        .cloned();
+    let (own, is_in_use) = (bridge.client_id(plan, 0), bridge.outlet.is_connected.load(Ordering::Relaxed));
+    let (client_id, keeps_session) =
+        if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
+    steps.push(match live {
+        Some(link) => format!("the bridge is connected: {}", link.terms),
+        None => {
+            let opened = Caller { bridge, plan, endpoint, client_id: &client_id, keeps_session, has_will: false }
+                .connect(None)
+                .await?;
+            let text = format!("the remote accepts {client_id:?}: {}", opened.terms);
+            opened.leave().await;
+            text
+        }
+    });
+    let rate = plan.definition.rate.or(endpoint.cloud.rate);
+    steps.extend(rate.map(|rate| format!("the bridge sends {rate} messages a second at most")));
+    Ok(())
+}

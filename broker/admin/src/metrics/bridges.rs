@@ -1,0 +1,86 @@
+//! Metrics of bridges. A broker has 100 bridges at most, and each has a fixed set of series.
+
+use primer_bridge::status::{BridgeStatus, LaneStatus, Phase};
+
+use super::scrape::{Sample, Scrape};
+use crate::monitor::AllBridges;
+
+/// Name, help, and the figure of a bridge.
+type Column<T> = (&'static str, &'static str, fn(&BridgeStatus) -> T);
+
+const COUNTS: [Column<u64>; 13] = [
+    ("primer_bridge_connected", "1 while a node is connected to the remote.", |one| one.is_connected.into()),
+    ("primer_bridge_down", "1 while the bridge wants a connection and has none.", |one| is_down(one).into()),
+    ("primer_bridge_paused", "1 while the bridge is paused.", |one| (one.state == Phase::Paused).into()),
+    ("primer_bridge_messages", "Messages in the outbox.", |one| one.backlog as u64),
+    ("primer_bridge_bytes", "Size of the messages in the outbox.", |one| one.backlog_bytes as u64),
+    ("primer_bridge_in_flight", "Unacknowledged messages.", |one| one.in_flight as u64),
+    ("primer_bridge_window", "Limit of unacknowledged messages.", |one| one.window as u64),
+    ("primer_bridge_dead_letters", "Dead letters of all lanes.", |one| sum(one, |lane| lane.dead_letters as u64)),
+    ("primer_bridge_connects_total", "Opened connections.", |one| one.counters.connects),
+    ("primer_bridge_sent_total", "Messages sent, with repetitions.", |one| one.counters.sent),
+    ("primer_bridge_acked_total", "Messages acknowledged, or sent at QoS 0.", |one| one.counters.acknowledged),
+    ("primer_bridge_resent_total", "Messages that had to be sent again.", |one| one.counters.again),
+    ("primer_bridge_received_total", "Messages from the remote.", |one| one.counters.received),
+];
+
+/// Durations in milliseconds. An unknown duration has no series.
+const TIMES: [Column<Option<f64>>; 5] = [
+    ("primer_bridge_oldest_seconds", "Age of the oldest message.", |one| Some(one.oldest_ms.unwrap_or(0) as f64)),
+    ("primer_bridge_drain_seconds", "Time until a shrinking outbox is empty.", |one| Some(one.drain_ms? as f64)),
+    ("primer_bridge_full_seconds", "Time until a growing lane is full.", |one| Some(one.full_ms? as f64)),
+    ("primer_bridge_ack_seconds", "Recent time from a publish to its acknowledgement.", |one| one.ack_ms),
+    ("primer_bridge_held_seconds_total", "Time held by the rate limit.", |one| Some(one.counters.held_s * 1e3)),
+];
+
+pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges) {
+    for (name, help, figure) in COUNTS {
+        all.family(name, help).by("bridge", bridges.iter().map(|one| (&one.name, figure(one))));
+    }
+    for (name, help, ms) in TIMES {
+        let known = bridges.iter().filter_map(|one| Some((&one.name, Sample::Real(ms(one)? / 1e3))));
+        all.family(name, help).by("bridge", known);
+    }
+    by_kind(all, bridges, ("primer_bridge_dropped_total", "Messages that never reach the remote.", "reason"), |one| {
+        let (full, expired) = (sum(one, |lane| lane.dropped), sum(one, |lane| lane.expired));
+        [("full", full), ("expired", expired), ("denied", one.counters.denied)]
+    });
+    by_kind(all, bridges, ("primer_bridge_refused_total", "Messages that a broker has refused.", "side"), |one| {
+        [("remote", one.counters.refused.values().sum()), ("local", one.counters.refused_here.values().sum())]
+    });
+    by_kind(all, bridges, ("primer_bridge_skipped_total", "Messages left out on purpose.", "reason"), |one| {
+        let counters = &one.counters;
+        [
+            ("looped", counters.looped),
+            ("seen", counters.seen),
+            ("ring", counters.ring),
+            ("echo", counters.echo),
+            ("unchanged", counters.unchanged),
+            ("unwanted", counters.unwanted),
+        ]
+    });
+    all.family("primer_bridge_repeats_total", "Messages that came a second time, over any bridge or client.")
+        .by("reason", repeats.clone());
+}
+
+fn by_kind<const N: usize>(
+    all: &mut Scrape,
+    bridges: &[BridgeStatus],
+    (name, help, label): (&str, &str, &'static str),
+    figures: impl Fn(&BridgeStatus) -> [(&'static str, u64); N],
+) {
+    let family = all.family(name, help);
+    for one in bridges {
+        for (kind, count) in figures(one) {
+            family.add(&[("bridge", &one.name), (label, kind)], count);
+        }
+    }
+}
+
+fn is_down(bridge: &BridgeStatus) -> bool {
+    !bridge.is_connected && matches!(bridge.state, Phase::Connecting | Phase::Disconnected | Phase::Standby)
+}
+
+fn sum(bridge: &BridgeStatus, figure: fn(&LaneStatus) -> u64) -> u64 {
+    bridge.lanes.iter().map(figure).sum()
+}

@@ -1,0 +1,203 @@
+// Bridges, and one bridge with its lanes, topics and counters.
+
+import { useState } from 'preact/hooks';
+import { request, url, useGet } from '../api.js';
+import { about, bytes, count, plural, span, sum } from '../format.js';
+import { frame, may } from '../live.js';
+import {
+  action, asCommand, bridgeOf, code, field, figures, findings, form, hint, href, html, link, pending, table, tank,
+  trouble,
+} from '../ui.js';
+
+/** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
+
+/** Age up to which a message is on its way, and no backlog. */
+const UNDER_WAY_MS = 2_000;
+
+const COUNTERS = {
+  sent: 'Sent, with repetitions',
+  acknowledged: 'Acknowledged by the remote',
+  received: 'Received',
+  connects: 'Connections opened',
+};
+
+/** Counters that are shown only once they have counted something. */
+const RARE_COUNTERS = {
+  again: 'Sent again',
+  denied: 'Not sent: the ACL forbids reading',
+  looped: 'Left out: has been there before',
+  seen: 'Left out: came by another path',
+  ring: 'Left out: came round a ring',
+  echo: 'Left out: echo of a sent message',
+  unchanged: 'Left out: retained here already',
+  unwanted: 'Left out: matches no mapping',
+};
+
+export const Bridges = ({ query }) => html`<${query.name ? Bridge : List} query=${query} />`;
+
+const alarms = () => frame().alarms.filter((one) => one.name.startsWith('bridge_'));
+
+/** @param {Status} bridge */
+const isDown = ({ state, is_connected }) => !is_connected && ['connecting', 'disconnected', 'standby'].includes(state);
+
+/** @param {Status} bridge */
+function condition(bridge) {
+  const { state, is_connected, since_ms, node } = bridge;
+  if (isDown(bridge)) return html`<span class="warning">▲ no connection for ${span(since_ms)}</span>`;
+  if (state === 'standby') return `connected at ${node}`;
+  return is_connected && state !== 'paused' ? `connected for ${span(since_ms)}` : state;
+}
+
+/** @param {Status} bridge */
+function outlook({ backlog, oldest_ms, is_connected, in_rate, out_rate, drain_ms, full_ms }) {
+  if (!backlog) return is_connected ? 'caught up' : 'empty';
+  if (full_ms === 0) return 'full';
+  if (is_connected && (oldest_ms ?? 0) < UNDER_WAY_MS) return 'caught up';
+  if (full_ms != null) return `full in ${span(Math.max(full_ms, 1e3))}`;
+  if (drain_ms != null) return `empty in ${span(Math.max(drain_ms, 1e3))}`;
+  return out_rate > in_rate ? 'shrinks' : 'waits';
+}
+
+function List() {
+  const { data, error } = useGet('/bridges');
+  const create = ({ name, address, topic }) =>
+    request('post', '/bridges', {}, { name, definition: { address, out: [{ topic }] } });
+  const empty = hint(
+    'A bridge forwards messages to another broker, and keeps them while that broker is away. Try, in primer.toml:',
+    '[bridges.office]\naddress = "mqtt://office.example"\nout = [{ topic = "sensors/#" }]',
+  );
+  return html`
+    <h1>Bridges</h1>
+    ${findings(alarms(), false)}
+    ${table(data, [
+      ['Bridge', (one) => html`${link('bridges', one.name)}<small>${condition(one)}</small>`],
+      ['Remote', (one) => code(one.address), 'wide'],
+      ['Backlog', (one) => count(one.backlog), 'right'],
+      ['Oldest', (one) => span(one.oldest_ms) || '–', 'right'],
+      ['In/s', (one) => about(one.in_rate), 'right wide'],
+      ['Out/s', (one) => about(one.out_rate), 'right wide'],
+      ['Outlook', outlook, 'right'],
+    ], { empty, error, key: (one) => one.name })}
+    ${may('administrator') && html`
+      <h2>New bridge</h2>
+      ${form('Create', create,
+        field('Name', 'name', { required: true }),
+        field('Address', 'address', { required: true, placeholder: 'mqtts://host' }),
+        field('Topic filter to send', 'topic', { required: true }))}`}
+    ${asCommand(['primer', 'bridge', 'ls'], url('/bridges'))}`;
+}
+
+/** @param {{bridge: Status}} props */
+function Actions({ bridge: { name, state, lanes, is_configured } }) {
+  const [steps, setSteps] = useState(/** @type {import('../live.js').Schemas['TrialStep'][]} */ ([]));
+  const post = (path) => () => request('post', path, { name });
+  const letters = sum(lanes.map((lane) => lane.dead_letters));
+  async function test() {
+    setSteps([]);
+    setSteps((await request('post', '/bridges/{name}/test', { name })).steps);
+  }
+  async function sync() {
+    const { queued } = await request('post', '/bridges/{name}/sync', { name });
+    return `${plural(queued, 'retained message')} went into the outbox.`;
+  }
+  async function sendBack() {
+    const { moved } = await request('post', '/bridges/{name}/retry', { name, dead_letters: true });
+    return `${plural(moved, 'dead letter')} went back into the outbox.`;
+  }
+  const remove = () => request('delete', '/bridges/{name}', { name }).then(() => location.assign(href('bridges')));
+  const step = ({ is_fine, text, address }, at) => html`
+    ${address !== steps[at - 1]?.address && html`<li>${code(address)}</li>`}
+    <li class=${is_fine ? '' : 'fault'}>
+      <span role="img" aria-label=${is_fine ? 'fine' : 'fault'}>${is_fine ? '✓' : '✕'}</span><div>${text}</div>
+    </li>`;
+  return html`
+    <div class="row actions">
+      ${state === 'paused'
+        ? action('operator', 'Resume bridge', post('/bridges/{name}/resume'))
+        : action('operator', 'Pause bridge', post('/bridges/{name}/pause'))}
+      ${action('operator', 'Retry now', post('/bridges/{name}/retry'))}
+      ${action('operator', 'Test', test)}
+      ${action('operator', 'Sync retained', sync, `Send all retained messages of ${name} again?`)}
+      ${letters > 0 && action('operator', 'Retry dead letters', sendBack, `Retry ${plural(letters, 'dead letter')}?`)}
+      ${!is_configured && action('administrator', 'Delete', remove, `Delete ${name}? Its backlog stays as a queue.`)}
+    </div>
+    <div aria-live="polite">${steps[0] && html`<ul class="findings">${steps.map(step)}</ul>`}</div>`;
+}
+
+/** @param {Status['counters']} all */
+function counters(all) {
+  const named = (labels) => Object.entries(labels).map(([key, label]) => [label, count(all[key])]);
+  const refused = (who, reasons) =>
+    Object.entries(reasons).map(([reason, times]) => [`Refused ${who}: ${reason.replaceAll('_', ' ')}`, count(times)]);
+  return table([
+    ...named(COUNTERS),
+    ...named(RARE_COUNTERS).filter(([, times]) => times !== '0'),
+    ...refused('by the remote', all.refused),
+    ...refused('here', all.refused_here),
+    ...(all.held_s >= 1 ? [['Held by the rate limit', span(all.held_s * 1e3)]] : []),
+  ], [['At this node, since its start', ([label]) => label], ['Count', ([, value]) => value, 'right']]);
+}
+
+/** @param {Status['lanes']} all */
+function lanes(all) {
+  const notes = ({ queue, dropped, expired, dead_letters }) => [
+    dropped > 0 && trouble('fault', `${count(dropped)} dropped or refused for lack of room`),
+    expired > 0 && html`<small>${count(expired)} expired</small>`,
+    dead_letters > 0 && trouble('warning', link('queues', `$dead/${queue}`, plural(dead_letters, 'dead letter'))),
+  ];
+  return table(all, [
+    ['Queue', (one) => [link('queues', one.queue), notes(one)]],
+    ['Priority', (one) => one.priority, 'right wide'],
+    ['Messages', (one) => count(one.messages), 'right'],
+    ['Size', (one) => [`${bytes(one.bytes)} of ${bytes(one.bytes_max)} `, tank(one.bytes / one.bytes_max)], 'right'],
+  ], { empty: 'This bridge sends nothing.' });
+}
+
+function topics(definition) {
+  const rows = ['out', 'in'].flatMap((way) => (definition[way] ?? []).map((one) => ({ way, ...one })));
+  const topic = ({ topic, except }) => html`${code(topic)}<small>${except && `except ${except.join(', ')}`}</small>`;
+  return table(rows, [
+    ['Way', (one) => one.way, 'tight'],
+    ['From', topic],
+    ['To', (one) => code(one.to ?? one.topic)],
+    ['QoS', (one) => one.qos ?? 1, 'right'],
+  ]);
+}
+
+function Bridge({ query: { name } }) {
+  const { data: bridge, error } = useGet('/bridges/{name}', { name });
+  if (!bridge) return html`<h1>${name}</h1>${pending(error)}`;
+  const { address, client_id, version, retry_in_ms, ack_ms, in_flight, window } = bridge;
+  const own = alarms().filter(({ text }) => bridgeOf(text) === name);
+  const isTold = own.some(({ text }) => bridge.error && text.includes(bridge.error));
+  const retry = isDown(bridge) && retry_in_ms != null ? ` · next attempt in ${span(retry_in_ms)}` : '';
+  const time = ack_ms == null ? '' : `acknowledged in ${about(ack_ms)}\u00a0ms`;
+  return html`
+    <h1>${name}</h1>
+    <p class="muted">
+      ${condition(bridge)}${retry} · ${code(address)}${client_id && ` · as ${client_id}`}
+      ${version && ` · MQTT\u00a0${version}`}
+    </p>
+    ${bridge.error && !isTold && html`<p class="muted">Last error: ${bridge.error}</p>`}
+    ${findings(own, false)}
+    ${figures([
+      ['Backlog', count(bridge.backlog), bytes(bridge.backlog_bytes)],
+      ['Oldest', span(bridge.oldest_ms) || '–'],
+      ['Outlook', outlook(bridge)],
+      ['In, out', `${about(bridge.in_rate)}/s, ${about(bridge.out_rate)}/s`, 'of the outbox'],
+      ...(bridge.state === 'connected' ? [['In flight', `${count(in_flight)} of ${count(window)}`, time]] : []),
+    ])}
+    ${may('operator') && html`<${Actions} bridge=${bridge} />`}
+    <h2>Lanes</h2>
+    ${lanes(bridge.lanes)}
+    <div class="columns">
+      <section><h2>Topics</h2>${topics(bridge.definition)}</section>
+      <section><h2>Counters</h2>${counters(bridge.counters)}</section>
+    </div>
+    ${may('administrator') && html`
+      <details class="command">
+        <summary>Definition${bridge.is_configured && ', from the configuration file'}</summary>
+        <pre>${JSON.stringify(bridge.definition, null, 2)}</pre>
+      </details>`}
+    ${asCommand(['primer', 'bridge', 'show', '--', name], url('/bridges/{name}', { name }))}`;
+}

@@ -1,0 +1,158 @@
+//! Messages from the remote of a bridge, on the path of a client's publish: rights, rules, destinations,
+//! commit, copies, proof.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll},
+};
+
+use primer::{
+    cluster::Confirmation,
+    face::SubscriberKey,
+    journal::{CommitId, Move},
+};
+use primer_core::{
+    address::Address,
+    backlog::Backlog,
+    commit::{Accepted, Outcome, PendingAck, Refused},
+    pending::{Decided, Pending},
+};
+use primer_mqtt::{
+    ReasonCode,
+    session::{Incoming, PublishToken},
+};
+
+use super::{Bridging, BrokerName};
+use crate::{
+    access::Identity,
+    hub::Hub,
+    loops::Trust,
+    publish::{
+        ack_collector::Acks,
+        batch::Batch,
+        bridged,
+        pipeline::{self, Arrival, Publisher},
+    },
+    session::SharedSession,
+};
+
+/// Publish of a remote.
+#[derive(Debug)]
+pub struct Entering<'a> {
+    /// Message with the local topic; `None` to acknowledge only.
+    pub incoming: Option<Incoming<'a>>,
+    /// True if a queue or a log of the remote has dealt the message. The message is wanted even if it began here.
+    pub is_dealt: bool,
+    /// Token of a publish at QoS 1 or 2.
+    pub token: Option<PublishToken>,
+    /// Change of the store that becomes durable together with the message.
+    pub note: Option<Move>,
+}
+
+/// Entrance for the messages of one connection to a remote.
+#[derive(Debug)]
+pub struct Inlet {
+    hub: Arc<Hub>,
+    identity: Arc<Identity>,
+    session: Arc<SharedSession>,
+    remote: BrokerName,
+    acks: Acks,
+    stored: Pending<CommitId, Vec<PendingAck>>,
+    copied: VecDeque<(Arc<Confirmation>, PendingAck)>,
+}
+
+impl Inlet {
+    /// Opens the entrance for a connection.
+    #[must_use]
+    pub fn new(bridging: &Bridging, identity: Arc<Identity>, remote: BrokerName) -> Self {
+        let hub = Arc::clone(&bridging.0);
+        let queue = Backlog::new(Arc::clone(&hub.queue_bounds));
+        let session = Arc::new(SharedSession::new(SubscriberKey(u64::MAX), Arc::clone(&identity.client_id), queue));
+        let (acks, stored, copied) = Default::default();
+        Self { hub, identity, session, remote, acks, stored, copied }
+    }
+
+    /// Lets the broker remember outgoing messages from now on, if the remote can return messages without marks.
+    pub fn expect_messages(&self) {
+        self.hub.loops.watches_rings.fetch_or(self.remote.is_foreign(), Ordering::Relaxed);
+    }
+
+    /// Publishes messages in order. Returns the number of dropped messages by [`Repeat`](super::Repeat).
+    pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = Entering<'a>>) -> [u64; 3] {
+        let (hub, mut repeats) = (&*self.hub, [0; 3]);
+        let mut batch = Batch::of_task(hub);
+        batch.by = Some(Arc::clone(&self.identity));
+        let (session, identity, bridge) = (&self.session, &self.identity, Some(self.remote));
+        let from = Publisher { session, identity, queue: None, is_late: hub.is_stopping(), bridge };
+        for Entering { incoming, is_dealt, token, note } in messages {
+            let Some(incoming) = incoming.as_ref().filter(|one| Address::of(&one.topic) != Address::Control) else {
+                token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
+                continue;
+            };
+            let trust = if is_dealt { Trust::None } else { Trust::Number };
+            let screened =
+                bridged::publish(hub, &mut batch, &mut self.acks, (&from, trust), &[Arrival { incoming, token }]);
+            repeats.iter_mut().zip(screened.repeats).for_each(|(sum, count)| *sum += count);
+            note.filter(|_| !screened.has_refusal).into_iter().for_each(|note| batch.draft.when_durable(note));
+        }
+        if let Some((commit, acks)) = batch.submit(hub).filter(|(_, acks)| !acks.is_empty()) {
+            self.stored.add(commit, acks);
+        }
+        self.copied.extend(batch.take_unconfirmed().into_iter().flat_map(|(acks, _)| acks));
+        batch.finish(hub);
+        repeats
+    }
+
+    /// Polls for the outcome of the oldest publish with a token.
+    pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Poll<Outcome<PublishToken>> {
+        loop {
+            if let Some(outcome) = self.acks.release() {
+                self.session.lock().settle_mark(&outcome);
+                return Poll::Ready(outcome);
+            }
+            if !self.take_answers(cx) {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Returns the number of publishes without an outcome.
+    #[must_use]
+    pub fn open(&self) -> usize {
+        self.acks.len()
+    }
+
+    /// Returns true if the remote should not be read until the next outcome.
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        !self.stored.is_empty() && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
+    }
+
+    /// Returns the reason code for a refusal.
+    #[must_use]
+    pub fn code_of(&self, why: Refused) -> ReasonCode {
+        pipeline::code_of(&self.hub, why)
+    }
+
+    /// Applies the answers of the store and of other nodes. Returns false if the task has to wait for the next answer.
+    fn take_answers(&mut self, cx: &Context<'_>) -> bool {
+        let mut has_some = false;
+        if let Some(journal) = self.hub.plane.journal() {
+            while let Some(Decided { commit, value, result }) = self.stored.take_decided(journal) {
+                if result.is_err() {
+                    self.hub.uncommitted.take_back_remembered(journal);
+                }
+                let answer = || Accepted::by(journal, commit).unwrap_or(Err(Refused::DiskFailed));
+                value.into_iter().for_each(|ack| self.acks.answer(ack, answer()));
+                has_some = true;
+            }
+            has_some |= self.stored.first().is_some_and(|commit| !journal.store().wake_when(commit, cx.waker()));
+        }
+        while let Some((confirmation, ack)) = self.copied.pop_front_if(|(one, _)| !one.wake_when_complete(cx.waker())) {
+            self.acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));
+            has_some = true;
+        }
+        has_some
+    }
+}

@@ -1,0 +1,159 @@
+//! Interface for bridges to other brokers, which the crate `primer-bridge` runs.
+//!
+//! An [`Outlet`] collects publishes in queues. An [`Inlet`] takes the messages of a remote on the path of a client's
+//! publish, and returns the same proof.
+
+mod inlet;
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{Arc, atomic::Ordering},
+};
+
+use primer::{
+    Node,
+    face::{RetainedMessage, RetainedPage},
+};
+use primer_core::message::Parts;
+use primer_mqtt::codec::packet::QoS;
+
+pub use self::inlet::{Entering, Inlet};
+use crate::{
+    Options,
+    access::{Action, Identity, Reading, Standing},
+    hub::Hub,
+    limits::SWEEP_SLICE,
+    loops::Passage,
+    publish::{
+        batch::{Batch, Publication, qos_of},
+        bridged, pipeline,
+    },
+};
+pub use crate::{
+    loops::{BrokerName, Mark, Repeat, VIA, WANTS_MARKS},
+    outlet::{Outlet, OutletRoute, OutletState},
+};
+
+/// Handle of a broker for bridges. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Bridging(pub(crate) Arc<Hub>);
+
+impl Bridging {
+    /// Returns the identity of a bridge: the user `bridge/NAME`.
+    #[must_use]
+    pub fn identity(name: &str) -> Arc<Identity> {
+        Arc::new(Identity {
+            client_id: format!("$bridge/{name}").into(),
+            username: Some(format!("bridge/{name}").into()),
+            peer: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+            standing: Standing::Proven,
+            is_local: false,
+            is_certified: false,
+            allow_anonymous: None,
+            is_operator: false,
+        })
+    }
+
+    /// Returns the node.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.0.plane.node
+    }
+
+    /// Returns the options of the broker.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// Returns the name of this broker in marks.
+    #[must_use]
+    pub fn name(&self) -> BrokerName {
+        self.0.broker_name(self.0.plane.clock.now_ms())
+    }
+
+    /// Replaces all outlets.
+    pub fn set_outlets(&self, outlets: Vec<Arc<Outlet>>) {
+        self.0.outlets.set(outlets);
+    }
+
+    /// Returns the reason if the ACL keeps a bridge from reading a filter, or from writing a topic.
+    #[must_use]
+    pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+        let decider = &self.0.decider;
+        let may = match action {
+            Action::Read => decider.may_subscribe(identity, topic) != Reading::None,
+            Action::Write => decider.may_publish(identity, topic, QoS::AtLeastOnce, false),
+        };
+        (!may).then(|| decider.explain(identity, topic, action))
+    }
+
+    /// Returns the retained message of a topic.
+    #[must_use]
+    pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
+        self.0.plane.retained.get(topic)
+    }
+
+    /// Returns false if certainly no retained message matches a filter.
+    #[must_use]
+    pub fn may_have_retained(&self, filter: &str) -> bool {
+        let (plane, mut steps) = (&self.0.plane, SWEEP_SLICE);
+        !matches!(plane.retained.look_up(filter, None, &mut steps, plane.clock.now_ms(), |_| false), RetainedPage::End)
+    }
+
+    /// Puts the retained messages of a route into the route's queue. Returns the number of messages once durable,
+    /// and `None` if the disk has failed.
+    pub async fn copy_retained(&self, outlet: &Outlet, route: &OutletRoute) -> Option<usize> {
+        let (hub, mut after, mut count) = (&*self.0, None, 0);
+        loop {
+            let (mut batch, mut found) = (Batch::of_task(hub), Vec::new());
+            let take = |one: &RetainedMessage| {
+                found.push(one.clone());
+                true
+            };
+            let page =
+                hub.plane.retained.look_up(&route.filter, after.as_deref(), &mut { SWEEP_SLICE }, batch.now_ms, take);
+            found.retain(|one| outlet.route_of(one.message.topic()).is_some_and(|first| std::ptr::eq(first, route)));
+            for one in &found {
+                let publication = Publication::of_message(&one.message, qos_of(one.qos.max(1)), true, batch.now_ms);
+                let publication = Publication { publisher: one.publisher.as_ref(), ..publication };
+                count += usize::from(bridged::give_again(hub, &mut batch, &publication, outlet));
+            }
+            batch.finish(hub);
+            if !hub.plane.node.sync().await {
+                return None;
+            }
+            let RetainedPage::More(last) = page else { return Some(count) };
+            after = Some(last);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Appends the properties for a message that was pushed into an outbox directly, and so begins at this broker.
+    pub fn mark_anew(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
+        let (now_ms, passage) = (self.0.plane.clock.now_ms(), Passage { is_anew: true, ..Passage::default() });
+        self.0.loops.handle_exit((now_ms, self.0.broker_name(now_ms)), (passage, rules), (message, 1), out);
+    }
+
+    /// Returns the milliseconds for which bridges have to send nothing, because the broker probes for a ring.
+    #[must_use]
+    pub fn held_ms(&self) -> u64 {
+        match self.0.loops.held_until_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            until_ms => until_ms.saturating_sub(self.0.plane.clock.now_ms()),
+        }
+    }
+
+    /// Returns the number of messages that were dropped for a reason, from all bridges and clients.
+    #[must_use]
+    pub fn repeats(&self, repeat: Repeat) -> u64 {
+        self.0.loops.repeats[repeat as usize].load(Ordering::Relaxed)
+    }
+
+    /// Publishes a retained message of the broker itself. An empty payload deletes the message.
+    pub fn publish_state(&self, topic: &str, payload: &str) {
+        let mut batch = Batch::begin(&self.0);
+        pipeline::publish_text(&self.0, &mut batch, topic, payload.as_bytes(), true);
+        batch.finish(&self.0);
+    }
+}

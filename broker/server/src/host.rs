@@ -1,0 +1,20 @@
+//! The machine of the broker.
+
+use std::{fs, path::Path};
+
+/// Returns the name of this machine.
+#[must_use]
+pub fn host_name() -> String {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
+}
+
+/// Returns a text that tells this broker from a clone of the data: the name of the machine, the address of the first
+/// network adapter, and the path of the data directory.
+pub(crate) fn place(directory: Option<&Path>) -> String {
+    let adapters = fs::read_dir("/sys/class/net").into_iter().flatten().flatten().map(|entry| entry.path());
+    let first = adapters.filter(|adapter| adapter.join("device").exists()).min();
+    let address = first.and_then(|adapter| fs::read_to_string(adapter.join("address")).ok()).unwrap_or_default();
+    let directory = directory.and_then(|directory| std::path::absolute(directory).ok()).unwrap_or_default();
+    format!("{} {address} {}", host_name(), directory.display())
+}

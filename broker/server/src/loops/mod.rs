@@ -1,0 +1,280 @@
+//! Protection against loops and duplicates between bridged brokers (docs/guides/bridges.md, "Loops").
+//!
+//! A message that leaves for another broker gets a [`Mark`]. A broker drops a message that has its name in the mark,
+//! so that a message passes each Primer once at most. A broker also drops a message whose number it has seen, so that
+//! meshes deliver once. `rings` finds the loops that lose marks on the way.
+
+mod mark;
+mod rings;
+mod seen;
+
+use std::{
+    hash::{BuildHasher, Hash},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use primer::Node;
+use primer_core::message::Parts;
+use primer_mqtt::codec::properties::Properties;
+
+pub use self::mark::{BrokerName, Mark, VIA};
+use self::{
+    rings::{Rings, Treatment},
+    seen::Seen,
+};
+use crate::host;
+
+/// Subscription identifier with which a Primer's bridge asks another Primer for marks.
+pub const WANTS_MARKS: u32 = 268_435_001;
+
+/// Shared table with the seed of the cluster's name.
+const TABLE: &str = "$via";
+/// Time after which the name is looked up again, in milliseconds. The broker may have joined a cluster.
+const NAME_MS: u64 = 1_000;
+/// Number of marked messages whose content is remembered, to tell answers from loops.
+const CONTENTS: usize = 1 << 15;
+/// Number of rules and answers in a row beyond which a message is looping across brokers.
+const RULES_MAX: u8 = 64;
+
+/// Reason why a message from another broker is acknowledged and not delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    /// The message has passed this broker before.
+    Looped,
+    /// The message has arrived on another path.
+    Seen,
+    /// The message has come round a ring that loses marks.
+    Ring,
+}
+
+/// Origin of a message, for the mark on the way out.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Passage {
+    /// Broker that has sent the message, if a bridge has brought the message.
+    pub(crate) came_from: Option<BrokerName>,
+    /// True if the message has a mark.
+    pub(crate) is_marked: bool,
+    /// True if the number in the mark can be trusted.
+    pub(crate) is_believed: bool,
+    /// True if the message is new, whatever mark it has copied: an output of a rule, or an answer of a program.
+    pub(crate) is_anew: bool,
+    /// True if the message begins a probe for a ring.
+    pub(crate) begins_hold: bool,
+}
+
+/// Sender of a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Source<'s> {
+    pub(crate) client_id: &'s str,
+    pub(crate) came_from: Option<BrokerName>,
+    pub(crate) trust: Trust,
+}
+
+/// Parts of a mark for which a message may be dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trust {
+    None,
+    Path,
+    /// The path and the number.
+    Number,
+}
+
+/// Reservation of a message's number until the message is committed. Dropping the claim lets the message in again.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    loops: Arc<Loops>,
+    key: u64,
+    is_confirmed: bool,
+}
+
+impl Claim {
+    pub(crate) fn confirm(mut self) {
+        self.is_confirmed = true;
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.loops.state.lock().seen.settle(self.key, self.is_confirmed);
+    }
+}
+
+/// State of a broker against loops.
+#[derive(Debug, Default)]
+pub(crate) struct Loops {
+    state: Mutex<LoopState>,
+    /// Name, with the time of the next look-up.
+    name: Mutex<Option<(BrokerName, u64)>>,
+    place: String,
+    /// Next number. Begins at random, so that neither a restart nor another node repeats a number.
+    number: AtomicU64,
+    /// True once messages can arrive with lost marks.
+    pub(crate) watches_rings: AtomicBool,
+    /// Time until which bridges send nothing, because of a probe.
+    pub(crate) held_until_ms: AtomicU64,
+    /// Counters by [`Repeat`].
+    pub(crate) repeats: [AtomicU64; 3],
+}
+
+#[derive(Debug, Default)]
+struct LoopState {
+    seen: Seen,
+    rings: Rings,
+    /// Hashes of mark, topic and payload of recent messages, by the hash of the mark.
+    contents: Vec<[u32; 3]>,
+}
+
+pub(crate) fn is_marked(properties: Properties<'_>) -> bool {
+    !properties.is_empty() && properties.user_properties().any(|(name, _)| name == VIA)
+}
+
+fn hash(value: impl Hash) -> u64 {
+    foldhash::quality::FixedState::default().hash_one(value)
+}
+
+impl Loops {
+    pub(crate) fn new(random: &[u8], directory: Option<&Path>) -> Self {
+        let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 12);
+        Self { number, place: host::place(directory), ..Self::default() }
+    }
+
+    /// Returns the name of this broker. A lone broker adds the [place](host::place): SD cards get copied.
+    pub(crate) fn name(&self, node: &Node, now_ms: u64) -> BrokerName {
+        let mut known = self.name.lock();
+        if let Some((name, _)) = known.filter(|(_, until_ms)| now_ms < *until_ms) {
+            return name;
+        }
+        let table = node.shared_table(TABLE);
+        // The oldest seed counts, so that a new node does not rename the cluster.
+        let seed = table.entries("").into_iter().map(|(seed, _)| seed).min().unwrap_or_else(|| {
+            let seed = format!("{:020}.{}", node.clock().unix_ms(), self.next_number());
+            let _durable_with_the_next_commit = table.set(&seed, Some(b"seed"));
+            seed
+        });
+        let machine = if node.cluster().is_none() { &*self.place } else { "" };
+        let name = BrokerName::of_primer(&[seed.as_bytes(), machine.as_bytes()]);
+        *known = Some((name, now_ms + NAME_MS));
+        name
+    }
+
+    /// Decides about a message with a mark, or from a bridge. Returns the passage, the count of rules, and the claim to
+    /// confirm once the message is committed.
+    pub(crate) fn handle_entry(
+        self: &Arc<Self>,
+        (now_ms, own): (u64, BrokerName),
+        source: Source<'_>,
+        (message, is_acknowledged): (&Parts<'_>, bool),
+    ) -> Result<(Passage, u8, Option<Claim>), Repeat> {
+        let (mut mark, mut state) = (Mark::of(message.properties), self.state.lock());
+        let is_local = source.came_from.is_none() && mark.is_some_and(|mark| !mark.has_passed(own));
+        let rules = mark.map_or(0, |mark| mark.rules);
+        let is_anew = mark.take_if(|mark| state.is_answer(mark, message, is_local)).is_some();
+        let rules = rules.saturating_add(is_anew.into());
+        let (came_from, is_believed) = (source.came_from, source.trust == Trust::Number);
+        let mut passage = Passage { came_from, is_marked: mark.is_some(), is_believed, is_anew, begins_hold: false };
+        // A copy at QoS 0 misses offline sessions, and so must not stand in for a copy at QoS 1.
+        let key =
+            mark.filter(|_| is_believed).map(|mark| hash((mark.origin, mark.number, message.topic, is_acknowledged)));
+        let origin = mark.filter(|_| is_believed).map(|mark| mark.origin);
+        let unmarked_at = origin.or(came_from).filter(|name| name.is_foreign());
+        let repeat = if rules > RULES_MAX {
+            Some(Repeat::Looped)
+        } else if source.trust == Trust::None {
+            None
+        } else if mark.is_some_and(|mark| mark.has_passed(own)) {
+            Some(Repeat::Looped)
+        } else if key.is_some_and(|key| state.seen.has(key)) {
+            Some(Repeat::Seen)
+        } else if let Some(name) = unmarked_at {
+            self.watches_rings.store(true, Ordering::Relaxed);
+            let content = hash((message.topic, message.payload));
+            let treatment = state.rings.handle_entry(now_ms, content, (came_from.unwrap_or(name), source.client_id));
+            if let Treatment::HoldUntil(until_ms) = treatment {
+                self.held_until_ms.store(until_ms, Ordering::Relaxed);
+                passage.begins_hold = true;
+            }
+            (treatment == Treatment::Drop).then_some(Repeat::Ring)
+        } else {
+            None
+        };
+        if let Some(repeat) = repeat {
+            self.repeats[repeat as usize].fetch_add(1, Ordering::Relaxed);
+            return Err(repeat);
+        }
+        mark.iter().for_each(|mark| state.remember(mark, message));
+        key.into_iter().for_each(|key| state.seen.claim(key));
+        let claim = key.map(|key| Claim { loops: Arc::clone(self), key, is_confirmed: false });
+        Ok((passage, rules, claim))
+    }
+
+    /// Appends the properties with which a message leaves for `exits` other brokers.
+    pub(crate) fn handle_exit(
+        &self,
+        (now_ms, own): (u64, BrokerName),
+        (passage, rules): (Passage, u8),
+        (message, exits): (&Parts<'_>, u32),
+        out: &mut Vec<u8>,
+    ) {
+        let came_from = passage.came_from.filter(|_| !passage.is_anew);
+        let known = Mark::of(message.properties).filter(|_| !passage.is_anew);
+        let mut mark = known.unwrap_or_else(|| Mark::new(came_from.unwrap_or(own), 0));
+        if known.is_none() || !passage.is_believed {
+            mark.number = self.next_number();
+        }
+        mark.rules = rules;
+        let begin = out.len();
+        mark.write(came_from.into_iter().chain([own]), message.properties, out);
+        let mut state = self.state.lock();
+        Mark::of(&out[begin..]).iter().for_each(|sent| state.remember(sent, message));
+        if self.watches_rings.load(Ordering::Relaxed) {
+            state.rings.handle_exit(now_ms, hash((message.topic, message.payload)), exits, mark.origin == own);
+        }
+    }
+
+    /// Returns the client identifiers through which rings come back.
+    pub(crate) fn rings(&self, now_ms: u64) -> Vec<Box<str>> {
+        self.state.lock().rings.found(now_ms)
+    }
+
+    /// Reads the numbers that the last process has seen.
+    pub(crate) fn restore(&self, node: &Node) {
+        self.state.lock().seen.restore(node);
+    }
+
+    /// Stores the numbers that were seen since the last call.
+    pub(crate) fn save(&self, node: &Node, is_last: bool) {
+        self.state.lock().seen.save(node, is_last);
+    }
+
+    fn next_number(&self) -> u64 {
+        self.number.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+impl LoopState {
+    fn content(mark: &Mark<'_>, message: &Parts<'_>) -> (usize, [u32; 3]) {
+        let id = hash((mark.origin, mark.number, mark.path));
+        (id as usize % CONTENTS, [id >> 32, hash(message.topic), hash(message.payload)].map(|hash| hash as u32))
+    }
+
+    fn remember(&mut self, mark: &Mark<'_>, message: &Parts<'_>) {
+        let (slot, content) = Self::content(mark, message);
+        self.contents.resize(CONTENTS, [0; 3]);
+        self.contents[slot] = content;
+    }
+
+    /// Returns true if the very same mark has passed with another message. Some programs, such as Node-RED, copy the
+    /// user properties of a request into the answer.
+    ///
+    /// Bridges change topics, so another topic counts only with `is_local`: for a client at the request's last stop.
+    fn is_answer(&self, mark: &Mark<'_>, message: &Parts<'_>, is_local: bool) -> bool {
+        let (slot, [id, topic, payload]) = Self::content(mark, message);
+        let known = self.contents.get(slot).filter(|known| known[0] == id);
+        known.is_some_and(|known| known[2] != payload || is_local && known[1] != topic)
+    }
+}

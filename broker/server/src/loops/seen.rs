@@ -1,0 +1,92 @@
+//! Messages that other brokers have delivered here, as hashes of origin, number and topic.
+//!
+//! The newest hashes are also in the table `$seen`: a ring of entries `0` to `127`, each with up to 256 hashes (u64,
+//! little-endian), and the entry `next` with the key to write next.
+
+use std::collections::VecDeque;
+
+use hashbrown::HashSet;
+use primer::{Node, journal::Draft};
+use primer_core::recent::Recent;
+
+const TABLE: &str = "$seen";
+/// Number of hashes of a generation: the capacity of a hash table of 9 MiB.
+const HASHES_MAX: usize = 7 << 17;
+const CHUNK_HASHES: usize = 256;
+const CHUNKS: u8 = 128;
+
+#[derive(Debug)]
+pub(super) struct Seen {
+    committed: Recent<()>,
+    /// Messages on the way to the destinations.
+    claimed: HashSet<u64>,
+    /// Hashes from the start of the table's next entry on.
+    unsaved: VecDeque<u64>,
+    is_changed: bool,
+    next_chunk: u8,
+    /// Number of messages that the store had written at the last save.
+    stored_messages: u64,
+}
+
+impl Default for Seen {
+    fn default() -> Self {
+        let (committed, claimed, unsaved) = (Recent::new(HASHES_MAX, u64::MAX), HashSet::new(), VecDeque::new());
+        Self { committed, claimed, unsaved, is_changed: false, next_chunk: 0, stored_messages: 0 }
+    }
+}
+
+impl Seen {
+    pub(super) fn has(&mut self, key: u64) -> bool {
+        self.claimed.contains(&key) || self.committed.get(0, key).is_some()
+    }
+
+    pub(super) fn claim(&mut self, key: u64) {
+        self.claimed.insert(key);
+    }
+
+    /// Ends a claim. Only committed messages are remembered, so that a crash cannot make a lost message a duplicate.
+    pub(super) fn settle(&mut self, key: u64, is_committed: bool) {
+        self.claimed.remove(&key);
+        if is_committed {
+            self.committed.renew(0, key, ());
+            if self.unsaved.len() >= CHUNK_HASHES * usize::from(CHUNKS) {
+                self.unsaved.pop_front();
+            }
+            self.unsaved.push_back(key);
+            self.is_changed = true;
+        }
+    }
+
+    pub(super) fn restore(&mut self, node: &Node) {
+        for (key, value) in node.find_table(TABLE).iter().flat_map(|table| table.entries("")) {
+            match (key.as_str(), value.as_slice()) {
+                ("next", [next]) => self.next_chunk = next.wrapping_add(1) % CHUNKS,
+                _ => {
+                    value.as_chunks().0.iter().for_each(|hash| *self.committed.renew(0, u64::from_le_bytes(*hash), ()));
+                }
+            }
+        }
+    }
+
+    /// Writes new hashes if the store is writing messages anyway, or for the last time.
+    pub(super) fn save(&mut self, node: &Node, is_last: bool) {
+        let Some(store) = node.journal().map(|journal| journal.store()).filter(|_| self.is_changed) else { return };
+        let messages = store.figures().messages;
+        if std::mem::replace(&mut self.stored_messages, messages) == messages && !is_last {
+            return;
+        }
+        let (table, mut draft) = (node.table(TABLE), Draft::default());
+        let mut put = |key: &str, value: &[u8]| {
+            table.take_in(key, Some(value));
+            table.change(key, Some(value)).into_iter().for_each(|change| draft.change(change));
+        };
+        for chunk in self.unsaved.make_contiguous().chunks(CHUNK_HASHES) {
+            put(&self.next_chunk.to_string(), &chunk.iter().flat_map(|hash| hash.to_le_bytes()).collect::<Vec<u8>>());
+            self.next_chunk = (self.next_chunk + u8::from(chunk.len() == CHUNK_HASHES)) % CHUNKS;
+        }
+        put("next", &[self.next_chunk]);
+        self.unsaved.drain(..self.unsaved.len() / CHUNK_HASHES * CHUNK_HASHES);
+        self.is_changed = false;
+        store.note(draft);
+    }
+}

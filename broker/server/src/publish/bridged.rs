@@ -1,0 +1,232 @@
+//! Publishes between brokers: the check of messages that bridges bring, and the marked copy of messages that leave.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use primer::{
+    cluster::Confirmation,
+    drops::Reason,
+    face::{Deferral, InTransit},
+};
+use primer_core::{
+    commit::Outcome,
+    limits::PRIORITY_DEFAULT,
+    message::{NEVER_MS, Parts},
+};
+use primer_mqtt::{codec::packet::QoS, session::PublishToken};
+
+use crate::{
+    access::Identity,
+    hub::Hub,
+    limits::UNWRITTEN_MS,
+    loops::{Passage, Source, Trust},
+    outlet::{Outlet, OutletRoute},
+    publish::{
+        ack_collector::{AckCollector, Acks},
+        batch::{Batch, Burst, Publication},
+        enqueue, fanout,
+        pipeline::{self, Arrival, Publisher},
+    },
+    session::{SessionState, SharedSession},
+};
+
+/// A client's numbers count only if the client may write any of these topics.
+const BELIEVED: [&str; 2] = ["$CONTROL/bridge", "$CONTROL/bridge/v1"];
+
+/// Result of the publishes of a bridge.
+#[derive(Debug, Default)]
+pub(crate) struct Screened {
+    /// Number of dropped messages by [`Repeat`](crate::loops::Repeat).
+    pub(crate) repeats: [u64; 3],
+    /// True if a destination has refused a message.
+    pub(crate) has_refusal: bool,
+}
+
+/// Decides on a client's marks. A forged number can suppress the messages of others, so with an ACL that takes a right.
+pub(crate) fn trust(hub: &Hub, identity: &Identity) -> Trust {
+    let may_write = |topic: &&str| hub.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
+    if !hub.decider.restricts_reading() || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
+}
+
+/// Processes a burst that may have passed other brokers. Messages that this broker has had are only acknowledged.
+#[inline(never)]
+pub(crate) fn publish(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    acks: &mut Acks,
+    (from, trust): (&Publisher<'_>, Trust),
+    arrivals: &[Arrival<'_, '_>],
+) -> Screened {
+    let source = Source { client_id: &from.identity.client_id, came_from: from.bridge, trust };
+    let here = (batch.now_ms, hub.broker_name(batch.now_ms));
+    let (mut screened, mut claims, mut begin) = (Screened::default(), Vec::new(), 0);
+    for (index, arrival) in arrivals.iter().enumerate() {
+        let (incoming, properties) = (arrival.incoming, pipeline::forwarded(arrival.incoming));
+        let parts = Parts {
+            topic: &incoming.topic,
+            properties: &properties,
+            payload: incoming.payload,
+            expires_at_ms: NEVER_MS,
+        };
+        let entered = hub.loops.handle_entry(here, source, (&parts, arrival.token.is_some()));
+        if entered.as_ref().ok().is_none_or(|(passage, hops, _)| (*passage, *hops) != (batch.passage, batch.hops)) {
+            screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..index]);
+            begin = index;
+        }
+        match entered {
+            Ok((passage, hops, claim)) => {
+                (batch.passage, batch.hops) = (passage, hops);
+                match (claim, arrival.token) {
+                    (Some(claim), Some(token)) => claims.push((token, claim)),
+                    (Some(claim), None) => claim.confirm(),
+                    (None, _) => {}
+                }
+            }
+            Err(repeat) => {
+                screened.repeats[repeat as usize] += 1;
+                arrival.token.into_iter().for_each(|token| acknowledge(acks, token));
+                begin = index + 1;
+            }
+        }
+    }
+    screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..]);
+    (batch.passage, batch.hops) = (Passage::default(), 0);
+    if !claims.is_empty() {
+        from.session.lock().marks.get_or_insert_default().extend(claims);
+    }
+    screened
+}
+
+/// Acknowledges a publish that needs no destination, in its turn.
+pub(crate) fn acknowledge(acks: &mut Acks, token: PublishToken) {
+    let ack = acks.open(token);
+    acks.reach(ack);
+    acks.close(ack);
+}
+
+/// Gives a marked copy of a burst to the local outboxes, and to the bridges of other brokers that the
+/// fan-out has left out. All get the same number.
+#[inline(never)]
+pub(crate) fn give_to_bridges(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
+    let (outlets, marking) = (hub.outlets.all(), batch.marking.take());
+    let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, batch, burst, one)?))).collect();
+    let exits = routes.len() as u32 + marking.map_or(0, |marking| marking.subscribers);
+    if exits == 0 {
+        return;
+    }
+    with_marks(hub, batch, burst, exits, |batch, marked| {
+        if let Some(marking) = marking {
+            fanout::route_to_bridges(hub, batch, marked, marking, |index, delivered| collector.count(index, delivered));
+        }
+        for (outlet, route) in routes {
+            give_to_outbox(hub, batch, marked, (outlet, route), collector);
+        }
+    });
+}
+
+/// Gives a retained message to one outlet, as a new message. Returns true if the outlet wants the message.
+pub(crate) fn give_again(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, outlet: &Outlet) -> bool {
+    let burst = Burst::one(publication);
+    let Some(route) = route_of(hub, batch, burst, outlet) else { return false };
+    with_marks(hub, batch, burst, 1, |batch, marked| {
+        give_to_outbox(hub, batch, marked, (outlet, route), &mut AckCollector::of_nobody(&mut Acks::default()));
+    });
+    true
+}
+
+/// Calls `give` with the marked copy of a burst, and then stores the copy.
+fn with_marks(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    exits: u32,
+    give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
+) {
+    let here = (batch.now_ms, hub.broker_name(batch.now_ms));
+    let (mut properties, mut ends) = (Vec::with_capacity(64 * burst.len()), Vec::with_capacity(burst.len()));
+    for one in burst.iter() {
+        hub.loops.handle_exit(here, (batch.passage, batch.hops), (&one.parts(), exits), &mut properties);
+        ends.push(properties.len());
+    }
+    let mut begin = 0;
+    let marked: Vec<Publication<'_>> = (burst.iter().zip(ends))
+        .map(|(one, end)| Publication { forward: &properties[std::mem::replace(&mut begin, end)..end], ..*one })
+        .collect();
+    let Some(marked) = Burst::new(&marked) else { return };
+    batch.next_burst();
+    give(batch, marked);
+    batch.store(hub, marked);
+}
+
+/// Returns the route on which an outlet takes a burst. Counts the messages that the outlet wants and does not get.
+fn route_of<'o>(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&'o OutletRoute> {
+    let (first, count) = (burst.first(), burst.len() as u64);
+    let route = outlet.route_of(first.topic)?;
+    if !batch.passage.is_anew && first.publisher == Some(&outlet.identity.client_id) {
+        return None;
+    }
+    if hub.decider.restricts_reading() && !hub.decider.may_read(&outlet.identity, first.topic) {
+        outlet.state.denied.fetch_add(count, Ordering::Relaxed);
+        return None;
+    }
+    if route.is_live_only && !outlet.state.is_connected.load(Ordering::Relaxed) {
+        hub.plane.drops.add(Reason::Offline, count);
+        return None;
+    }
+    Some(route)
+}
+
+fn give_to_outbox(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    (outlet, route): (&Outlet, &OutletRoute),
+    collector: &mut AckCollector<'_>,
+) {
+    let is_connected = outlet.state.is_connected.load(Ordering::Relaxed);
+    let deferral = if burst.first().qos == QoS::AtMostOnce && !collector.is_awaited() {
+        Some(Deferral { delay_ms: UNWRITTEN_MS, is_awaited: false })
+    } else {
+        // The state of a QoS 2 exchange has to be in the same commit as its message.
+        let may_hold = outlet.hold_ms > 0 && is_connected && burst.first().qos == QoS::AtLeastOnce;
+        (may_hold && collector.is_awaited()).then_some(Deferral { delay_ms: outlet.hold_ms, is_awaited: true })
+    };
+    let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
+    let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
+    enqueue::enqueue_in_transit(hub, batch, burst, (&route.queue, terms), |index, delivered| {
+        if !route.is_live_only {
+            collector.count_queue(index, delivered);
+        }
+    });
+}
+
+/// Holds the output of another broker's bridge during a probe for a ring.
+#[cold]
+pub(super) fn hold_output(hub: &Hub, session: &SharedSession, now_ms: u64) {
+    let left = Duration::from_millis(hub.loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
+    let gate = Confirmation::of(1);
+    session.lock().add_gate([gate.clone()]);
+    tokio::spawn(async move {
+        tokio::time::sleep(left).await;
+        gate.confirm(Ok(()));
+    });
+}
+
+impl SessionState {
+    /// Remembers the number of a bridged message once the message is committed.
+    #[inline]
+    pub(crate) fn settle_mark(&mut self, outcome: &Outcome<PublishToken>) {
+        let Some(marks) = &mut self.marks else { return };
+        let (token, is_committed) = match outcome {
+            Outcome::Committed(proof) => (proof.token(), true),
+            Outcome::Refused { token, .. } => (token, false),
+        };
+        if let Some((_, claim)) = marks.pop_front_if(|(first, _)| first == token).filter(|_| is_committed) {
+            claim.confirm();
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Definitions of bridges, `[bridges.NAME]`: reading with the line of each fault, and writing as TOML.
+
+use std::{collections::BTreeMap, fmt::Write, path::Path};
+
+use primer_bridge::{BridgeDefinition, Lazy, Mapping};
+use serde::{Deserialize, Serialize, de::IntoDeserializer};
+use serde_json::{Map, Value, json};
+use toml::{Spanned, de::DeValue};
+
+use crate::{
+    nearest::nearest,
+    problem::{Origin, Problems, line_of},
+    queues::table_key,
+};
+
+/// Keys with a list of mappings.
+const DIRECTIONS: [&str; 2] = ["out", "in"];
+
+/// Keys that are written first. The other keys follow in the order of the alphabet.
+const LEADING: [&str; 4] = ["enabled", "address", "topic", "to"];
+
+/// Names of types in the errors of serde, with words for operators.
+const TYPES: [(&str, &str); 9] = [
+    ("expected usize", "expected a whole number"),
+    ("expected u16", "expected a whole number, 65535 at most"),
+    ("expected u8", "expected a small whole number"),
+    ("expected f64", "expected a number"),
+    ("expected a boolean", "expected true or false"),
+    ("expected a sequence", "expected a list in brackets"),
+    ("expected path string", "expected a path in quotes"),
+    ("expected struct Lazy", r#"expected a table such as { messages = 10, age = "5m", idle = "60s" }"#),
+    ("unknown variant", "unknown value"),
+];
+
+/// Definition of a bridge, with the place in the configuration.
+#[derive(Debug, Clone)]
+pub(crate) struct BridgeRule {
+    pub(crate) definition: BridgeDefinition,
+    pub(crate) origin: Origin,
+    /// Places of the given keys, and of the mappings, such as `out[0]`.
+    pub(crate) places: BTreeMap<String, Origin>,
+}
+
+/// Reader of one bridge.
+struct BridgeReader<'r> {
+    file: &'r Path,
+    text: &'r str,
+    /// Full name of the table.
+    table: String,
+    places: BTreeMap<String, Origin>,
+    problems: &'r mut Problems,
+}
+
+/// Reads the table `bridges` of a file. Bridges with faults are left out.
+pub(crate) fn read(
+    file: &Path,
+    text: &str,
+    table: &Spanned<DeValue<'_>>,
+    problems: &mut Problems,
+) -> Vec<(String, BridgeRule)> {
+    let origin = |at: usize| Origin::file(file, line_of(text, at));
+    let Some(bridges) = table.get_ref().as_table().filter(|all| all.values().all(|one| one.get_ref().is_table()))
+    else {
+        problems.fault(&origin(table.span().start), "bridges", "each bridge is a table with a name: [bridges.NAME]");
+        return Vec::new();
+    };
+    let mut rules = Vec::new();
+    for (name, fields) in bridges {
+        let (origin, name) = (origin(name.span().start), name.get_ref().as_ref());
+        let reader = BridgeReader { file, text, table: table_key("bridges", name), places: BTreeMap::new(), problems };
+        rules.extend(reader.read(name, fields.get_ref(), origin).map(|rule| (name.to_owned(), rule)));
+    }
+    rules
+}
+
+impl BridgeReader<'_> {
+    fn read(mut self, name: &str, fields: &DeValue<'_>, origin: Origin) -> Option<BridgeRule> {
+        let (faults, mut all) = (self.problems.faults.len(), Map::new());
+        for (key, value) in fields.as_table()? {
+            let (place, key) = (self.origin(key.span().start), key.get_ref().as_ref());
+            let read = if DIRECTIONS.contains(&key) {
+                self.mappings(key, value.get_ref())
+            } else {
+                plain(value).and_then(|value| check_key(key, &value).map(|()| value))
+            };
+            match read {
+                Ok(value) => all.extend([(key.to_owned(), value)]),
+                Err(why) => self.problems.fault(&place, format!("{}.{key}", self.table), why),
+            }
+            self.places.insert(key.to_owned(), place);
+        }
+        if self.problems.faults.len() > faults {
+            return None;
+        }
+        let mut definition = BridgeDefinition::deserialize(Value::Object(all))
+            .map_err(|error| self.problems.fault(&origin, &self.table, error.to_string()))
+            .ok()?;
+        if let Err(error) = definition.check(name) {
+            let place = error.mapping.map_or_else(|| error.key.to_owned(), |at| format!("{}[{at}]", error.key));
+            let key = if error.key == "name" { self.table } else { format!("{}.{}", self.table, error.key) };
+            self.problems.fault(self.places.get(&place).unwrap_or(&origin), key, error.why);
+            return None;
+        }
+        definition.resolve_files(self.file.parent().unwrap_or(Path::new("")));
+        Some(BridgeRule { definition, origin, places: self.places })
+    }
+
+    /// Reads the mappings of one direction, and reports the faults of their keys.
+    fn mappings(&mut self, direction: &str, list: &DeValue<'_>) -> Result<Value, String> {
+        let (table, mut all) = (format!("{}.{direction}", self.table), Vec::new());
+        let wrong = || format!("each mapping is a table in double brackets, [[{table}]], with topic = \"FILTER\"");
+        for (index, mapping) in list.as_array().ok_or_else(wrong)?.iter().enumerate() {
+            let (fields, place) = (mapping.get_ref().as_table().ok_or_else(wrong)?, self.origin(mapping.span().start));
+            let (faults, mut one) = (self.problems.faults.len(), Map::new());
+            for (key, value) in fields {
+                let (place, key) = (self.origin(key.span().start), key.get_ref().as_ref());
+                match plain(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
+                    Ok(value) => one.extend([(key.to_owned(), value)]),
+                    Err(why) => self.problems.fault(&place, format!("{table}.{key}"), why),
+                }
+            }
+            if !one.contains_key("topic") && self.problems.faults.len() == faults {
+                let says = "it is missing: the filter of the topics, such as topic = \"sensors/#\"";
+                self.problems.fault(&place, format!("{table}.topic"), says);
+            }
+            self.places.insert(format!("{direction}[{index}]"), place);
+            all.push(Value::Object(one));
+        }
+        Ok(all.into())
+    }
+
+    fn origin(&self, at: usize) -> Origin {
+        Origin::file(self.file, line_of(self.text, at))
+    }
+}
+
+/// Returns a value without its places.
+fn plain(value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
+    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().to_owned())
+}
+
+/// Checks the name of a key of a bridge, and the type of the value.
+///
+/// # Errors
+/// Returns the allowed keys or values, without any secret.
+pub fn check_key(key: &str, value: &Value) -> Result<(), String> {
+    check_name(key, &BridgeDefinition::default()).map_err(|why| {
+        let is_of_mapping = blank_mapping().is_some_and(|blank| check_name(key, &blank).is_ok());
+        if is_of_mapping { "it is a key of a mapping, in `out` or `in`".to_owned() } else { why }
+    })?;
+    if let Some(fields) = value.as_object().filter(|_| key == "lazy") {
+        fields.keys().try_for_each(|key| check_name(key, &Lazy::default()).map_err(|why| format!("{key}: {why}")))?;
+    }
+    match (BridgeDefinition::deserialize(json!({key: value})), key) {
+        (Ok(_), _) => Ok(()),
+        (Err(_), "password" | "sas_key") => Err("it is text in quotes".to_owned()),
+        (Err(_), "headers") => Err(r#"it is a table of texts, such as { Authorization = "Token ..." }"#.to_owned()),
+        (Err(error), _) => Err(in_words(&error)),
+    }
+}
+
+fn check_mapping_key(key: &str, value: &Value) -> Result<(), String> {
+    check_name(key, &blank_mapping()).map_err(|why| match check_name(key, &BridgeDefinition::default()) {
+        Ok(()) => "it is a key of the bridge: move the line above the first mapping".to_owned(),
+        Err(_) => why,
+    })?;
+    let mut one = json!({"topic": ""});
+    one[key] = value.clone();
+    Mapping::deserialize(one).map(drop).map_err(|error| in_words(&error))
+}
+
+fn blank_mapping() -> Option<Mapping> {
+    Mapping::deserialize(json!({"topic": ""})).ok()
+}
+
+/// Checks that `example` has a field with the name `key`.
+fn check_name(key: &str, example: &impl Serialize) -> Result<(), String> {
+    let fields = serde_json::to_value(example).unwrap_or_default();
+    let known: Vec<&str> = fields.as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
+    if known.contains(&key) {
+        return Ok(());
+    }
+    // mosquitto has many of these keys with a prefix.
+    let bare = key.trim_start_matches("bridge_").trim_start_matches("remote_");
+    Err(match nearest(bare, known.iter().copied()) {
+        Some(meant) => format!("there is no such key; did you mean `{meant}`?"),
+        None => format!("there is no such key; there are {}", known.join(", ")),
+    })
+}
+
+fn in_words(error: &serde_json::Error) -> String {
+    TYPES.iter().fold(error.to_string(), |text, (name, words)| text.replace(name, words))
+}
+
+/// Returns the keys that differ from their defaults as the tables of a TOML file, with the secrets of `definition`.
+#[must_use]
+pub fn to_toml(name: &str, definition: &BridgeDefinition) -> String {
+    let (table, mut keys) = (table_key("bridges", name), definition.to_keys());
+    let lists = DIRECTIONS.map(|direction| (direction, keys.remove(direction).unwrap_or_default()));
+    let mut text = format!("[{table}]\n{}", lines(&keys));
+    for (direction, list) in &lists {
+        for mapping in list.as_array().into_iter().flatten().filter_map(Value::as_object) {
+            let _ = write!(text, "\n[[{table}.{direction}]]\n{}", lines(mapping));
+        }
+    }
+    text
+}
+
+/// Returns each key with its value as TOML. A key without a value is left out.
+pub(crate) fn pairs(keys: &Map<String, Value>) -> Vec<(&str, String)> {
+    let shown = |key: &str, value: &Value| {
+        let single = value.as_array().filter(|all| key == "address" && all.len() == 1).and_then(|all| all.first());
+        toml::Value::try_from(single.unwrap_or(value)).ok().map(|value| value.to_string())
+    };
+    let mut all: Vec<_> = keys.iter().filter_map(|(key, value)| Some((key.as_str(), shown(key, value)?))).collect();
+    all.sort_by_key(|(key, _)| (LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len()), *key));
+    all
+}
+
+fn lines(keys: &Map<String, Value>) -> String {
+    pairs(keys).iter().fold(String::new(), |text, (key, value)| text + key + " = " + value + "\n")
+}
+
+/// Returns the names of the keys with different values.
+pub(crate) fn changed_keys(old: &BridgeDefinition, new: &BridgeDefinition) -> Vec<String> {
+    let (old, new) = (old.to_keys(), new.to_keys());
+    let added = new.keys().filter(|key| !old.contains_key(*key));
+    let mut keys: Vec<_> = old.keys().filter(|key| old.get(*key) != new.get(*key)).chain(added).cloned().collect();
+    keys.sort_unstable();
+    keys
+}
+
+#[cfg(test)]
+#[path = "bridges_tests.rs"]
+mod tests;

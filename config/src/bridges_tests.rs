@@ -1,0 +1,128 @@
+//! Tests of `[bridges.NAME]`.
+
+use std::{path::Path, time::Duration};
+
+use crate::{Flags, Settings, explain, testing::Imagined};
+
+const CLOUD: &str = r#"[bridges.cloud]
+address = ["mqtts://one.example", "wss://two.example/mqtt?token=secret"]
+password = "secret"
+proxy = "http://me:secret@proxy.example:3128"
+headers = { Authorization = "secret" }
+rate = 90
+lazy = { idle = "2m" }
+
+[[bridges.cloud.out]]
+topic = "sensors/#"
+to = "vans/17/sensors/#"
+except = ["sensors/debug/#"]
+
+[[bridges.cloud.out]]
+topic = "alarms/#"
+lane = "alarms"
+ttl = "7d"
+
+[[bridges.cloud.in]]
+topic = "vans/17/do/#"
+to = "do/#"
+"#;
+
+fn load(text: &str) -> Result<Settings, String> {
+    Imagined::default().file("primer.toml", text).load(&Flags::default()).map_err(|faults| faults.to_string())
+}
+
+#[test]
+fn a_bridge_is_read_with_its_mappings() {
+    let settings = load(CLOUD).unwrap();
+    let [(name, cloud)] = &settings.bridges[..] else { panic!("{:?}", settings.bridges) };
+    assert_eq!((&**name, cloud.address.0.len(), cloud.rate), ("cloud", 2, Some(90.0)));
+    assert_eq!(cloud.password.as_deref(), Some("secret"));
+    assert_eq!(cloud.out[1].ttl.map(|time| time.0), Some(Duration::from_secs(7 * 86_400)));
+    assert_eq!(cloud.inward[0].to.as_deref(), Some("do/#"));
+    assert_eq!(load(&super::to_toml(name, cloud)).unwrap().bridges, settings.bridges);
+}
+
+#[test]
+fn an_included_file_replaces_a_bridge_and_its_paths_begin_at_its_folder() {
+    let later = "[bridges.cloud]\naddress = \"mqtts://h\"\ncafile = \"ca.crt\"\npassword_file = \"/p\"";
+    let machine = Imagined::default().file("primer.toml", &format!("include = \"d/*.toml\"\n{CLOUD}"));
+    let settings = machine.file("d/a.toml", later).load(&Flags::default()).unwrap();
+    let cloud = &settings.bridges[0].1;
+    assert_eq!(cloud.cafile.as_deref(), Some(Path::new("d/ca.crt")));
+    assert_eq!(cloud.password_file.as_deref(), Some(Path::new("/p")));
+    assert!(cloud.out.is_empty());
+    assert_eq!(settings.effective.bridge_origin("cloud", "cafile").to_string(), "d/a.toml:3");
+}
+
+#[test]
+fn a_fault_names_its_line_its_key_and_the_allowed_values() {
+    for (rest, fault) in [
+        ("rtae = 5", "3: bridges.b.rtae: there is no such key; did you mean `rate`?"),
+        ("bridge_cafile = \"c\"", "3: bridges.b.bridge_cafile: there is no such key; did you mean `cafile`?"),
+        ("colour = 1", "3: bridges.b.colour: there is no such key; there are "),
+        ("topic = \"#\"", "3: bridges.b.topic: it is a key of a mapping"),
+        ("stamp = \"yes\"", "3: bridges.b.stamp: invalid type: string \"yes\", expected true or false"),
+        ("receive_maximum = 70000", "3: bridges.b.receive_maximum: invalid value: integer `70000`, expected a whole"),
+        ("overflow = \"drop\"", "3: bridges.b.overflow: unknown value `drop`, expected `drop_oldest` or `reject`"),
+        ("ttl = \"soon\"", "3: bridges.b.ttl: `soon` is not a time"),
+        ("\nhold = \"1m\"", "4: bridges.b.hold: it is 0s to 10s"),
+        ("lazy = { idel = 5 }", "3: bridges.b.lazy: idel: there is no such key; did you mean `idle`?"),
+        ("lazy = true", "3: bridges.b.lazy: invalid type: boolean `true`, expected a table such as"),
+        ("password = 4711", "3: bridges.b.password: it is text in quotes"),
+        ("headers = { Key = 4711 }", "3: bridges.b.headers: it is a table of texts"),
+        ("[bridges.b.out]\ntopic = \"#\"", "3: bridges.b.out: each mapping is a table in double brackets"),
+        ("out = [\"#\"]", "3: bridges.b.out: each mapping is a table"),
+        ("[[bridges.b.in]]\nto = \"a\"", "3: bridges.b.in.topic: it is missing"),
+        ("[[bridges.b.in]]\ntopik = \"a\"", "4: bridges.b.in.topik: there is no such key; did you mean `topic`?"),
+        ("[[bridges.b.in]]\ntopic = \"a\"\nrate = 5", "5: bridges.b.in.rate: it is a key of the bridge"),
+        ("[[bridges.b.out]]\ntopic = \"a\"\n[[bridges.b.out]]\ntopic = \"b\"\nqos = 3", "5: bridges.b.out: \"b\": qos"),
+        ("[bridges.c]", "3: bridges.c.address: a bridge has 1 to 16 addresses"),
+        ("[bridges.\"a/b\"]", "3: bridges.\"a/b\": the name of a bridge has"),
+        ("[bridge.c]", "3: bridge: there is no such table; did you mean `bridges`?"),
+    ] {
+        let why = load(&format!("[bridges.b]\naddress = \"mqtt://h\"\n{rest}")).unwrap_err();
+        assert!(why.starts_with(&format!("primer.toml:{fault}")), "{rest}\n{why}");
+        assert!(why.lines().count() == 1 && !why.contains("4711"), "{rest}\n{why}");
+    }
+    assert!(load("[bridges]\naddress = \"mqtt://h\"").unwrap_err().contains("[bridges.NAME]"));
+}
+
+#[test]
+fn no_output_has_a_secret() {
+    let settings = load(CLOUD).unwrap();
+    let of_key = |name: &str| explain::key(&settings, name).unwrap();
+    let shown = explain::show(&settings);
+    for text in [&shown, &explain::overview(&settings, true), &of_key("bridges"), &of_key("bridges.cloud.password")] {
+        assert!(text.contains("password = \"***\"") && !text.contains("secret\""), "{text}");
+        assert!(!text.contains("secret@"), "{text}");
+    }
+    assert!(!format!("{:?}", settings.bridges).contains("secret"));
+    assert_eq!(load(&shown).unwrap().bridges[0].1.out, settings.bridges[0].1.out);
+}
+
+#[test]
+fn a_key_is_explained_with_its_line_or_its_default() {
+    let settings = load(CLOUD).unwrap();
+    let of_key = |name: &str| explain::key(&settings, name);
+    assert_eq!(of_key("bridges.cloud.rate").unwrap(), "bridges.cloud.rate = 90.0  # primer.toml:6\n");
+    assert_eq!(of_key("bridges.cloud.keep_alive").unwrap(), "bridges.cloud.keep_alive = \"1m\"  # default\n");
+    assert_eq!(of_key("bridges.cloud.ttl").unwrap(), "bridges.cloud.ttl = -  # default\n");
+    assert!(!explain::overview(&settings, false).contains("keep_alive"));
+    assert!(of_key("bridges.other").is_none());
+    assert!(explain::unknown(&settings, "bridges.other").contains("docs/guides/bridges.md"));
+}
+
+#[test]
+fn a_reload_takes_each_change_and_names_the_keys() {
+    let (none, old) = (load("").unwrap(), load(CLOUD).unwrap());
+    let new = load(&CLOUD.replace("password = \"secret\"", "password = \"other\"\nstamp = true")).unwrap();
+    for (from, to, says) in [
+        (&none, &old, "it is new"),
+        (&old, &new, "it has new values of password, stamp"),
+        (&old, &none, "it is taken away"),
+    ] {
+        let [difference] = &from.differences(to)[..] else { panic!("{says}") };
+        assert!(difference.is_live && difference.name == "bridges.cloud" && difference.says.starts_with(says));
+    }
+    assert!(old.differences(&load(&format!("\n\n{CLOUD}")).unwrap()).is_empty());
+}

@@ -1,0 +1,352 @@
+//! Converts the `connection` sections of a mosquitto.conf into definitions of bridges.
+
+use std::{path::Path, str::FromStr, time::Duration};
+
+use primer_bridge::{BridgeDefinition, Lazy, Mapping, Size, Time};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    reader::Line,
+    report::{
+        Report,
+        ReportSection::{self, Lost, Needless, Other},
+    },
+    words,
+};
+
+/// Longest name of a bridge, less the room for a number.
+const NAME_CHARS_MAX: usize = 60;
+
+/// Options that turn TLS on in mosquitto, beside `bridge_tls_use_os_certs`.
+const TLS_SWITCHES: [&str; 4] = ["bridge_cafile", "bridge_capath", "bridge_psk", "bridge_identity"];
+
+/// Options that have an effect only with TLS.
+const OF_TLS: [&str; 7] = [
+    "bridge_certfile",
+    "bridge_keyfile",
+    "bridge_alpn",
+    "bridge_insecure",
+    "bridge_tls_version",
+    "bridge_ciphers",
+    "bridge_require_ocsp",
+];
+
+/// Options without a key, each with a note.
+const NOTED: [(&str, ReportSection, &str); 5] = [
+    ("local_cleansession", Other, "the outbox always keeps the messages that wait; `ttl` bounds their age"),
+    ("bridge_ciphers_tls1.3", Other, "all cipher suites of TLS 1.3 are offered"),
+    ("try_private", Needless, "the bridge finds out whether the remote knows bridges"),
+    ("bridge_attempt_unsubscribe", Needless, "the bridge remembers its filters, and ends those that it has no more"),
+    ("bridge_reload_type", Needless, "a reload applies changes at once, and loses no message"),
+];
+
+/// Lines of one bridge, and the definition made of them.
+struct Connection<'c> {
+    begun: &'c Line,
+    lines: &'c [&'c Line],
+    name: String,
+    definition: BridgeDefinition,
+    report: &'c mut Report,
+}
+
+/// Returns the bridges with their names. With an ACL file, a note has the lines that each bridge needs there.
+pub(super) fn convert(global: &[Line], has_acl: bool, report: &mut Report) -> Vec<(String, BridgeDefinition)> {
+    let lines: Vec<&Line> = global.iter().filter(|line| words::is_of_bridge(&line.word)).collect();
+    let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
+    for section in lines.chunk_by(|_, next| next.word != "connection") {
+        let [begun, lines @ ..] = section else { continue };
+        if begun.word != "connection" {
+            report.fault(&begun.origin, begun.key(), "it is an option of bridges, and no `connection` precedes it");
+            continue;
+        }
+        let name = free_name(&begun.value, &all);
+        if name != begun.value {
+            let says = format!("the bridge is named {name}; without remote_clientid, its client id changes too");
+            begun.note(Other, report, &says);
+        }
+        all.push(Connection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert(has_acl));
+    }
+    all
+}
+
+/// Returns a valid name that no other bridge has.
+fn free_name(wanted: &str, taken: &[(String, BridgeDefinition)]) -> String {
+    let valid = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '_' | '.') { c } else { '-' };
+    let base: String = wanted.chars().map(valid).take(NAME_CHARS_MAX).collect();
+    let numbered = (2..taken.len() + 2).map(|number| format!("{base}-{number}"));
+    let is_free = |name: &String| taken.iter().all(|(other, _)| other != name);
+    std::iter::once(base.clone()).chain(numbered).find(is_free).unwrap_or_default()
+}
+
+impl<'c> Connection<'c> {
+    fn convert(mut self, has_acl: bool) -> (String, BridgeDefinition) {
+        let faults = self.report.faults.len();
+        let has_tls = self.get(&TLS_SWITCHES).is_some() || self.switch("bridge_tls_use_os_certs") == Some(true);
+        let mut topics = Vec::new();
+        for line in self.lines {
+            let done = match line.word.as_str() {
+                "topic" => self.topic(line).map(|()| topics.push(*line)),
+                word if !has_tls && OF_TLS.contains(&word) => {
+                    line.note(Needless, self.report, "without bridge_cafile or bridge_capath there is no TLS");
+                    Ok(())
+                }
+                _ => self.of_session(line, has_tls).and_then(|()| self.of_tls(line)),
+            };
+            done.unwrap_or_else(|why| self.report.fault(&line.origin, line.key(), why));
+        }
+        self.start_type();
+        self.notifications();
+        self.note_rights(has_acl);
+        if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_live(out))) {
+            let says = "with QoS 0 nothing waits while the bridge is not connected; qos = 1 keeps the messages";
+            line.note(Other, self.report, says);
+        }
+        if self.switch("cleansession") == Some(true) {
+            self.definition.session_expiry = Time(Duration::ZERO);
+        }
+        if let Some(error) = self.definition.check(&self.name).err().filter(|_| self.report.faults.len() == faults) {
+            self.report.fault(&self.begun.origin, self.begun.key(), format!("{}: {error}", self.name));
+        }
+        (self.name, self.definition)
+    }
+
+    /// Returns the last line with any of the options.
+    fn get(&self, words: &[&str]) -> Option<&'c Line> {
+        self.lines.iter().rev().find(|line| words.contains(&line.word.as_str())).copied()
+    }
+
+    /// Returns the value of a boolean option. `of_session` reports an invalid value.
+    fn switch(&self, word: &str) -> Option<bool> {
+        boolean(&self.get(&[word])?.value).ok()
+    }
+
+    /// Converts an option about the remote, the login or the session.
+    fn of_session(&mut self, line: &Line, has_tls: bool) -> Result<(), String> {
+        let has_user_timeout = self.get(&["bridge_tcp_user_timeout"]).is_some_and(|line| line.value != "0");
+        let (definition, value) = (&mut self.definition, line.value.as_str());
+        match line.word.as_str() {
+            "address" | "addresses" => definition.address.0 = tokens(value).map(|one| url(one, has_tls)).collect(),
+            "remote_clientid" | "clientid" => definition.client_id = Some(value.to_owned()),
+            "remote_username" | "username" => definition.username = Some(value.to_owned()),
+            "remote_password" | "password" => {
+                definition.password = Some(value.to_owned());
+                let says = "the primer.toml has the password: keep other users from reading it, or use `password_file`";
+                line.note(Other, self.report, says);
+            }
+            "cleansession" | "notifications" | "notifications_local_only" => drop(boolean(value)?),
+            "bridge_session_expiry_interval" => {
+                let time = number::<u32>(value)?;
+                definition.session_expiry = if time == u32::MAX { Time(Duration::MAX) } else { seconds(time) };
+            }
+            "keepalive_interval" => definition.keep_alive = seconds(number::<u16>(value)?.max(5).into()),
+            "restart_timeout" => {
+                let time = |text| number::<u32>(text).map(|time| seconds(time.max(1)));
+                definition.retry = tokens(value).map(time).collect::<Result<_, _>>()?;
+            }
+            "round_robin" => definition.prefer_first = !boolean(value)?,
+            "bridge_protocol_version" => {
+                definition.version = Option::deserialize(json!(value)).map_err(|error| error.to_string())?;
+            }
+            "bridge_outgoing_retain" => definition.retain = boolean(value)?,
+            "bridge_receive_maximum" => definition.receive_maximum = Some(number(value)?),
+            "bridge_max_packet_size" => {
+                definition.max_packet_size = Some(Size(number(value)?)).filter(|size| size.0 > 0);
+            }
+            "bridge_max_topic_alias" => definition.topic_alias_maximum = number(value)?,
+            "bridge_bind_address" => {
+                definition.bind = Some(value.parse().map_err(|_| format!("`{value}` is no IP address"))?);
+            }
+            "bridge_tcp_keepalive" => {
+                let all = tokens(value).map(number::<u32>).collect::<Result<Vec<_>, _>>()?;
+                let [idle, interval, count] = all[..] else { return Err("it is IDLE INTERVAL COUNT".to_owned()) };
+                if !has_user_timeout {
+                    definition.dead_after = Some(seconds(idle.saturating_add(interval.saturating_mul(count)).max(1)));
+                }
+            }
+            "bridge_tcp_user_timeout" if has_user_timeout => {
+                definition.dead_after = Some(seconds(number::<u32>(value)?.div_ceil(1000).max(1)));
+            }
+            word => NOTED.iter().filter(|one| one.0 == word).for_each(|one| line.note(one.1, self.report, one.2)),
+        }
+        Ok(())
+    }
+
+    /// Converts an option about TLS.
+    fn of_tls(&mut self, line: &Line) -> Result<(), String> {
+        let (definition, value) = (&mut self.definition, line.value.as_str());
+        let mut path = || {
+            if Path::new(value).is_relative() {
+                line.note(Other, self.report, "a relative path is taken from the folder of the primer.toml");
+            }
+            Some(value.into())
+        };
+        match line.word.as_str() {
+            "bridge_cafile" => definition.cafile = path(),
+            "bridge_capath" => definition.capath = path(),
+            "bridge_certfile" => definition.certfile = path(),
+            "bridge_keyfile" => definition.keyfile = path(),
+            "bridge_alpn" => definition.alpn = Some(value.to_owned()),
+            "bridge_insecure" => definition.insecure = boolean(value)?,
+            "bridge_tls_use_os_certs" => definition.tls_use_os_certs = boolean(value)?,
+            "bridge_tls_version" => match value {
+                "tlsv1.2" | "tlsv1.3" => definition.tls_version = Some(value.trim_start_matches("tlsv").to_owned()),
+                "tlsv1" | "tlsv1.1" => line.note(Other, self.report, "TLS 1.2 is the oldest version"),
+                _ => return Err(format!("`{value}` is not tlsv1.2 or tlsv1.3")),
+            },
+            "bridge_ciphers" => {
+                let (known, others): (Vec<_>, Vec<_>) = value.split([':', ',', ' ']).partition(|one| is_cipher(one));
+                definition.ciphers = (!known.is_empty()).then(|| known.join(":"));
+                if !others.is_empty() {
+                    let says = format!("left out: {}; TLS 1.2 has ECDHE with AES-GCM or ChaCha20", others.join(":"));
+                    line.note(Other, self.report, &says);
+                }
+            }
+            "bridge_identity" | "bridge_psk" => {
+                definition.enabled = false;
+                let says = "TLS by pre-shared keys is not there: the bridge is off; give it certificates";
+                line.note(Lost, self.report, says);
+            }
+            "bridge_require_ocsp" if boolean(value)? => {
+                definition.enabled = false;
+                let says = "OCSP is not checked: the bridge is off; remove `enabled` to connect without the check";
+                line.note(Lost, self.report, says);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn topic(&mut self, line: &Line) -> Result<(), String> {
+        let (out, inward) = mappings(&line.value)?;
+        let mut alone = BridgeDefinition { out: Vec::from_iter(out), ..BridgeDefinition::default() };
+        (alone.address.0, alone.inward) = (vec!["mqtt://remote".to_owned()], Vec::from_iter(inward));
+        alone.check("alone").map_err(|error| error.why)?;
+        self.definition.out.extend(alone.out);
+        self.definition.inward.extend(alone.inward);
+        Ok(())
+    }
+
+    fn start_type(&mut self) {
+        let (start, mut lazy) = (self.get(&["start_type"]), Lazy::default());
+        let is_lazy = start.is_some_and(|line| line.value == "lazy");
+        for line in self.lines.iter().filter(|line| matches!(&*line.word, "threshold" | "idle_timeout")) {
+            match number::<u32>(&line.value) {
+                Err(why) => self.report.fault(&line.origin, line.key(), why),
+                Ok(_) if !is_lazy => line.note(Needless, self.report, "it has no effect without `start_type lazy`"),
+                Ok(count) if line.word == "threshold" => lazy.messages = count.max(1) as usize,
+                Ok(time) => lazy.idle = seconds(time.max(1)),
+            }
+        }
+        let Some(line) = start else { return };
+        match line.value.as_str() {
+            "automatic" => {}
+            "once" => line.note(Other, self.report, "the bridge connects again after a failure"),
+            "lazy" => {
+                self.definition.lazy = Some(lazy);
+                line.note(Other, self.report, "the bridge also connects when a message has waited 5 minutes (`age`)");
+            }
+            other => self.report.fault(&line.origin, line.key(), format!("`{other}` is not automatic, lazy or once")),
+        }
+    }
+
+    /// Converts the options about the state of the bridge. Only an explicit option makes the bridge tell the remote.
+    fn notifications(&mut self) {
+        const HERE: &str = "this broker always has the state in $SYS/broker/connection/CLIENT_ID/state";
+        let (is_on, topic) = (self.switch("notifications"), self.get(&["notification_topic"]));
+        let said = topic.or(self.get(&["notifications", "notifications_local_only"]));
+        if is_on == Some(false) || self.switch("notifications_local_only") == Some(true) {
+            let group = if topic.is_some() { Other } else { Needless };
+            return said.unwrap_or(self.begun).note(group, self.report, &format!("{HERE}, and the remote is not told"));
+        }
+        let client_id = self.definition.client_id.as_ref().filter(|_| said.is_some());
+        let usual = client_id.map(|id| format!("$SYS/broker/connection/{id}/state"));
+        self.definition.notify = topic.map(|line| line.value.clone()).or(usual);
+        if let Some(line) = topic {
+            line.note(Other, self.report, &format!("only the remote gets this topic; {HERE}"));
+        } else if self.definition.notify.is_none() {
+            let says = format!("{HERE}; the remote is told only with notify = \"TOPIC\"");
+            said.unwrap_or(self.begun).note(Other, self.report, &says);
+        }
+    }
+
+    /// Notes the lines that an ACL file needs. mosquitto does not apply the ACL to its own bridges.
+    fn note_rights(&mut self, has_acl: bool) {
+        let reads = self.definition.out.iter().map(|one| format!(", `topic read {}`", one.topic));
+        let locals = self.definition.inward.iter().map(|one| one.to.as_ref().unwrap_or(&one.topic));
+        let rights: String = reads.chain(locals.map(|topic| format!(", `topic write {topic}`"))).collect();
+        let needed = format!("`user bridge/{}`{rights}", self.name);
+        let is_login = |line: &&&Line| matches!(&*line.word, "local_clientid" | "local_username" | "local_password");
+        for line in self.lines.iter().filter(is_login) {
+            line.note(Needless, self.report, &format!("the bridge needs no login here; an ACL file needs {needed}"));
+        }
+        if has_acl {
+            self.begun.note(Other, self.report, &format!("the ACL applies to the bridge: add the lines {needed}"));
+        }
+    }
+}
+
+/// Reads `PATTERN [[[out | in | both] QOS] LOCAL_PREFIX REMOTE_PREFIX]`. Returns the mappings for `out` and for `in`.
+fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
+    let in_quotes = value.strip_prefix('"').and_then(|rest| rest.split_once('"'));
+    let (pattern, rest) = in_quotes.or(value.split_once(char::is_whitespace)).unwrap_or((value, ""));
+    let mut rest = tokens(rest).map(|token| if token == "\"\"" { "" } else { token });
+    let (direction, qos) = (rest.next().unwrap_or("out").to_ascii_lowercase(), rest.next().unwrap_or("0"));
+    let (local, remote) = (rest.next().unwrap_or_default(), rest.next().unwrap_or_default());
+    if pattern.is_empty() && (local.is_empty() || remote.is_empty()) {
+        return Err("the pattern \"\" needs a local and a remote prefix".to_owned());
+    } else if !matches!(&*direction, "out" | "in" | "both") {
+        return Err(format!("`{direction}` is not out, in or both"));
+    }
+    let qos = number::<u8>(qos)?;
+    let mapping = |from: &str, to: &str| {
+        let (topic, to) = (format!("{from}{pattern}"), (from != to).then(|| format!("{to}{pattern}")));
+        Mapping::deserialize(json!({"topic": topic, "to": to, "qos": qos})).ok()
+    };
+    Ok((mapping(local, remote).filter(|_| direction != "in"), mapping(remote, local).filter(|_| direction != "out")))
+}
+
+fn is_live(mapping: Option<Mapping>) -> bool {
+    mapping.is_some_and(|mapping| mapping.qos == Some(0))
+}
+
+/// Returns the words of a value, up to a comment.
+fn tokens(value: &str) -> impl Iterator<Item = &str> {
+    value.split_whitespace().take_while(|token| !token.starts_with('#'))
+}
+
+/// Converts `HOST[:PORT]`. mosquitto's default is 1883 with TLS as well, and an IPv6 address always has a port.
+fn url(address: &str, has_tls: bool) -> String {
+    let scheme = if has_tls { "mqtts" } else { "mqtt" };
+    match address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "1883")) {
+        (host, port) if host.contains(':') && !host.starts_with('[') => format!("{scheme}://[{host}]:{port}"),
+        (host, port) => format!("{scheme}://{host}:{port}"),
+    }
+}
+
+/// Returns true for OpenSSL's name of a cipher suite that Primer has for TLS 1.2.
+fn is_cipher(name: &str) -> bool {
+    let cipher = name.strip_prefix("ECDHE-ECDSA-").or(name.strip_prefix("ECDHE-RSA-"));
+    matches!(cipher, Some("AES128-GCM-SHA256" | "AES256-GCM-SHA384" | "CHACHA20-POLY1305"))
+}
+
+fn boolean(value: &str) -> Result<bool, String> {
+    match tokens(value).next().unwrap_or_default().to_ascii_lowercase().as_str() {
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(format!("`{value}` is not true or false")),
+    }
+}
+
+fn number<N: FromStr>(value: &str) -> Result<N, String> {
+    let first = tokens(value).next().unwrap_or_default();
+    first.parse().map_err(|_| format!("`{value}` is not a whole number, or is too large"))
+}
+
+fn seconds(seconds: u32) -> Time {
+    Time(Duration::from_secs(seconds.into()))
+}
+
+#[cfg(test)]
+#[path = "bridge_tests.rs"]
+mod tests;

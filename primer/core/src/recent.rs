@@ -1,0 +1,63 @@
+//! Bounded map of recent entries by hash, in two generations.
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+/// Map that keeps at least the last `entries_max` entries of the last `age_ms_max`, and at most twice as much.
+#[derive(Debug)]
+pub struct Recent<V> {
+    young: HashMap<u64, V, FixedState>,
+    old: HashMap<u64, V, FixedState>,
+    entries_max: usize,
+    age_ms_max: u64,
+    /// Time at which the young generation has begun.
+    begun_ms: u64,
+}
+
+impl<V> Recent<V> {
+    /// Creates an empty map.
+    #[must_use]
+    pub fn new(entries_max: usize, age_ms_max: u64) -> Self {
+        Self { young: HashMap::default(), old: HashMap::default(), entries_max, age_ms_max, begun_ms: 0 }
+    }
+
+    /// Returns the entry of a key.
+    pub fn get(&mut self, now_ms: u64, key: u64) -> Option<&mut V> {
+        self.age(now_ms);
+        self.young.get_mut(&key).or_else(|| self.old.get_mut(&key))
+    }
+
+    /// Returns the entry of a key, which counts as new from now on. A missing entry is `default`.
+    pub fn renew(&mut self, now_ms: u64, key: u64, default: V) -> &mut V {
+        self.age(now_ms);
+        if self.young.len() >= self.entries_max {
+            self.rotate(now_ms);
+        }
+        self.young.entry(key).or_insert_with(|| self.old.remove(&key).unwrap_or(default))
+    }
+
+    fn age(&mut self, now_ms: u64) {
+        let generations = now_ms.saturating_sub(self.begun_ms) / self.age_ms_max;
+        (0..generations.min(2)).for_each(|_| self.rotate(now_ms));
+    }
+
+    fn rotate(&mut self, now_ms: u64) {
+        (self.old, self.begun_ms) = (std::mem::take(&mut self.young), now_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_stay_for_one_generation_at_least_and_two_at_most() {
+        let mut recent = Recent::new(10, 1_000);
+        (0..25).for_each(|key| *recent.renew(0, key, 0) += 1);
+        let known = (0..25).filter(|key| recent.get(0, *key).is_some());
+        assert_eq!(known.collect::<Vec<_>>(), (10..25).collect::<Vec<_>>());
+        assert_eq!(*recent.renew(999, 10, 0), 1);
+        assert!(recent.get(1_500, 10).is_some() && recent.get(1_500, 11).is_none());
+        assert!(recent.get(2_500, 10).is_none());
+    }
+}

@@ -1,0 +1,65 @@
+//! Deferred writes: messages of a queue that reach the disk only if no consumer finishes them in time.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use primer_core::message::Message;
+use primer_storage::{QueueId, Ticket};
+
+use crate::cluster::Confirmation;
+
+/// Bytes of the unwritten messages of a queue at which all are written.
+const DEFERRED_BYTES_MAX: usize = 1 << 20;
+
+/// Time for which the write of a message may wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deferral {
+    /// Longest wait in milliseconds.
+    pub delay_ms: u64,
+    /// True if a publisher waits until the message is finished or durable.
+    pub is_awaited: bool,
+}
+
+/// Queued message, not yet in the store.
+#[derive(Debug)]
+pub(super) struct Unwritten {
+    pub(super) due_ms: u64,
+    pub(super) ticket: Arc<Ticket>,
+    pub(super) place: (QueueId, u64),
+    pub(super) note: Vec<u8>,
+    pub(super) message: Message,
+    pub(super) confirmation: Option<Arc<Confirmation>>,
+}
+
+/// Unwritten messages of a queue.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredWrites {
+    /// Messages without and with a waiting publisher, oldest first. The two kinds have different delays.
+    lines: [VecDeque<Unwritten>; 2],
+    bytes: usize,
+}
+
+impl DeferredWrites {
+    pub(super) fn add(&mut self, one: Unwritten) {
+        self.bytes += one.message.len();
+        self.lines[usize::from(one.confirmation.is_some())].push_back(one);
+    }
+
+    /// Forgets finished messages. Returns the rest for writing once a message is due, or if `is_urgent` is set.
+    pub(super) fn advance(&mut self, now_ms: u64, is_urgent: bool) -> Vec<Unwritten> {
+        for line in &mut self.lines {
+            while let Some(finished) = line.pop_front_if(|one| one.ticket.is_unwanted()) {
+                self.bytes -= finished.message.len();
+                finished.confirmation.iter().for_each(|confirmation| confirmation.confirm(Ok(())));
+            }
+        }
+        if !self.due_ms().is_some_and(|due_ms| due_ms <= now_ms || is_urgent || self.bytes > DEFERRED_BYTES_MAX) {
+            return Vec::new();
+        }
+        self.bytes = 0;
+        self.lines.iter_mut().flat_map(|line| line.drain(..)).collect()
+    }
+
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        self.lines.iter().filter_map(|line| Some(line.front()?.due_ms)).min()
+    }
+}

@@ -1,0 +1,50 @@
+//! Tests of `primer bench bridge` with a sound bridge, and with bridges that lose and double messages.
+
+use primer_harness::{peers, program};
+
+use crate::fixture::{bench, count, number};
+
+#[test]
+fn each_row_counts_all_messages_of_a_sound_bridge() {
+    let ran = bench("bridge --quiet --json --broker primer -n 1500 --backlog 2500 -d 1", &[]);
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let rows = &ran.json()["rows"];
+    for (at, messages) in [Some(1500), Some(1500), Some(2500), Some(1500), None].into_iter().enumerate() {
+        let one = &rows[at]["brokers"][0];
+        let messages = messages.unwrap_or_else(|| count(one, "accepted").max(1));
+        let counts = ["accepted", "arrived", "lost", "doubled", "reordered"].map(|name| count(one, name));
+        assert_eq!(counts, [messages, messages, 0, 0, 0], "row {at}: {one}");
+    }
+    // 1,500 messages need two windows, and each window needs 50 ms.
+    assert!(number(rows, "/3/brokers/0/seconds") > 0.09, "{rows}");
+}
+
+/// Two bridges send the messages of nine publishers, and neither sends those of the tenth.
+#[test]
+fn lost_and_doubled_messages_are_counted() {
+    let program = program::command().get_program().to_string_lossy().into_owned();
+    let bridges = ["one", "two"].map(|name| {
+        format!(
+            "[bridges.{name}]\naddress = \"mqtt://127.0.0.1:{{remote}}\"\nretry = [1, 1, 30]\n\
+             [[bridges.{name}.out]]\ntopic = \"bench/#\"\nexcept = [\"bench/+/0\"]\n"
+        )
+    });
+    let edge = format!(
+        "odd=echo '{}' > {{dir}}/edge.toml; exec '{program}' serve -c {{dir}}/edge.toml --bind 127.0.0.1 -p {{port}}",
+        bridges.concat()
+    );
+    let report = bench("bridge --quiet --json --row live -n 200 --patience 5", &["--broker", &edge]).faulty();
+    let one = &report["rows"][0]["brokers"][0];
+    assert_eq!(["accepted", "arrived", "lost", "doubled"].map(|name| count(one, name)), [200, 180, 20, 180], "{one}");
+}
+
+#[test]
+fn mosquitto_is_known_by_name_and_gets_a_ratio() {
+    if peers::mosquitto("mosquitto").is_none() {
+        return;
+    }
+    let ran = bench("bridge --quiet --row live,drain -n 300 --backlog 300", &[]);
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let is_compared = |line: &&str| line.contains("| mosquitto | 300 | 0 |") && line.contains(" x; ");
+    assert_eq!(ran.stdout.lines().filter(is_compared).count(), 2, "{ran:?}");
+}

@@ -1,0 +1,135 @@
+//! HTTP services as remotes.
+
+use std::{
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{Ipv4Addr, TcpListener, TcpStream},
+    sync::mpsc::{self, Receiver, Sender},
+    thread,
+};
+
+use primer_harness::{Client, SILENCE, ScratchDir, TIMEOUT, ran::against, wire::prop};
+use serde_json::{Value, json};
+
+use crate::fixture::{Edge, publish_numbers};
+
+/// Request that waits for its answer.
+struct Post {
+    /// Request line and headers, in lower case.
+    head: String,
+    body: String,
+    stream: TcpStream,
+}
+
+impl Post {
+    fn answer(mut self, status: &str) {
+        write!(self.stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\nno").expect("the bridge waits");
+    }
+
+    fn lines(&self) -> Vec<&str> {
+        self.body.lines().map(str::trim).collect()
+    }
+}
+
+fn read_posts(stream: &TcpStream, posts: &Sender<Post>) -> io::Result<()> {
+    let mut input = BufReader::new(stream);
+    loop {
+        let lines: Vec<String> =
+            (&mut input).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let (head, mut body) = (lines.join("\n").to_lowercase(), String::new());
+        let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        (&mut input).take(len.ok_or(io::ErrorKind::UnexpectedEof)?).read_to_string(&mut body)?;
+        posts.send(Post { head, body, stream: stream.try_clone()? }).map_err(io::Error::other)?;
+    }
+}
+
+/// Starts a service, and a broker whose bridge to that service is paused.
+fn start(keys: &str) -> (Edge, Receiver<Post>) {
+    let (listener, (sender, posts)) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"), mpsc::channel());
+    let address = format!("address = \"http://{}/write?db=plant\"", listener.local_addr().expect("an address"));
+    thread::spawn(move || {
+        for (stream, sender) in listener.incoming().map_while(Result::ok).zip(std::iter::repeat(sender)).take(100) {
+            thread::spawn(move || read_posts(&stream, &sender));
+        }
+    });
+    let edge = Edge::start(ScratchDir::new("edge"), &format!("{address}\nout = [{{ topic = \"a/#\" }}]\n{keys}"));
+    against(&edge.broker, "bridge pause up").text();
+    edge.await_status("state", "paused");
+    (edge, posts)
+}
+
+#[track_caller]
+fn next(posts: &Receiver<Post>) -> Post {
+    posts.recv_timeout(TIMEOUT).expect("a request")
+}
+
+#[test]
+fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
+    let (mut edge, posts) = start("body = \"lines\"\nbatch = 3\nheaders = { Authorization = \"Token 4711\" }");
+    publish_numbers(edge.addr(), "a/1", 0..3, 1);
+    against(&edge.broker, "bridge resume up").text();
+    let first = next(&posts);
+    assert!(first.head.starts_with("post /write?db=plant ") && first.head.contains("authorization: token 4711"));
+    assert_eq!(first.lines(), ["0", "1", "2"]);
+    first.answer("503 Service Unavailable");
+    next(&posts).answer("429 Too Many Requests\r\nRetry-After: 600");
+    edge.await_error("429");
+    assert!(edge.status()["retry_in_ms"].as_u64() > Some(500_000) && posts.recv_timeout(SILENCE).is_err());
+    against(&edge.broker, "bridge retry up").text();
+    let _unanswered = next(&posts);
+    edge.broker.restart();
+    let mut lines = Vec::new();
+    while lines.len() < 3 {
+        let post = next(&posts);
+        lines.extend(post.lines().into_iter().map(str::to_owned));
+        post.answer("200 OK");
+    }
+    assert_eq!(lines, ["0", "1", "2"]);
+    edge.await_status("backlog", 0);
+}
+
+#[test]
+fn only_the_bad_line_of_a_batch_becomes_a_dead_letter() {
+    let ((edge, posts), mut taken) = (start("body = \"lines\""), Vec::new());
+    publish_numbers(edge.addr(), "a/1", 0..20, 1);
+    against(&edge.broker, "bridge resume up").text();
+    while taken.len() < 19 {
+        let post = next(&posts);
+        let is_bad = post.lines().contains(&"7");
+        taken.extend(post.lines().into_iter().filter(|_| !is_bad).map(|line| line.parse::<u32>().expect("a number")));
+        post.answer(if is_bad { "400 Bad Request" } else { "200 OK" });
+    }
+    assert!(taken.into_iter().eq((0..20).filter(|number| *number != 7)));
+    edge.await_status("backlog", 0);
+    assert_eq!(edge.status()["counters"]["refused"], json!({"http_400": 1}));
+    against(&edge.broker, "bridge retry up --dead-letters").text();
+    assert_eq!(next(&posts).lines(), ["7"]);
+}
+
+#[test]
+fn json_and_single_payloads_carry_topic_and_properties() {
+    let props = [prop::content_type("image/png"), prop::user_property("unit", "bar")];
+    let [many, one] = ["json", "payload"].map(|body| {
+        let (edge, posts) = start(&format!("body = \"{body}\"\nusername = \"van\"\npassword = \"secret\""));
+        Client::v5(edge.addr(), "pump").publish_with("a/b c", "21.5", 1, &props);
+        against(&edge.broker, "bridge resume up").text();
+        next(&posts)
+    });
+    let first = &serde_json::from_str::<Value>(&many.body).expect("JSON")[0];
+    let expected = json!(["a/b c", "21.5", "pump", {"unit": "bar"}]);
+    assert_eq!(json!(["topic", "payload", "client_id", "user_properties"].map(|key| &first[key])), expected);
+    assert_eq!(one.body, "21.5");
+    for line in ["primer-topic: a/b%20c", "content-type: image/png", "authorization: basic dmfuonnly3jlda=="] {
+        assert!(one.head.contains(line), "{}", one.head);
+    }
+}
+
+#[test]
+fn a_time_out_halves_the_batch_and_a_body_without_an_end_does_not_undo_a_200() {
+    let (edge, posts) = start("body = \"lines\"\nbatch = 8\nack_timeout = \"2s\"");
+    publish_numbers(edge.addr(), "a/1", 0..8, 1);
+    against(&edge.broker, "bridge resume up").text();
+    let (_too_slow, mut second) = (next(&posts), next(&posts));
+    assert_eq!(second.lines(), ["0", "1", "2", "3"]);
+    write!(second.stream, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").expect("the bridge waits");
+    assert_eq!(next(&posts).lines()[0], "4");
+}

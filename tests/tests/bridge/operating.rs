@@ -1,0 +1,226 @@
+//! Tests of the tools for operators: `primer bridge`, bridges in the configuration, and imported bridges.
+
+use std::{fs, path::Path};
+
+use primer_harness::{
+    Broker, Client, Launch, ScratchDir,
+    certificates::{self, Authority},
+    eventually,
+    port::free_port,
+    ran::{self, Ran, against},
+};
+use serde_json::{Value, json};
+
+fn url(remote: &Broker) -> String {
+    format!("mqtt://{}", remote.addr())
+}
+
+fn text_of(path: &Path) -> &str {
+    path.to_str().expect("a path in UTF-8")
+}
+
+#[track_caller]
+fn shown(broker: &Broker, name: &str) -> Value {
+    against(broker, &format!("bridge show {name} --json")).json()
+}
+
+#[track_caller]
+fn await_state(broker: &Broker, name: &str, state: &str) {
+    eventually(&format!("{name} is {state}"), || shown(broker, name)["state"] == state);
+}
+
+fn subscriber(broker: &Broker, filter: &str) -> Client {
+    let mut client = Client::v5(broker.addr(), &format!("reader of {}", filter.replace('#', "all")));
+    client.subscribe(filter, 1);
+    client
+}
+
+#[track_caller]
+fn assert_next(client: &mut Client, topic: &str, payload: &str) {
+    let message = client.recv();
+    assert_eq!((&*message.topic, &*message.text()), (topic, payload));
+}
+
+/// Runs a command with a text as its standard input.
+fn with_input(broker: &Broker, words: &str, input: &str) -> Ran {
+    ran::run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), input.as_bytes())
+}
+
+#[test]
+fn a_bridge_is_created_changed_and_removed_by_commands() {
+    let (mut edge, remote) = (Broker::with_args(&["--data", "data"]), Broker::start());
+    against(&edge, "bridge ls").printed(0, &["there are no bridges"]);
+    let create = format!("bridge create up {} --out a/#=site/a/# --in do/# client_id=17 password=4711", url(&remote));
+    against(&edge, &create).printed(0, &["\"up\" is created"]);
+    against(&edge, &create).printed(0, &["\"up\" is created"]);
+    await_state(&edge, "up", "connected");
+    let (mut there, mut here) = (subscriber(&remote, "site/#"), subscriber(&edge, "do/#"));
+    Client::v5(edge.addr(), "sensor").publish("a/1", "up", 1);
+    assert_next(&mut there, "site/a/1", "up");
+    there.publish("do/it", "down", 1);
+    assert_next(&mut here, "do/it", "down");
+    against(&edge, "bridge ls --check").printed(0, &["BACKLOG", "connected for", &url(&remote)]);
+    against(&edge, "bridge test up").printed(0, &["ok", "the port answers", "MQTT 5.0"]);
+    let show = against(&edge, "bridge show up");
+    show.printed(0, &["as \"17\"", "bridge/up", "password = \"***\"", "[[bridges.up.out]]\ntopic = \"a/#\""]);
+    assert!(!show.stdout.contains("\"4711\""), "{show:?}");
+
+    let changed = against(&edge, "bridge update up rate=50 password= --out b/# --json").json();
+    let wanted = json!({
+        "address": [url(&remote)], "client_id": "17", "rate": 50.0,
+        "out": [{"topic": "b/#"}], "in": [{"topic": "do/#"}],
+    });
+    assert_eq!(changed["definition"], wanted);
+    edge.restart();
+    assert_eq!(shown(&edge, "up")["definition"], wanted);
+    against(&edge, "bridge rm up").printed(0, &["\"up\" is gone"]);
+    against(&edge, "bridge show up").failed(1, &["there is no bridge \"up\""]);
+}
+
+#[test]
+fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
+    let (edge, remote) = (Broker::start(), Broker::start());
+    let (mut sensor, mut there) = (Client::v5(edge.addr(), "sensor"), subscriber(&remote, "a/#"));
+    against(&edge, &format!("bridge create up {} --out a/#", url(&remote))).text();
+    await_state(&edge, "up", "connected");
+    against(&edge, "bridge pause up").printed(0, &["is paused"]);
+    eventually("the link is closed", || shown(&edge, "up")["is_connected"] == false);
+    sensor.publish_retained("a/1", "kept", 1);
+    let listed = against(&edge, "bridge ls --check --json").json();
+    assert_eq!((&listed["bridges"][0]["state"], &listed["bridges"][0]["backlog"]), (&json!("paused"), &json!(1)));
+    against(&edge, "bridge resume up").text();
+    assert_next(&mut there, "a/1", "kept");
+    against(&edge, "bridge sync up").printed(0, &["queued: 1"]);
+    assert_next(&mut there, "a/1", "kept");
+}
+
+#[test]
+fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() {
+    let (edge, port) = (Broker::start(), free_port());
+    against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# retry=[3600]")).text();
+    await_state(&edge, "up", "disconnected");
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    eventually("a forecast", || sensor.publish("a/1", "x", 1) < 0x80 && shown(&edge, "up")["full_ms"].is_u64());
+    let listed = against(&edge, "bridge ls --check");
+    listed.printed(3, &["disconnected for", "up: no broker at"]);
+    let row = &ran::lines(&listed.stdout)[1];
+    assert_eq!(row.matches(" - ").count(), 1, "only the time until it is empty is unknown: {row}");
+    against(&edge, "bridge test up").printed(3, &["FAILED  no broker at"]);
+    assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_fine"], false);
+
+    let remote = Launch::new().port(port).start();
+    let mut there = subscriber(&remote, "a/#");
+    against(&edge, "bridge retry up --dead-letters").printed(0, &["tries again now", "moved back: 0"]);
+    assert_next(&mut there, "a/1", "x");
+}
+
+#[test]
+fn the_messages_of_a_removed_bridge_wait_for_its_successor() {
+    let (edge, remote) = (Broker::start(), Broker::start());
+    against(&edge, &format!("bridge create up mqtt://127.0.0.1:{} --out a/#", free_port())).text();
+    Client::v5(edge.addr(), "sensor").publish("a/1", "x", 1);
+    against(&edge, "bridge rm up").printed(0, &["`primer queue rm bridge/up`"]);
+    let mut there = subscriber(&remote, "a/#");
+    against(&edge, &format!("bridge create up {} --out a/#", url(&remote))).text();
+    assert_next(&mut there, "a/1", "x");
+}
+
+#[test]
+fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
+    let (edge, folder) = (Broker::start(), ScratchDir::new("bridge"));
+    let toml = "[bridges.up]\naddress = \"mqtts://127.0.0.1:1\"\ncafile = \"ca.crt\"\nrate = 5\nenabled = false";
+    let file = certificates::write(&folder, "up.toml", toml);
+    let created = against(&edge, &format!("bridge create up --file {} rate=7 --json", text_of(&file))).json();
+    assert_eq!(created["definition"]["cafile"], text_of(&folder.join("ca.crt")));
+    assert_eq!((&created["definition"]["rate"], &created["state"]), (&json!(7.0), &json!("disabled")));
+    let changed = with_input(&edge, "bridge update up -f - --json", r#"{"rate": null, "stamp": true}"#).json();
+    assert_eq!((&changed["definition"]["rate"], &changed["definition"]["stamp"]), (&Value::Null, &json!(true)));
+    for (words, says) in [
+        ("update up rtae=5", "rtae: there is no such key; did you mean `rate`?"),
+        ("update up hold=1h", "hold: it is 0s to 10s"),
+        ("update up password_file=/etc/passwd", "ends with .password"),
+        ("update up --out a/#/b", "a/#/b"),
+        ("update up", "no setting is given"),
+        ("update other rate=5", "there is no bridge \"other\""),
+        ("create up mqtt://127.0.0.1:2", "use `primer bridge update`"),
+        ("create other localhost", "neither KEY=VALUE nor a URL"),
+    ] {
+        against(&edge, &format!("bridge {words}")).failed(1, &[says]);
+    }
+    with_input(&edge, "bridge create other -f -", toml).failed(1, &["there is no table [bridges.other]"]);
+}
+
+#[test]
+fn a_configured_bridge_follows_its_file_and_no_command() {
+    let (remote, folder) = (Broker::start(), ScratchDir::new("bridge"));
+    let config = |to: &str| {
+        let text = format!("[bridges.up]\naddress = \"{}\"\nout = [{{ topic = \"a\", to = \"{to}\" }}]", url(&remote));
+        certificates::write(&folder, "primer.toml", &text)
+    };
+    let mut edge = Broker::with_args(&["-c", text_of(&config("old"))]);
+    let (mut sensor, mut there) = (Client::v5(edge.addr(), "sensor"), subscriber(&remote, "#"));
+    sensor.publish("a", "1", 1);
+    assert_next(&mut there, "old", "1");
+    against(&edge, "bridge update up rate=5").failed(1, &["is in the configuration"]);
+    against(&edge, "bridge rm up").failed(1, &["is in the configuration"]);
+    config("new");
+    edge.hang_up_and_wait("Reloaded");
+    assert!(edge.stderr().contains("bridges.up: it has new values of out"));
+    sensor.publish("a", "2", 1);
+    assert_next(&mut there, "new", "2");
+}
+
+#[test]
+fn the_check_of_a_configuration_reads_the_files_of_its_bridges() {
+    let folder = ScratchDir::new("bridge");
+    let text = "[bridges.up]\naddress = \"mqtts://remote.example\"\ncafile = \"ca.crt\"\npassword_file = \"token\"";
+    let file = certificates::write(&folder, "primer.toml", text);
+    let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("a new file");
+    let check = || ran::run(&["config", "check", "-c", text_of(&file)], b"");
+    check().failed(1, &["primer.toml:3: bridges.up.cafile: ", "primer.toml:4: bridges.up.password_file: cannot read"]);
+    write("token", "secret");
+    write("ca.crt", "no certificate");
+    check().failed(1, &["primer.toml:3: bridges.up.cafile: "]);
+    write("ca.crt", &Authority::new("ca").certificate_pem);
+    check().printed(0, &["ok"]);
+}
+
+#[test]
+fn an_imported_bridge_runs_against_mosquitto() {
+    let Some(remote) = Launch::mosquitto().map(Launch::start) else { return };
+    let mut there = subscriber(&remote, "site/#");
+    let folder = ScratchDir::new("bridge");
+    let conf = format!(
+        "connection head office\naddress 127.0.0.1:{} {}\nremote_clientid site-7\nbridge_protocol_version mqttv311\n\
+         notification_topic site/online\nrestart_timeout 1 5\ntry_private true\n\
+         topic # out 1 sensors/ site/sensors/\ntopic do/# in 1 \"\" site/\ntopic chat both 1 \"\" site/\n",
+        free_port(),
+        remote.addr()
+    );
+    let (conf, toml) = (certificates::write(&folder, "mosquitto.conf", &conf), folder.join("primer.toml"));
+    ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["the bridge is named head-office"]);
+    assert!(fs::read_to_string(&toml).expect("the new file").contains("[[bridges.head-office.in]]"));
+    ran::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
+
+    let edge = Broker::with_args(&["-c", text_of(&toml)]);
+    assert_next(&mut there, "site/online", "1");
+    await_state(&edge, "head-office", "connected");
+    let mut here = subscriber(&edge, "#");
+    let (mut sensor, mut office) = (Client::v5(edge.addr(), "sensor"), Client::v5(remote.addr(), "office"));
+    for (is_local, topic_here, topic_there) in [
+        (true, "sensors/t", "site/sensors/t"),
+        (true, "chat", "site/chat"),
+        (false, "chat", "site/chat"),
+        (false, "do/it", "site/do/it"),
+        (true, "sensors/last", "site/sensors/last"),
+    ] {
+        let (client, topic) = if is_local { (&mut sensor, topic_here) } else { (&mut office, topic_there) };
+        client.publish(topic, topic, 1);
+        assert_next(&mut here, topic_here, topic);
+        assert_next(&mut there, topic_there, topic);
+    }
+    let mut state = subscriber(&edge, "$SYS/broker/connection/site-7/state");
+    eventually("the state is 1", || state.recv().text() == "1");
+    drop(edge);
+    assert_next(&mut there, "site/online", "0");
+}

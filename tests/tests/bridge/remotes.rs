@@ -1,0 +1,170 @@
+//! mosquitto and rumqttd as remotes, and mosquitto's own bridge in a ring with ours.
+
+use std::{fs, net::SocketAddr};
+
+use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, eventually, port::free_port, ran::against};
+use serde_json::json;
+
+use crate::fixture::{Edge, expect_numbers, publish_numbers, reader};
+
+/// Starts mosquitto with further lines of configuration.
+fn mosquitto(port: u16, lines: &str) -> Option<Broker> {
+    let (files, head) = (ScratchDir::new("mosquitto"), "allow_anonymous true\nmax_queued_messages 100000");
+    let path = files.join("mosquitto.conf");
+    fs::write(&path, format!("{head}\n{lines}\n")).expect("a file");
+    Some(Launch::mosquitto()?.port(port).args(&["-c", &path.display().to_string()]).start())
+}
+
+fn v311_reader(address: SocketAddr, id: &str, filter: &str) -> Client {
+    let mut client = Client::v311(address, id);
+    client.subscribe(filter, 1);
+    client
+}
+
+#[test]
+fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
+    for (version, qos) in [("5.0", 0), ("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2), ("3.1", 1)] {
+        let Some(far) = mosquitto(free_port(), "") else { return };
+        let out = format!("out = [{{ topic = \"a/#\", to = \"site/a/#\", except = [\"a/debug\"], qos = {qos} }}]");
+        let inward = format!("in = [{{ topic = \"site/a/#\", to = \"a/#\", qos = {qos} }}]");
+        let edge = Edge::to(far.port(), &format!("version = \"{version}\"\n{out}\n{inward}"));
+        edge.await_status("state", "connected");
+        let (mut here, mut there) = (reader(edge.addr(), "a/#"), v311_reader(far.addr(), "reader", "site/#"));
+        publish_numbers(edge.addr(), "a/debug", 0..1, 1);
+        expect_numbers(&mut here, "a/debug", 0..1);
+        for (address, topic, numbers) in [(edge.addr(), "a", 0..100), (far.addr(), "site/a", 100..200)] {
+            publish_numbers(address, topic, numbers.clone(), qos.max(1));
+            expect_numbers(&mut there, "site/a", numbers.clone());
+            expect_numbers(&mut here, "a", numbers);
+        }
+        here.expect_no_publish(SILENCE);
+        there.expect_no_publish_before_ping();
+    }
+}
+
+#[test]
+fn both_sides_see_the_state_as_with_a_bridge_of_mosquitto() {
+    let port = free_port();
+    let mut edge = Edge::to(port, "notify = \"gateways/7\"\nout = [{ topic = \"a/#\" }]");
+    let mut here = reader(edge.addr(), "$SYS/broker/connection/edge/state");
+    assert_eq!(here.recv().text(), "0");
+    Client::v5(edge.addr(), "").publish_retained("a/mode", "eco", 1);
+    let Some(mut far) = mosquitto(port, "") else { return };
+    assert_eq!(here.recv().text(), "1");
+    edge.await_status("backlog", 0);
+    let retained = reader(far.addr(), "a/#").recv();
+    assert_eq!((retained.retain, &*retained.text()), (true, "eco"));
+    let mut there = reader(far.addr(), "gateways/7");
+    assert_eq!(there.recv().text(), "1");
+    edge.broker.restart();
+    assert_eq!([there.recv().text(), there.recv().text()], ["0", "1"]);
+    let mut here = reader(edge.addr(), "$SYS/broker/connection/edge/state");
+    eventually("connected", || here.recv().text() == "1");
+    far.kill9();
+    assert_eq!(here.recv().text(), "0");
+}
+
+#[test]
+fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_restart() {
+    let Some(far) = mosquitto(free_port(), "") else { return };
+    let mut edge = Edge::to(far.port(), "in = [{ topic = \"jobs/#\", to = \"$queue/jobs\" }, { topic = \"old/#\" }]");
+    edge.await_status("state", "connected");
+    edge.broker.terminate();
+    assert!(edge.broker.wait(primer_harness::TIMEOUT).is_some_and(|status| status.success()));
+    publish_numbers(far.addr(), "jobs/1", 0..500, 1);
+    edge.configure(&format!(
+        "address = \"mqtt://{}\"\nin = [{{ topic = \"jobs/#\", to = \"$queue/jobs\" }}]",
+        far.addr()
+    ));
+    edge.broker.start_again();
+    edge.await_status("state", "connected");
+    publish_numbers(far.addr(), "old/1", 0..1, 1);
+    publish_numbers(far.addr(), "jobs/1", 500..501, 1);
+    let mut worker = Client::v5(edge.addr(), "");
+    worker.subscribe("$queue/jobs", 1);
+    expect_numbers(&mut worker, "$queue/jobs", 0..501);
+    assert_eq!(edge.status()["counters"]["unwanted"], 0);
+}
+
+#[test]
+fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
+    for (version, times_max) in [("mqttv50", 1), ("mqttv311", 64)] {
+        let (office, port) = (Broker::start(), free_port());
+        let lines =
+            format!("connection up\naddress {}\nbridge_protocol_version {version}\ntopic t/# both 1", office.addr());
+        let Some(middle) = mosquitto(port, &lines) else { return };
+        let mut state = reader(middle.addr(), "$SYS/broker/connection/+/state");
+        eventually("mosquitto has connected", || state.recv().text() == "1");
+        let all = "out = [{ topic = \"t/#\" }]\nin = [{ topic = \"t/#\" }]";
+        let second = format!("[bridges.office]\naddress = \"mqtt://{}\"\n{all}", office.addr());
+        let edge = Edge::to(port, &format!("{all}\n{second}"));
+        edge.await_status("state", "connected");
+        let _line = edge.broker.wait_for_line("Bridge office: connected");
+        let mut readers = [reader(edge.addr(), "t/#"), reader(office.addr(), "t/#")];
+        publish_numbers(edge.addr(), "t/1", 0..1, 1);
+        for reader in &mut readers {
+            let times = std::iter::from_fn(|| reader.recv_publish(8 * SILENCE)).take(100).count();
+            assert!((1..=times_max).contains(&times), "{version}: {times} times");
+        }
+    }
+}
+
+#[test]
+fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let limits = json!({"connection_timeout_ms": 10_000, "max_payload_size": 10_000, "max_inflight_count": 100});
+    let server = json!({"name": "v4", "listen": address, "next_connection_delay_ms": 1, "connections": limits});
+    let router = json!({
+        "max_connections": 10, "max_outgoing_packet_count": 200, "max_segment_size": 1 << 24, "max_segment_count": 10,
+    });
+    let config = serde_json::from_value(json!({"id": 0, "router": router, "v4": {"1": server}})).expect("a config");
+    std::thread::spawn(move || rumqttd::Broker::new(config).start().expect("rumqttd runs"));
+    let edge = Edge::to(address.port(), "out = [{ topic = \"a/#\" }]\nin = [{ topic = \"a/#\" }]");
+    edge.await_status("state", "connected");
+    assert_eq!(edge.status()["version"], "3.1.1");
+    let (mut here, mut there) = (reader(edge.addr(), "a/#"), v311_reader(address, "reader", "a/#"));
+    for (address, numbers) in [(edge.addr(), 0..500), (address, 500..600)] {
+        publish_numbers(address, "a/1", numbers.clone(), 1);
+        expect_numbers(&mut there, "a/1", numbers.clone());
+        expect_numbers(&mut here, "a/1", numbers);
+    }
+    assert_eq!(edge.status()["counters"]["echo"], 500);
+}
+
+#[test]
+fn two_clones_of_one_card_get_each_others_messages() {
+    let (office, all) = (Broker::start(), "out = [{ topic = \"t/#\" }]");
+    let mut first = Edge::to(office.port(), all);
+    first.await_status("state", "connected");
+    first.broker.terminate();
+    first.broker.wait(primer_harness::TIMEOUT).expect("the end");
+    let clone = ScratchDir::new("clone");
+    for file in fs::read_dir(first.broker.dir().join("data")).expect("the data").flatten() {
+        let _sockets_stay = fs::copy(file.path(), clone.join(file.file_name()));
+    }
+    first.broker.start_again();
+    let second = Broker::with_args(&["--data", &clone.display().to_string()]);
+    against(&second, &format!("bridge create down mqtt://{} --in t/#", office.addr())).text();
+    eventually("connected", || against(&second, "bridge show down --json").json()["state"] == "connected");
+    let mut twin = reader(second.addr(), "t/#");
+    publish_numbers(first.addr(), "t/1", 0..10, 1);
+    expect_numbers(&mut twin, "t/1", 0..10);
+}
+
+#[test]
+fn sync_fetches_a_retained_value_that_has_changed_with_qos_0_in_an_outage() {
+    let Some(far) = mosquitto(free_port(), "") else { return };
+    let edge = Edge::to(far.port(), "in = [{ topic = \"a/#\" }]");
+    edge.await_status("state", "connected");
+    let mut here = reader(edge.addr(), "a/#");
+    std::thread::sleep(12 * SILENCE); // until the first replay counts as complete
+    against(&edge.broker, "bridge pause up").text();
+    let _line = far.wait_for_line("Client edge disconnected");
+    let mut writer = Client::v5(far.addr(), "");
+    writer.publish_retained("a/mode", "eco", 0);
+    writer.ping();
+    against(&edge.broker, "bridge resume up").text();
+    edge.await_status("state", "connected");
+    against(&edge.broker, "bridge sync up").text();
+    assert_eq!(here.recv().text(), "eco");
+}

@@ -1,0 +1,59 @@
+//! One node of a cluster runs a bridge, and another one takes over.
+
+use std::time::Instant;
+
+use primer_harness::{Broker, Client};
+
+use crate::fixture::{Cluster, DATA, eventually, expect_numbers, json, primer, publish_numbers, worker};
+
+/// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
+fn create(cluster: &Cluster, far: &Broker, keys: &[&str]) -> usize {
+    let address = format!("mqtt://{}", far.addr());
+    json(&cluster.nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], keys].concat());
+    let status =
+        |node| serde_json::from_slice(&primer(node, &["bridge", "show", "up", "--json"]).stdout).unwrap_or_default();
+    let all = || cluster.nodes.iter().map(status).collect::<Vec<serde_json::Value>>();
+    eventually("all nodes see the connection", || all().iter().all(|one| one["is_connected"] == true));
+    let states: Vec<_> = all().iter().map(|one| one["state"] == "connected").collect();
+    assert_eq!(states.iter().filter(|is| **is).count(), 1);
+    states.iter().position(|is| *is).expect("a node")
+}
+
+#[test]
+fn the_messages_of_all_nodes_cross_one_connection_once() {
+    let (cluster, far) = (Cluster::start(3), Broker::start());
+    create(&cluster, &far, &[]);
+    let mut there = worker(&far, "a/#");
+    for node in &cluster.nodes {
+        publish_numbers(node, "a/1", 0..100);
+        expect_numbers(&mut there, 0..100);
+    }
+    let mut readers: Vec<Client> = cluster.nodes.iter().map(|node| worker(node, "do/#")).collect();
+    publish_numbers(&far, "do/1", 0..100);
+    readers.iter_mut().for_each(|reader| expect_numbers(reader, 0..100));
+    there.expect_no_publish_before_ping();
+}
+
+#[test]
+fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
+    let (mut cluster, far) = (Cluster::start_with(2, DATA), Broker::start());
+    // MQTT 3.1.1 has no marks, by which the remote would drop the repetitions.
+    let first = create(&cluster, &far, &["version=3.1.1", "receive_maximum=50", "rate=1000"]);
+    let (mut there, mut here) = (worker(&far, "a/#"), worker(&cluster.nodes[1 - first], "do/#"));
+    publish_numbers(&cluster.nodes[first], "a/1", 0..3_000);
+    expect_numbers(&mut there, 0..1_000);
+    cluster.nodes[first].pause();
+    let (silent_since, mut next, mut twice) = (Instant::now(), 1_000, 0);
+    publish_numbers(&far, "do/1", 0..100);
+    eventually("the take-over", || json(&cluster.nodes[1 - first], &["bridge", "show", "up"])["state"] == "connected");
+    let took = silent_since.elapsed();
+    expect_numbers(&mut here, 0..100);
+    while next < 3_000 {
+        let number: u32 = there.recv().text().parse().expect("a number");
+        assert!(number <= next, "{next} is lost");
+        *(if number == next { &mut next } else { &mut twice }) += 1;
+    }
+    println!("take-over after {took:.1?}: 3,000 acknowledged, 0 lost, {twice} twice");
+    assert!(twice <= 50, "{twice} twice");
+    cluster.nodes[first].kill9();
+}
