@@ -11,11 +11,17 @@
 //! # for everybody
 //! pattern write sensor/%u/data
 //! pattern readwrite device/%c/#
+//!
+//! group pumps
+//! topic read plant/mode
+//! pattern write pumps/%u/#
 //! ```
 //! - `topic [read|write|readwrite|deny] TOPIC` is a rule for the preceding `user`, or for clients without a user
 //!   name if there is no `user` yet. The default access is `readwrite`. TOPIC may contain wildcards, and also
 //!   spaces if the access is given.
-//! - `pattern` is a rule for all clients, at any position. `%c` is the client identifier, `%u` the user name.
+//! - `pattern` is a rule for all clients, also after `user`. `%c` is the client identifier, `%u` the user name.
+//! - `group NAME`, which mosquitto lacks, limits both kinds of rule to the members of a group, up to the next `user` or
+//!   `group`.
 //! - Access without a matching rule is refused. `deny` takes precedence over all other rules, in any order.
 //! - A topic that begins with `$` needs a rule that begins with a literal `$`.
 //! - A rule grants nothing to a client if the name that replaces `%c` or `%u` contains `+`, `#` or `/`, because the
@@ -26,7 +32,7 @@
 //! name with `/` may match two levels, and `%c` may provide the leading `$` of a topic. One rule is less strict: in
 //! mosquitto, a `+` or `#` in either name disables all patterns, even those that do not use the name.
 
-mod filter;
+pub(crate) mod filter;
 mod filters;
 
 use std::{borrow::Cow, collections::BTreeMap};
@@ -41,7 +47,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 
 /// Characters that make a pattern match more topics. Names with these characters are not inserted
 /// into rules that grant access.
-const WIDE: [char; 3] = ['+', '#', '/'];
+pub(crate) const WIDE: [char; 3] = ['+', '#', '/'];
 
 /// Reason for refusing an ACL file. No rule of the file is loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,11 +76,14 @@ pub enum RuleError {
     #[error("it is not UTF-8")]
     NotUtf8,
     /// The first word is unknown.
-    #[error("a line begins with `user`, `topic`, `pattern` or `#`")]
+    #[error("a line begins with `user`, `group`, `topic`, `pattern` or `#`")]
     Word,
     /// `user` without a name.
     #[error("the name of the user is missing: write `user NAME`")]
     NoUser,
+    /// `group` without a name.
+    #[error("the name of the group is missing: write `group NAME`")]
+    NoGroup,
     /// A rule without a topic.
     #[error("the topic is missing: write `topic [read|write|readwrite|deny] TOPIC`")]
     NoTopic,
@@ -96,6 +105,8 @@ pub struct Client<'a> {
     pub client_id: &'a str,
     /// User name, if any.
     pub username: Option<&'a str>,
+    /// Groups in which the client is a member.
+    pub groups: &'a [String],
 }
 
 /// Extent to which a client may read the topics that match a filter.
@@ -240,8 +251,35 @@ pub struct Acl {
     /// Rules for all clients without `%c` and `%u`.
     everybody: Rules,
     patterns: Vec<Pattern>,
+    groups: BTreeMap<Box<str>, GroupRules>,
     rules: usize,
     denying: Vec<DenyingLine>,
+}
+
+/// Rules for the members of a group.
+#[derive(Debug, Clone, Default)]
+struct GroupRules {
+    rules: Rules,
+    patterns: Vec<Pattern>,
+}
+
+/// Last `user` or `group` line above a rule.
+#[derive(Debug, Clone)]
+enum Heading {
+    None,
+    User(Box<str>),
+    Group(Box<str>),
+}
+
+impl Heading {
+    /// Returns true if a `topic` line, or else a `pattern` line, below the heading applies to the client.
+    fn includes(&self, client: Client<'_>, is_pattern: bool) -> bool {
+        match self {
+            Self::None => is_pattern || client.username.is_none(),
+            Self::User(name) => is_pattern || client.username == Some(name),
+            Self::Group(name) => client.groups.iter().any(|group| **group == **name),
+        }
+    }
 }
 
 /// Line with `deny`, for explanations.
@@ -249,7 +287,7 @@ pub struct Acl {
 struct DenyingLine {
     number: usize,
     text: Box<str>,
-    user: Option<Box<str>>,
+    heading: Heading,
 }
 
 impl Acl {
@@ -262,7 +300,7 @@ impl Acl {
             return Err(AclError::TooLong);
         }
         let mut acl = Self::default();
-        let mut user: Option<&str> = None;
+        let mut heading = Heading::None;
         for (index, bytes) in file.split(|byte| *byte == b'\n').enumerate() {
             let wrong = |text: &str, why| {
                 let text = text.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect();
@@ -274,66 +312,58 @@ impl Acl {
             if text.is_empty() || text.starts_with('#') {
                 continue;
             }
-            acl.read_line(text, &mut user).map_err(|why| wrong(text, why))?;
+            acl.read_line(text, &mut heading).map_err(|why| wrong(text, why))?;
             if let ("topic" | "pattern", rest) = cut(text)
                 && matches!(rule(rest), Ok((Access::Deny, _)))
             {
-                acl.denying.push(DenyingLine { number: index + 1, text: text.into(), user: user.map(Box::from) });
+                acl.denying.push(DenyingLine { number: index + 1, text: text.into(), heading: heading.clone() });
             }
         }
         Ok(acl)
     }
 
-    fn read_line<'f>(&mut self, text: &'f str, user: &mut Option<&'f str>) -> Result<(), RuleError> {
-        let (word, rest) = cut(text);
-        match word {
-            "user" if rest.is_empty() => Err(RuleError::NoUser),
-            "user" => {
-                *user = Some(rest);
-                Ok(())
-            }
-            "topic" => {
-                let (access, filter) = rule(rest)?;
-                let rules = match user {
-                    Some(name) => self.users.entry((*name).into()).or_default(),
-                    None => &mut self.nameless,
-                };
-                rules.insert(access, filter);
-                self.rules += 1;
-                Ok(())
-            }
-            "pattern" => {
-                let (access, filter) = rule(rest)?;
-                if Pattern::has_names(filter) {
-                    self.patterns.push(Pattern { access, text: filter.into() });
-                } else {
-                    self.everybody.insert(access, filter);
-                }
-                self.rules += 1;
-                Ok(())
-            }
-            _ => Err(RuleError::Word),
+    fn read_line(&mut self, text: &str, heading: &mut Heading) -> Result<(), RuleError> {
+        match cut(text) {
+            ("user", "") => return Err(RuleError::NoUser),
+            ("group", "") => return Err(RuleError::NoGroup),
+            ("user", name) => *heading = Heading::User(name.into()),
+            ("group", name) => *heading = Heading::Group(name.into()),
+            (word @ ("topic" | "pattern"), rest) => self.insert(heading, word == "pattern", rule(rest)?),
+            _ => return Err(RuleError::Word),
         }
+        Ok(())
+    }
+
+    fn insert(&mut self, heading: &Heading, is_pattern: bool, (access, filter): (Access, &str)) {
+        let (rules, patterns) = match heading {
+            Heading::Group(name) => {
+                let group = self.groups.entry(name.clone()).or_default();
+                (&mut group.rules, &mut group.patterns)
+            }
+            _ if is_pattern => (&mut self.everybody, &mut self.patterns),
+            Heading::User(name) => (self.users.entry(name.clone()).or_default(), &mut self.patterns),
+            Heading::None => (&mut self.nameless, &mut self.patterns),
+        };
+        if is_pattern && Pattern::has_names(filter) {
+            patterns.push(Pattern { access, text: filter.into() });
+        } else {
+            rules.insert(access, filter);
+        }
+        self.rules += 1;
     }
 
     /// Returns the extent to which this client may read the topics that match `filter`, which must not have the prefix
     /// of a shared subscription. Returns [`Reading::Some`] in case of doubt.
     #[must_use]
     pub fn reading(&self, client: Client<'_>, filter: &str) -> Reading {
-        let denies = || self.patterns.iter().filter_map(|pattern| pattern.deny(client));
-        let grants = || self.patterns.iter().filter_map(|pattern| pattern.grant(client, Right::Read, filter));
+        let grants = || self.patterns_of(client).filter_map(|pattern| pattern.grant(client, Right::Read, filter));
         let rules = || self.rules_of(client);
-        let is_denied = rules().any(|rules| rules.deny.cover(filter)) || denies().any(|it| filter::covers(&it, filter));
-        let is_any_allowed =
-            || rules().any(|rules| rules.read.overlap(filter)) || grants().any(|it| filter::overlap(&it, filter));
-        if is_denied || !is_any_allowed() {
+        if !rules().any(|rules| rules.read.overlap(filter)) && !grants().any(|it| filter::overlap(&it, filter)) {
             return Reading::None;
         }
-        let is_any_denied =
-            rules().any(|rules| rules.deny.overlap(filter)) || denies().any(|it| filter::overlap(&it, filter));
         let is_allowed =
-            || rules().any(|rules| rules.read.cover(filter)) || grants().any(|it| filter::covers(&it, filter));
-        if is_any_denied || !is_allowed() { Reading::Some } else { Reading::All }
+            rules().any(|rules| rules.read.cover(filter)) || grants().any(|it| filter::covers(&it, filter));
+        self.undenied(client, filter).min(if is_allowed { Reading::All } else { Reading::Some })
     }
 
     /// Returns true if this client may receive messages with this topic.
@@ -352,10 +382,11 @@ impl Acl {
     #[must_use]
     pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(usize, &str)> {
         let denies = |line: &&DenyingLine| match (cut(&line.text).0, rule(cut(&line.text).1)) {
+            (word, _) if !line.heading.includes(client, word == "pattern") => false,
             ("pattern", Ok((access, text))) => {
                 Pattern { access, text: text.into() }.deny(client).is_some_and(|it| filter::covers(&it, topic))
             }
-            (_, rule) => line.user.as_deref() == client.username && rule.is_ok_and(|(_, it)| filter::covers(it, topic)),
+            (_, rule) => rule.is_ok_and(|(_, it)| filter::covers(it, topic)),
         };
         self.denying.iter().find(denies).map(|line| (line.number, &*line.text))
     }
@@ -366,18 +397,29 @@ impl Acl {
         self.rules
     }
 
+    /// Returns the extent of the topics of `filter` that no `deny` matches.
+    pub(crate) fn undenied(&self, client: Client<'_>, filter: &str) -> Reading {
+        let denies = || self.patterns_of(client).filter_map(|pattern| pattern.deny(client));
+        let rules = || self.rules_of(client);
+        if rules().any(|rules| rules.deny.cover(filter)) || denies().any(|it| filter::covers(&it, filter)) {
+            return Reading::None;
+        }
+        let is_any_denied =
+            rules().any(|rules| rules.deny.overlap(filter)) || denies().any(|it| filter::overlap(&it, filter));
+        if is_any_denied { Reading::Some } else { Reading::All }
+    }
+
+    /// Returns true if a `deny` matches the topic.
+    pub(crate) fn denies(&self, client: Client<'_>, topic: &str) -> bool {
+        self.rules_of(client).any(|rules| rules.deny.match_topic(topic))
+            || self.patterns_of(client).filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic))
+    }
+
     fn may(&self, client: Client<'_>, right: Right, topic: &str) -> bool {
-        let is_denied = self.rules_of(client).any(|rules| rules.deny.match_topic(topic))
-            || self.patterns.iter().filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic));
-        let is_allowed = || {
-            self.rules_of(client).any(|rules| rules.of(right).match_topic(topic))
-                || self
-                    .patterns
-                    .iter()
-                    .filter_map(|it| it.grant(client, right, topic))
-                    .any(|it| topic::matches(&it, topic))
-        };
-        !is_denied && is_allowed()
+        let grants = || self.patterns_of(client).filter_map(|it| it.grant(client, right, topic));
+        !self.denies(client, topic)
+            && (self.rules_of(client).any(|rules| rules.of(right).match_topic(topic))
+                || grants().any(|it| topic::matches(&it, topic)))
     }
 
     fn rules_of(&self, client: Client<'_>) -> impl Iterator<Item = &Rules> {
@@ -385,7 +427,15 @@ impl Acl {
             Some(name) => self.users.get(name),
             None => Some(&self.nameless),
         };
-        own.into_iter().chain([&self.everybody])
+        own.into_iter().chain([&self.everybody]).chain(self.groups_of(client).map(|group| &group.rules))
+    }
+
+    fn patterns_of(&self, client: Client<'_>) -> impl Iterator<Item = &Pattern> {
+        self.patterns.iter().chain(self.groups_of(client).flat_map(|group| &group.patterns))
+    }
+
+    fn groups_of(&self, client: Client<'_>) -> impl Iterator<Item = &GroupRules> {
+        client.groups.iter().filter_map(|name| self.groups.get(name.as_str()))
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! - [`passwords`] reads, checks and edits password files in mosquitto's format.
 //! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
+//! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
 //! - [`guesses`] computes the delay for an address after wrong passwords.
 //!
 //! The crate does not depend on MQTT packets, queues or sessions. The broker maps queue names, commands and `$SYS` to
@@ -13,12 +14,16 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod acl;
+pub mod grant;
 pub mod limits;
 pub mod login_backoff;
 pub mod passwords;
+pub mod rights;
 
 pub use self::{
     acl::{Acl, AclError, Client, Reading},
+    grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},
+    rights::Rights,
 };

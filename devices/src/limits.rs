@@ -44,6 +44,12 @@ pub const ARGON2_HASH_BYTES: usize = 32;
 /// Maximum number of levels in the topic of a rule, as in mosquitto. Limits the recursion depth of a lookup.
 pub const RULE_LEVELS_MAX: usize = 200;
 
+/// Maximum number of rules in a grant. Each publish of the client passes the rules one after another.
+pub const GRANT_RULES_MAX: usize = 256;
+
+/// Maximum size in bytes of a grant. A copy is stored with the session and with each delayed message of the client.
+pub const GRANT_BYTES_MAX: usize = 32 * 1024;
+
 /// Number of failures per address and user name before the address has to wait. Tolerates typing errors, but slows down
 /// devices that retry a wrong password forever.
 pub const FAILURES_FREE: u32 = 5;

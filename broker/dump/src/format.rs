@@ -3,10 +3,10 @@
 //! Each line is an object with a single field, the kind of the line. A reader refuses unknown fields: ignoring them
 //! would lose data silently. Later additions raise the format number in the first line.
 
-use std::{borrow::Cow, fmt, net::IpAddr};
+use std::{borrow::Cow, fmt, net::IpAddr, sync::Arc};
 
 use base64::{Engine, display::Base64Display, engine::general_purpose::STANDARD};
-use primer_broker::access::{Identity, Standing};
+use primer_broker::access::{Grant, Identity, Standing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
@@ -221,6 +221,9 @@ pub(super) struct By {
     /// Facts about the client.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) is: Vec<Fact>,
+    /// Groups and rights from a token or from the hook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) grant: Option<Box<Grant>>,
 }
 
 /// Fact about a client.
@@ -256,6 +259,7 @@ impl From<Identity> for By {
             user: identity.username.as_deref().map(Into::into),
             address: identity.peer.ip(),
             is: all.into_iter().filter(|(_, is_true)| *is_true).map(|(one, _)| one).collect(),
+            grant: identity.grant.map(|grant| Box::new(Arc::unwrap_or_clone(grant))),
         }
     }
 }
@@ -275,6 +279,7 @@ impl From<&By> for Identity {
                 (is_allowed, _) => Some(is_allowed),
             },
             is_operator: is(Fact::Operator),
+            grant: by.grant.clone().map(Arc::from),
         }
     }
 }

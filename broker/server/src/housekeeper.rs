@@ -147,6 +147,9 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                     end::publish_will_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
                 }
             }
+            Some(Timer::GrantEnd(client_id)) => {
+                hub.registry.get(&client_id).inspect(|session| session.lock().watch_grant(hub));
+            }
             Some(Timer::Positions(client_id)) => {
                 if let Some((session, rows)) = hub.registry.get(&client_id).zip(Rows::lock(hub)) {
                     rows.share_positions(&session);
@@ -195,6 +198,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         state.machine.give_back();
         state.queue.give_back();
         state.mark_age(now_ms);
+        state.watch_grant(hub);
         // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges
         // late would keep that memory.
         state.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));

@@ -80,6 +80,8 @@ pub(crate) enum Timer {
     Will(Arc<str>),
     /// End a session that has no connection.
     SessionEnd(Arc<str>),
+    /// Disconnect a client at the expiry of its grant.
+    GrantEnd(Arc<str>),
     /// Tell other nodes about the positions of a session in logs.
     Positions(Arc<str>),
 }
@@ -317,7 +319,7 @@ impl Hub {
 
     /// Holds a message until `due_ms`. With `is_known`, the message was accepted before, and the budget does not apply.
     pub(crate) fn hold(&self, due_ms: u64, later: Later, is_known: bool) -> Result<Accepted, Refused> {
-        let bytes = later.message.len() + later.by.as_ref().map_or(0, |by| by.names_len());
+        let bytes = later.message.len() + later.by.as_ref().map_or(0, |by| by.bytes());
         let (accepted, is_first) = self.plane.delayed.hold(&self.plane.budget, due_ms, (bytes, is_known), later)?;
         if is_first {
             self.timers_changed.notify_one();

@@ -39,8 +39,8 @@
 //!                    when the message is due
 //!
 //! identity         flags (1 proven user name, 2 local, 4 certified, 8 operator, 0x10 the listener has a rule for
-//!                  clients without a user name, 0x20 the rule accepts such clients, 0x40 a user name follows),
-//!                  16 bytes IPv6 address, client identifier; user name
+//!                  clients without a user name, 0x20 the rule accepts such clients, 0x40 a user name follows,
+//!                  0x80 a grant follows), 16 bytes IPv6 address, client identifier; grant as JSON; user name
 //! content          as `primer::journal::content`
 //! flags            QoS in the two lowest bits, 4 retain, 0x80 the expiry is valid
 //! ```
@@ -58,7 +58,7 @@ use primer::{
 use primer_core::{address::SHARE, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
 
-use crate::access::{Identity, Standing};
+use crate::access::{Grant, Identity, Standing};
 
 pub use primer::journal::content::{head as content_head, message, parts};
 
@@ -115,6 +115,7 @@ const IS_OPERATOR: u8 = 8;
 const ANONYMOUS_IS_SAID: u8 = 0x10;
 const ALLOWS_ANONYMOUS: u8 = 0x20;
 const HAS_USERNAME: u8 = 0x40;
+const HAS_GRANT: u8 = 0x80;
 
 /// Reader of the numbers and texts at the start of a value.
 #[derive(Debug, Clone, Copy)]
@@ -496,7 +497,7 @@ pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, u64, &[u8])> {
 /// Encodes an identity whose rights are checked after its connection has ended.
 #[must_use]
 pub fn identity(identity: &Identity) -> Vec<u8> {
-    let Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator } =
+    let Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator, grant } =
         identity;
     let flags = [
         (IS_PROVEN, *standing == Standing::Proven),
@@ -506,6 +507,7 @@ pub fn identity(identity: &Identity) -> Vec<u8> {
         (ANONYMOUS_IS_SAID, allow_anonymous.is_some()),
         (ALLOWS_ANONYMOUS, *allow_anonymous == Some(true)),
         (HAS_USERNAME, username.is_some()),
+        (HAS_GRANT, grant.is_some()),
     ];
     let mut value = vec![flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()];
     let address = match peer.ip() {
@@ -514,6 +516,7 @@ pub fn identity(identity: &Identity) -> Vec<u8> {
     };
     value.extend_from_slice(&address.octets());
     put_text(&mut value, client_id);
+    grant.iter().for_each(|grant| put_text(&mut value, &grant.to_stored()));
     value.extend_from_slice(username.as_deref().unwrap_or_default().as_bytes());
     value
 }
@@ -526,6 +529,7 @@ pub fn read_identity(value: &[u8]) -> Option<Identity> {
     let is = |flag: u8| flags & flag != 0;
     let address = Ipv6Addr::from(reader.array::<16>()?).to_canonical();
     let client_id = reader.text()?.into();
+    let grant = is(HAS_GRANT).then(|| Arc::new(Grant::from_stored(reader.text().unwrap_or_default())));
     let username = std::str::from_utf8(reader.0).ok().filter(|_| is(HAS_USERNAME)).map(Into::into);
     Some(Identity {
         client_id,
@@ -536,6 +540,7 @@ pub fn read_identity(value: &[u8]) -> Option<Identity> {
         is_certified: is(IS_CERTIFIED),
         allow_anonymous: is(ANONYMOUS_IS_SAID).then(|| is(ALLOWS_ANONYMOUS)),
         is_operator: is(IS_OPERATOR),
+        grant,
     })
 }
 
@@ -642,6 +647,7 @@ mod tests {
                     is_certified: is(2),
                     allow_anonymous,
                     is_operator: is(0),
+                    grant: allow_anonymous.map(|_| Arc::new(Grant::new(crate::access::Issuer::Hook))),
                 };
                 let bytes = super::identity(&identity);
                 assert_eq!(read_identity(&bytes), Some(identity.clone()));

@@ -9,7 +9,7 @@ fn is_apart(filter: &str, other: &str) -> bool {
 }
 
 /// Returns true if some topic matches both filters.
-pub(super) fn overlap(one: &str, other: &str) -> bool {
+pub(crate) fn overlap(one: &str, other: &str) -> bool {
     if is_apart(one, other) || is_apart(other, one) {
         return false;
     }
@@ -24,7 +24,7 @@ pub(super) fn overlap(one: &str, other: &str) -> bool {
 }
 
 /// Returns true if `rule` matches every topic that `filter` matches.
-pub(super) fn covers(rule: &str, filter: &str) -> bool {
+pub(crate) fn covers(rule: &str, filter: &str) -> bool {
     if is_apart(rule, filter) {
         return false;
     }

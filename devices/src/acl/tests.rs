@@ -4,21 +4,37 @@ use proptest::prelude::*;
 
 use super::*;
 
-const NOBODY: Client<'static> = Client { client_id: "c", username: None };
-const ALICE: Client<'static> = Client { client_id: "c", username: Some("alice") };
+const NOBODY: Client<'static> = Client { client_id: "c", username: None, groups: &[] };
+const ALICE: Client<'static> = Client { client_id: "c", username: Some("alice"), groups: &[] };
 
 fn acl(text: &str) -> Acl {
     Acl::parse(text.as_bytes()).unwrap()
 }
 
 fn of<'a>(client_id: &'a str, username: &'a str) -> Client<'a> {
-    Client { client_id, username: Some(username) }
+    Client { client_id, username: Some(username), groups: &[] }
 }
 
 /// Returns the rights as `rw`, `r-`, `-w` or `--`.
 fn may(acl: &Acl, client: Client<'_>, topic: &str) -> String {
     let [read, write] = [acl.may_read(client, topic), acl.may_write(client, topic)];
     format!("{}{}", if read { 'r' } else { '-' }, if write { 'w' } else { '-' })
+}
+
+#[test]
+fn rules_below_a_group_apply_to_its_members_only() {
+    let acl = acl("group pumps\ntopic read mode\npattern write pumps/%u\npattern read news\npattern deny all/%u\n\
+                   user pumps\ntopic own\npattern all/#");
+    let groups = ["other".to_owned(), "pumps".to_owned()];
+    let member = Client { groups: &groups, ..ALICE };
+    let rights = |client| ["mode", "pumps/alice", "news", "all/alice", "own"].map(|topic| may(&acl, client, topic));
+    assert_eq!(rights(member), ["r-", "-w", "r-", "--", "--"]);
+    assert_eq!(rights(ALICE), ["--", "--", "--", "rw", "--"]);
+    assert_eq!(rights(of("c", "pumps")), ["--", "--", "--", "rw", "rw"], "a user name is no membership");
+    assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
+    assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [Reading::Some, Reading::All]);
+    assert_eq!([member, ALICE].map(|it| acl.denying_line(it, "all/alice")), [Some((5, "pattern deny all/%u")), None]);
+    assert!(matches!(Acl::parse(b"group"), Err(AclError::Line { why: RuleError::NoGroup, .. })));
 }
 
 #[test]
@@ -145,7 +161,7 @@ fn an_empty_file_allows_nothing() {
 fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_is_allowed() {
     let deep = format!("topic {}", "a/".repeat(RULE_LEVELS_MAX));
     for (line, words) in [
-        (&b"topics a"[..], &["line 2", "`topics a`", "`user`, `topic`, `pattern`"][..]),
+        (&b"topics a"[..], &["line 2", "`topics a`", "`user`, `group`, `topic`, `pattern`"][..]),
         (b"topic", &["line 2", "topic is missing", "readwrite|deny"]),
         (b"pattern  ", &["topic is missing"]),
         (b"user", &["line 2", "`user NAME`"]),

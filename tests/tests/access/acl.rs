@@ -129,8 +129,7 @@ fn primer_does_the_same() {
         allow_anonymous: true,
         password_file: Some(passwords.into()),
         acl_file: Some(rules.into()),
-        users: Vec::new(),
-        shares_sessions: false,
+        ..AccessOptions::default()
     })
     .expect("a guard");
     let listeners = vec![ListenerOptions::tcp(([127, 0, 0, 1], 0).into())];

@@ -21,6 +21,7 @@ pub(super) fn options(access: &Access) -> anyhow::Result<AccessOptions> {
         acl_file: access.acl_file.clone(),
         users: users.collect::<anyhow::Result<_>>()?,
         shares_sessions: access.share_sessions,
+        authorities: Vec::new(),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Access control with a password file, an ACL file and a list of users.
+//! Access control with a password file, an ACL file, a list of users, and authorities for all other users.
 //!
 //! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
 //! A reload with a faulty file changes nothing.
@@ -16,11 +16,16 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use primer::Node;
 use primer_core::address::rule_topic;
-use primer_devices::{Acl, AclError, Client, PasswordFileError, Passwords, Reading, Scratch, limits::FILE_BYTES_MAX};
+use primer_devices::{
+    Acl, AclError, Client, PasswordFileError, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX,
+};
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
-use super::{Action, Attempt, Authenticator, Decider, Identity, Open, Standing, is_its, is_sys};
+use super::{
+    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Ruling, Standing, is_its, is_sys,
+};
 
 /// Options of a [`Guard`].
 #[derive(Debug, Clone, Default)]
@@ -35,6 +40,8 @@ pub struct AccessOptions {
     pub users: Vec<(String, Credentials)>,
     /// True if every client with the right client identifier may take over a session, and not only its user.
     pub shares_sessions: bool,
+    /// Authorities for clients without a certificate or a known user name, in the order in which they are asked.
+    pub authorities: Vec<Arc<dyn Authority>>,
 }
 
 /// Error in a password or ACL file. The files that were loaded before stay in effect.
@@ -171,6 +178,17 @@ impl Guard {
         }
         self.0.present.read().acl.as_ref().map(ask)
     }
+
+    /// Returns the decision of the client's grant together with the ACL, or else of the ACL alone.
+    fn decide<T>(
+        &self,
+        identity: &Identity,
+        with_grant: impl FnOnce(Rights<'_>) -> Option<T>,
+        without: impl FnOnce(&Acl) -> T,
+    ) -> Option<T> {
+        let Some(grant) = &identity.grant else { return self.by_acl(identity, without) };
+        with_grant(Rights { acl: self.0.present.read().acl.as_ref(), client: client(identity), grant })
+    }
 }
 
 impl Present {
@@ -203,6 +221,25 @@ impl Present {
         self.passwords.is_some() || !self.users.is_empty()
     }
 
+    /// Returns true if a user name needs a proof.
+    fn checks_names(&self) -> bool {
+        self.has_users() || !self.options.authorities.is_empty()
+    }
+
+    async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+        let mut pending = None;
+        for authority in &self.options.authorities {
+            match authority.ask(node, attempt).await {
+                Ruling::NotMine(denial) => pending = pending.or(denial),
+                Ruling::Yes { user: Some(user), .. } if self.knows(&user) => {
+                    return Ruling::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
+                }
+                ruling => return ruling,
+            }
+        }
+        Ruling::NotMine(pending)
+    }
+
     fn is_right(&self, username: &str, password: &[u8], scratch: &mut Scratch) -> bool {
         // Each name takes the time of both checks, so that clients cannot find out which names exist.
         let by_file = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
@@ -217,7 +254,7 @@ impl Authenticator for Guard {
         let present = self.now();
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Standing::Proven),
-            Some(username) if present.has_users() => match attempt.password {
+            Some(username) if present.checks_names() => match attempt.password {
                 Some(password) if self.is_right(&present, username, password) => Ok(Standing::Proven),
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
             },
@@ -227,12 +264,26 @@ impl Authenticator for Guard {
         }
     }
 
+    fn consult<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Option<Asking<'a>> {
+        let present = self.now();
+        let is_own = attempt.username.map_or(attempt.is_operator, |name| attempt.is_certified || present.knows(name));
+        if is_own || present.options.authorities.is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move { present.ask_authorities(node, attempt).await }))
+    }
+
     fn may_stay(&self, identity: &Identity) -> bool {
         let present = self.now();
+        if let Some(grant) = &identity.grant {
+            // The expiry does not count here, so that the session still belongs to its user afterwards.
+            return present.options.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
+                && !identity.proven().is_some_and(|user| present.knows(user));
+        }
         match (&identity.username, identity.standing) {
             _ if identity.is_certified || identity.is_operator => true,
             // A new hash may belong to the same password, so a client that has proven its password stays.
-            (Some(username), standing) if present.has_users() => {
+            (Some(username), standing) if present.checks_names() => {
                 standing == Standing::Proven && present.knows(username)
             }
             _ => present.allows_anonymous(identity.allow_anonymous),
@@ -242,7 +293,7 @@ impl Authenticator for Guard {
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         let present = self.now();
         // Without users, no client can prove a name that was proven by a password.
-        let is_nobodys = !present.has_users() && !owner.is_certified;
+        let is_nobodys = !present.has_users() && !owner.is_certified && owner.grant.is_none();
         present.options.shares_sessions || is_nobodys || is_its(owner, newcomer) || !self.may_stay(owner)
     }
 
@@ -262,6 +313,13 @@ impl Authenticator for Guard {
 impl Decider for Guard {
     fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
         let present = self.now();
+        let by_grant = identity.grant.as_ref().filter(|_| action == Action::Read || !is_sys(topic)).and_then(|grant| {
+            let rights = Rights { acl: present.acl.as_ref(), client: client(identity), grant };
+            rights.explain(&rule_topic(topic), action == Action::Write)
+        });
+        if let Some(rule) = by_grant {
+            return rule;
+        }
         let file = present.acl.as_ref().zip(present.options.acl_file.as_deref());
         let Some((acl, path)) = file.filter(|_| action == Action::Read || !is_sys(topic)) else {
             return Open.explain(identity, topic, action);
@@ -269,6 +327,10 @@ impl Decider for Guard {
         let who = identity
             .proven()
             .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
+        let who = match identity.grant.as_ref().filter(|grant| !grant.groups.is_empty()) {
+            Some(grant) => format!("{who} (groups: {})", grant.groups.join(", ").escape_debug()),
+            None => who,
+        };
         match acl.denying_line(client(identity), &rule_topic(topic)) {
             Some((line, text)) => format!("{}, line {line}: {text}", path.display()),
             None => format!(
@@ -281,15 +343,19 @@ impl Decider for Guard {
 
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
         let ask = |acl: &Acl| !is_sys(topic) && acl.may_write(client(identity), &rule_topic(topic));
-        self.by_acl(identity, ask).unwrap_or_else(|| Open.may_publish(identity, topic, qos, retain))
+        let with_grant =
+            |rights: Rights<'_>| Some(rights.may_write(&rule_topic(topic), qos as u8, retain)? && !is_sys(topic));
+        self.decide(identity, with_grant, ask).unwrap_or_else(|| Open.may_publish(identity, topic, qos, retain))
     }
 
     fn may_subscribe(&self, identity: &Identity, filter: &str) -> Reading {
-        self.by_acl(identity, |acl| acl.reading(client(identity), filter)).unwrap_or(Reading::All)
+        self.decide(identity, |rights| rights.reading(filter), |acl| acl.reading(client(identity), filter))
+            .unwrap_or(Reading::All)
     }
 
     fn may_read(&self, identity: &Identity, topic: &str) -> bool {
-        self.by_acl(identity, |acl| acl.may_read(client(identity), topic)).unwrap_or(true)
+        self.decide(identity, |rights| rights.may_read(topic), |acl| acl.may_read(client(identity), topic))
+            .unwrap_or(true)
     }
 
     fn restricts_reading(&self) -> bool {
@@ -299,7 +365,8 @@ impl Decider for Guard {
 
 /// Converts an identity for the ACL. An unverified user name counts as none.
 fn client(identity: &Identity) -> Client<'_> {
-    Client { client_id: &identity.client_id, username: identity.proven() }
+    let groups = identity.grant.as_ref().map_or(&[][..], |grant| &grant.groups);
+    Client { client_id: &identity.client_id, username: identity.proven(), groups }
 }
 
 fn read_passwords(path: &Path) -> Result<Passwords, AccessError> {

@@ -2,13 +2,18 @@
 //!
 //! [`Guard`] is both, with a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need no files.
 
+mod authority;
 mod guard;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
-pub use self::guard::{AccessError, AccessOptions, Guard, Loaded};
+pub use self::{
+    authority::{Asking, Authority, Denial, Ruling},
+    guard::{AccessError, AccessOptions, Guard, Loaded},
+};
+use primer::Node;
 use primer_core::address::Address;
-pub use primer_devices::Reading;
+pub use primer_devices::{Grant, Issuer, Reading};
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 /// Identity of a client.
@@ -33,9 +38,29 @@ pub struct Identity {
     /// [`trusts_operators`](crate::options::ListenerOptions::trusts_operators). Such a client may do everything that
     /// any client may do.
     pub is_operator: bool,
+    /// Groups and rights from an [`Authority`], if an authority has admitted the client.
+    pub grant: Option<Arc<Grant>>,
 }
 
 impl Identity {
+    /// Returns the size in bytes of the names and the grant.
+    pub(crate) fn bytes(&self) -> usize {
+        self.names_len() + self.grant.as_deref().map_or(0, Grant::bytes)
+    }
+
+    /// Returns true if the grant has ended at this time, in milliseconds since 1970.
+    pub(crate) fn is_expired(&self, unix_ms: u64) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.is_expired(unix_ms))
+    }
+
+    /// Returns true if neither identity has a grant, or if both grants give the same rights.
+    pub(crate) fn has_grant_of(&self, other: &Self) -> bool {
+        match (&self.grant, &other.grant) {
+            (Some(own), Some(other)) => own.has_rights_of(other),
+            (own, other) => own.is_none() && other.is_none(),
+        }
+    }
+
     /// Returns the length in bytes of the names, which the client chooses.
     pub(crate) fn names_len(&self) -> usize {
         self.client_id.len() + self.username.as_deref().map_or(0, str::len)
@@ -89,6 +114,12 @@ pub trait Authenticator: Send + Sync + 'static {
     /// # Errors
     /// 0x86 for a wrong user name or password, 0x87 for a client that is not allowed to connect.
     fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode>;
+
+    /// Asks the [authorities](Authority) about a client. Returns `None`, or yields `NotMine(None)`, to leave the
+    /// decision to [`authenticate`](Self::authenticate). The [`Decider`] has to enforce the grant, as [`Guard`] does.
+    fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<Asking<'a>> {
+        None
+    }
 
     /// Returns true if an admitted client may stay connected. Called for all connected clients after
     /// [`Broker::access_changed`](crate::Broker::access_changed); if false, the client is disconnected with 0x87. The
@@ -147,9 +178,14 @@ pub trait Decider: Send + Sync + 'static {
         "the program's own rules deny it".to_owned()
     }
 
-    /// Returns false if every client may read every topic. The broker then skips all checks for reading.
+    /// Returns false if every client without a grant may read every topic. The broker then skips the checks for reading.
     fn restricts_reading(&self) -> bool {
         true
+    }
+
+    /// Returns false if `identity` may read every topic. A grant can restrict a client in an otherwise open broker.
+    fn restricts(&self, identity: &Identity) -> bool {
+        identity.grant.as_deref().is_some_and(Grant::restricts) || self.restricts_reading()
     }
 }
 
@@ -290,8 +326,17 @@ mod tests {
             let (is_certified, allow_anonymous) = (false, None);
             let client_id = "c".into();
             let (username, is_operator) = (None, false);
-            let identity =
-                Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator };
+            let identity = Identity {
+                client_id,
+                username,
+                peer,
+                standing,
+                is_local,
+                is_certified,
+                allow_anonymous,
+                is_operator,
+                grant: None,
+            };
             Open.may_publish(&identity, topic, QoS::AtLeastOnce, false)
         };
         for (peer, is_here) in [

@@ -51,6 +51,7 @@ impl Bridging {
             is_certified: false,
             allow_anonymous: None,
             is_operator: false,
+            grant: None,
         })
     }
 

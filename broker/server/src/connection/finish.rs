@@ -41,7 +41,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if reason == ReasonCode::SESSION_TAKEN_OVER {
                     self.hub.counters.taken_over.add(1);
                 }
-                Err(Ending::told(reason, None))
+                let is_expired =
+                    reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
+                Err(Ending::told(reason, is_expired.then(|| "the login has expired".to_owned())))
             }
             (None, Some(why)) => Err(Ending::lost(why.clone())),
             (None, None) => Ok(true),

@@ -69,6 +69,7 @@ impl Actor {
             is_certified: false,
             allow_anonymous: None,
             is_operator: true,
+            grant: None,
         }
     }
 }

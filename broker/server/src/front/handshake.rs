@@ -15,12 +15,13 @@ use primer_mqtt::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
-    access::{Attempt, Authenticator, Identity, Standing},
+    access::{Denial, Grant, Identity, Standing},
     bans,
     cluster::sessions::connecting,
     connection::Admitted,
     front::{
         Front,
+        admission::{Admission, Login},
         authentication::{Exchange, Reply},
         linger::drain,
         listener::Origin,
@@ -103,16 +104,12 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
     let asked_at = hub.access_changes();
     let has_method = request.terms.authentication_method.is_some();
     let mut last_data = None;
-    let mut standing = Standing::Proven;
+    let mut admission = (Standing::Proven, None);
     let turn = wait_for_turn(front, &request, origin).await;
     if !has_method {
-        let admitted = admit(hub, &mut request, origin, turn.as_ref()).await;
-        end_turn(turn, admitted.map(|_| ()), ReasonCode::BAD_USER_NAME_OR_PASSWORD);
-        match admitted {
-            Ok(admitted) => standing = admitted,
-            Err(reason) => {
-                return refuse(hub, stream, (&request, origin), reason, "check the user name and the password").await;
-            }
+        match admit(hub, &mut request, origin, turn).await {
+            Ok(admitted) => admission = admitted,
+            Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
         }
     } else {
         match authenticate(front, stream, &mut buffer, &request).await {
@@ -128,7 +125,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
     }
-    let identity = match judge(hub, &mut request, origin, standing) {
+    let identity = match judge(hub, &mut request, origin, admission) {
         Ok(identity) => Arc::new(identity),
         Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
     };
@@ -155,14 +152,18 @@ fn judge(
     hub: &Hub,
     request: &mut Request,
     origin: &Origin,
-    standing: Standing,
-) -> Result<Identity, (ReasonCode, &'static str)> {
+    (standing, grant): (Standing, Option<Grant>),
+) -> Result<Identity, Denial> {
     if origin.listener.names_clients_by_user() {
-        let username = request.username.as_ref().filter(|name| !name.is_empty());
+        let is_unproven = grant.is_some() && standing == Standing::Claimed;
+        let username = request.username.as_ref().filter(|name| !name.is_empty() && !is_unproven);
         let why = "clients are named by their user names here, and there is none";
         request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
-    let identity = identity(request, origin, standing);
+    let mut identity = identity(request, origin, standing);
+    let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
+    identity.grant =
+        grant.map_err(|_| (ReasonCode::NOT_AUTHORIZED, "the names are too long for the rules"))?.map(Arc::new);
     if bans::is_banned(&hub.plane.node, &identity) {
         return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
     }
@@ -186,6 +187,7 @@ fn identity(request: &Request, origin: &Origin, standing: Standing) -> Identity 
         is_certified: origin.certified.is_some() && request.terms.authentication_method.is_none(),
         allow_anonymous: origin.listener.allow_anonymous(),
         is_operator: origin.is_operator && request.username.is_none(),
+        grant: None,
     }
 }
 
@@ -398,41 +400,23 @@ fn end_turn(turn: Option<LoginAttempt<'_>>, outcome: Result<(), ReasonCode>, wro
     }
 }
 
-/// Calls the authenticator. If it is slow, the call runs on a thread of its own, and only a few at a time, so that
-/// other work can continue.
+/// Checks the user name and the password, and records the outcome for the login throttle.
 async fn admit(
     hub: &Hub,
     request: &mut Request,
     origin: &Origin,
-    turn: Option<&LoginAttempt<'_>>,
-) -> Result<Standing, ReasonCode> {
-    let authenticator = Arc::clone(&hub.authenticator);
-    let (client_id, username) = (Arc::clone(&request.client_id), request.username.clone());
-    let (password, origin) = (request.password.take(), origin.clone());
-    let ask = move |authenticator: &dyn Authenticator| {
-        authenticator.authenticate(&Attempt {
-            client_id: &client_id,
-            username: username.as_deref(),
-            password: password.as_deref(),
-            peer: origin.peer,
-            listener: origin.listener.name(),
-            is_certified: origin.certified.is_some(),
-            allow_anonymous: origin.listener.allow_anonymous(),
-            is_operator: origin.is_operator,
-        })
-    };
-    if !authenticator.is_slow() {
-        return ask(&*authenticator);
-    }
-    let permit = match turn {
-        Some(turn) => Some(turn.core().await),
-        None => None, // without a user name, there is no password to check
-    };
-    let check = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        ask(&*authenticator)
-    });
-    check.await.unwrap_or(Err(ReasonCode::UNSPECIFIED_ERROR))
+    turn: Option<LoginAttempt<'_>>,
+) -> Result<(Standing, Option<Grant>), Denial> {
+    let username = request.username.clone();
+    // An authority has to judge the client identifier that the session will have.
+    let by_user = username.clone().filter(|_| origin.listener.names_clients_by_user());
+    let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
+    let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
+    let admitted = login.check(hub, turn.as_ref()).await;
+    end_turn(turn, admitted.as_ref().map(drop).map_err(|denial| denial.0), ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+    let Admission { username, standing, grant } = admitted?;
+    request.username = username;
+    Ok((standing, grant))
 }
 
 /// Returns the response to a CONNECT that cannot be decoded. Before MQTT 5.0 there is none [MQTT-3.1.4-1], except for

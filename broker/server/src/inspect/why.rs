@@ -21,7 +21,7 @@ use super::{
     packets::list,
 };
 use crate::{
-    access::{Action, Identity, Reading},
+    access::{Action, Grant, Identity, Reading},
     hub::Hub,
     limits::LOOKS_MAX,
     publish::targets::undelayed,
@@ -70,7 +70,14 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
 fn explained(hub: &Hub, entry: &Entry) -> Incident {
     let mut incident = entry.incident.clone();
     if let Some((identity, action)) = entry.denied.as_deref() {
-        let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| "allowed by now".to_owned());
+        let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| {
+            let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());
+            match action {
+                Action::Write if is_conditional => "allowed at QoS 0 without retain; the client's rules depend on both",
+                _ => "allowed by now",
+            }
+            .to_owned()
+        });
         incident.detail = format!("{}: {rule}", incident.detail);
     }
     incident
@@ -188,6 +195,7 @@ impl Inquiry<'_> {
             (Some(identity), _) => {
                 let user =
                     identity.username.as_ref().map_or_else(String::new, |name| format!(" as user {}", cut(name)));
+                let user = user + &identity.grant.as_deref().map_or_else(String::new, |grant| self.admission(grant));
                 let heard = span(self.now_ms.saturating_sub(session.heard_at_ms()));
                 self.add(
                     Fine,
@@ -210,6 +218,14 @@ impl Inquiry<'_> {
             }
         }?;
         identity
+    }
+
+    /// Describes the origin and the end of a grant.
+    fn admission(&self, grant: &Grant) -> String {
+        let left_ms = |end_s: u64| end_s.saturating_mul(1000).saturating_sub(self.hub.plane.clock.unix_ms());
+        let end =
+            grant.expires_unix_s.map_or_else(String::new, |end_s| format!(" for another {}", span(left_ms(end_s))));
+        format!(", admitted by {}{end}", grant.issuer)
     }
 
     /// Returns true if the client consumes a queue or a log that gets the topic.

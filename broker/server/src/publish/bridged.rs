@@ -44,7 +44,7 @@ pub(crate) struct Screened {
 /// Decides on a client's marks. A forged number can suppress the messages of others, so with an ACL that takes a right.
 pub(crate) fn trust(hub: &Hub, identity: &Identity) -> Trust {
     let may_write = |topic: &&str| hub.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
-    if !hub.decider.restricts_reading() || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
+    if !hub.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
 }
 
 /// Processes a burst that may have passed other brokers. Messages that this broker has had are only acknowledged.

@@ -301,6 +301,7 @@ impl Entering<'_> {
         if !state.machine.accept(proof, terms, &hub.options.protocol, greeting, &mut state.outbox) {
             state.close = Some(ReasonCode::PACKET_TOO_LARGE);
         }
+        state.watch_grant(hub);
         state.join_queues(hub);
         state.pump(hub, now_ms);
         session.set_online(true);
@@ -338,10 +339,12 @@ fn store_opening(
         state.durable = Some(Box::new(Durable::define(journal, session)));
     }
     let has_will = state.will.is_some();
+    let has_new_rights = state.reader().is_some_and(|reader| !reader.has_grant_of(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
         || !state.opened
         || state.session_expiry_s != terms.session_expiry_s
+        || has_new_rights
         || has_will
         || will.is_some()
         || durable.is_unsettled(journal);

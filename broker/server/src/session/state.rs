@@ -375,7 +375,7 @@ impl SessionState {
 
     /// Updates the charges on the budgets of the node and of the session's party.
     pub(crate) fn account(&mut self, hub: &Hub) {
-        let names = self.reader.as_ref().map_or(0, |reader| reader.names_len());
+        let names = self.reader.as_ref().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
             + names
             + self.alias_bytes

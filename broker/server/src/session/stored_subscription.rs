@@ -41,7 +41,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     if state.subscriptions.insert(whole) {
         state.subscription_bytes += subscribe::cost(whole);
     }
-    let reader = state.reader().filter(|_| hub.decider.restricts_reading());
+    let reader = state.reader().filter(|reader| hub.decider.restricts(reader));
     state.is_restricted |= reader.is_some_and(|reader| !subscription_rights::is_readable(&*hub.decider, reader, whole));
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {

@@ -37,7 +37,7 @@ fn identity(username: Option<&str>, peer: &str) -> Identity {
     let (standing, is_local) = (Standing::Proven, crate::access::is_loopback(peer));
     let (client_id, username) = ("c".into(), username.map(Into::into));
     let (is_certified, allow_anonymous, is_operator) = (false, None, false);
-    Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator }
+    Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator, grant: None }
 }
 
 fn may_publish(guard: &Guard, identity: &Identity, topic: &str) -> bool {
@@ -275,8 +275,7 @@ fn an_operator_is_let_in_and_may_do_everything() {
         allow_anonymous: false,
         password_file: Some(place.write("passwords", line("alice", "secret"))),
         acl_file: Some(place.write("acl", "user alice\ntopic a\n")),
-        users: Vec::new(),
-        shares_sessions: false,
+        ..AccessOptions::default()
     })
     .unwrap();
     let nobody = attempt(None, None);

@@ -119,7 +119,7 @@ impl Consuming {
 
 /// Returns true if `reader` may consume from the queue of a subscription.
 fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
-    let is_asked = reader.filter(|_| hub.decider.restricts_reading());
+    let is_asked = reader.filter(|reader| hub.decider.restricts(reader));
     is_asked.is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, reader, whole))
 }
 

@@ -14,17 +14,21 @@ use primer_mqtt::ReasonCode;
 use super::SessionState;
 use crate::{
     access::Identity,
-    hub::Hub,
+    hub::{Hub, Timer},
+    limits::SWEEP_INTERVAL,
     schema,
     session::{delivery::Queued, subscription_rights},
 };
 
 impl SessionState {
-    /// Sets the identity of the connected client. Returns true if the user is not the previous one, or none was known.
+    /// Sets the identity of the connected client. Returns true if the user or the grant has changed, or was unknown.
     pub(crate) fn read_by(&mut self, hub: &Hub, identity: &Arc<Identity>) -> bool {
         self.membership.join(&hub.parties, identity);
         let before = self.reader.replace(Arc::clone(identity));
-        before.is_none_or(|before| (&before.username, before.standing) != (&identity.username, identity.standing))
+        before.is_none_or(|before| {
+            (&before.username, before.standing) != (&identity.username, identity.standing)
+                || !before.has_grant_of(identity)
+        })
     }
 
     /// Restores the identity of the client that was connected last before a restart.
@@ -65,7 +69,7 @@ impl SessionState {
     /// messages may then be unreadable, even if all subscriptions are readable. The session stays restricted until
     /// these messages are gone.
     pub(crate) fn ask_anew(&mut self, hub: &Hub, has_changed: bool) {
-        let Some(reader) = self.reader.clone().filter(|_| hub.decider.restricts_reading()) else {
+        let Some(reader) = self.reader.clone().filter(|reader| hub.decider.restricts(reader)) else {
             self.is_restricted = false;
             return;
         };
@@ -89,6 +93,24 @@ impl SessionState {
             self.join_queues_anew(hub);
             self.wake();
         }
+    }
+
+    /// Disconnects a client with an expired grant, or sets the timer for the expiry. The expiry is a time of the wall
+    /// clock, so the housekeeper calls this again at each sweep.
+    pub(crate) fn watch_grant(&mut self, hub: &Hub) {
+        let Some(end_s) = self.grant_end_s().filter(|_| self.close.is_none()) else { return };
+        let clock = &hub.plane.clock;
+        let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
+        if left_ms == 0 {
+            self.close = Some(ReasonCode::NOT_AUTHORIZED);
+            self.wake();
+        } else if u128::from(left_ms) <= 2 * SWEEP_INTERVAL.as_millis() {
+            hub.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(&self.client_id)));
+        }
+    }
+
+    fn grant_end_s(&self) -> Option<u64> {
+        self.connected.as_ref()?.grant.as_ref()?.expires_unix_s
     }
 
     /// Drops a will that the client may not publish any more.

@@ -1,0 +1,40 @@
+//! Port for authorities: issuers of tokens and services that admit clients which the broker's own files do not know.
+
+use std::{fmt::Debug, pin::Pin, sync::Arc};
+
+use primer::Node;
+use primer_devices::{Grant, Issuer};
+use primer_mqtt::ReasonCode;
+
+use super::Attempt;
+
+/// Pending answer of an authority.
+pub type Asking<'a> = Pin<Box<dyn Future<Output = Ruling> + Send + 'a>>;
+
+/// Answer of an authority to a login attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ruling {
+    /// The client is admitted.
+    Yes {
+        /// Proven user name, in place of the name in CONNECT. `None` leaves the name in CONNECT unproven.
+        user: Option<Arc<str>>,
+        /// Groups and rights, not yet bound to the names of the client.
+        grant: Grant,
+    },
+    /// The client is refused.
+    No(Denial),
+    /// The next authority is asked. The first denial applies if no authority decides.
+    NotMine(Option<Denial>),
+}
+
+/// Reason code for CONNACK, and a text for the client and the log. Only 0x86 counts as a guessed password.
+pub type Denial = (ReasonCode, &'static str);
+
+/// Source of logins beside the password file.
+pub trait Authority: Debug + Send + Sync + 'static {
+    /// Returns the issuer in the grants of this authority.
+    fn issuer(&self) -> Issuer;
+
+    /// Judges a login attempt without blocking the thread. `node` has the clock, and tables for durable state.
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a>;
+}

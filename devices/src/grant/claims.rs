@@ -1,0 +1,154 @@
+//! Reader of the fields that EMQX 5 accepts in a token and in the answer of a service: `is_superuser`, `acl` and
+//! `client_attrs`. `groups` is Primer's addition. The caller reads the expiry, which has two names.
+
+use std::collections::BTreeMap;
+
+use primer_core::topic;
+use serde_json::{Map, Value};
+
+use super::{Grant, GrantError, GrantError::Field, GrantRule, Issuer, Operation};
+use crate::limits::{GRANT_BYTES_MAX, GRANT_RULES_MAX};
+
+/// Beginning of the name of a placeholder for an attribute.
+pub(super) const ATTRIBUTE: &str = "client_attrs.";
+
+/// Fields of a rule. Ignoring another field, such as `ipaddr`, would widen the rule.
+const RULE_FIELDS: [&str; 6] = ["permission", "action", "topic", "topics", "qos", "retain"];
+
+impl Grant {
+    /// Reads the rights from the claims of a token, or from the answer of a service. A field with the value `null`
+    /// counts as absent.
+    ///
+    /// # Errors
+    /// A field is invalid or too large. The client has to be refused, because the invalid part may be a `deny`.
+    pub fn from_claims(issuer: Issuer, claims: &Map<String, Value>) -> Result<Self, GrantError> {
+        let mut grant = Self::new(issuer);
+        if let Some(value) = field(claims, "is_superuser") {
+            grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` is neither true nor false"))?;
+        }
+        grant.attributes = field(claims, "client_attrs").map(attributes).transpose()?.unwrap_or_default();
+        let groups = texts(field(claims, "groups")).ok_or(Field("`groups` is not a list of names"))?;
+        grant.groups = groups.into_iter().map(str::to_owned).chain(grant.attributes.get("group").cloned()).collect();
+        (grant.rules, grant.is_complete) = match field(claims, "acl") {
+            None => (None, false),
+            Some(Value::Array(list)) => (Some(ordered_rules(list)?), false),
+            Some(Value::Object(lists)) => (Some(allowed_topics(lists)?), true),
+            Some(_) => return Err(Field("`acl` is neither a list of rules nor an object with pub, sub and all")),
+        };
+        let is_small = grant.rules.as_ref().map_or(0, Vec::len) <= GRANT_RULES_MAX && grant.bytes() <= GRANT_BYTES_MAX;
+        if is_small { Ok(grant) } else { Err(GrantError::TooLarge) }
+    }
+}
+
+/// Splits a text at the first `${NAME}` into the text before, the name, and the text after.
+pub(super) fn placeholder(text: &str) -> Option<(&str, &str, &str)> {
+    let (before, rest) = text.split_once("${")?;
+    let (name, after) = rest.split_once('}')?;
+    Some((before, name, after))
+}
+
+fn field<'v>(object: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
+    object.get(name).filter(|value| !value.is_null())
+}
+
+/// Returns the items of a list. A single value counts as a list of one item.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn texts(value: Option<&Value>) -> Option<Vec<&str>> {
+    value.map(items).unwrap_or_default().iter().map(Value::as_str).collect()
+}
+
+/// Returns a string, a number or a boolean as text.
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+fn boolean(value: &Value) -> Option<bool> {
+    match &*scalar(value)? {
+        "true" | "1" => Some(true),
+        "false" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+fn attributes(value: &Value) -> Result<BTreeMap<String, String>, GrantError> {
+    let all = value.as_object().ok_or(Field("`client_attrs` is not an object"))?;
+    let pairs = all.iter().map(|(name, value)| Some((name.clone(), scalar(value)?)));
+    pairs.collect::<Option<_>>().ok_or(Field("a value in `client_attrs` is not a text"))
+}
+
+/// Reads the form of EMQX before 5.5: lists of allowed topics.
+fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantError> {
+    let mut rules = Vec::new();
+    for name in lists.keys() {
+        let action = operation(name).ok_or(Field("`acl` has a field other than pub, sub and all"))?;
+        for topic in texts(field(lists, name)).ok_or(Field("a topic in `acl` is not a text"))? {
+            rules.push(rule(true, action, topic)?);
+        }
+    }
+    Ok(rules)
+}
+
+/// Reads the form of EMQX since 5.5: a list in which the first matching rule decides.
+fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
+    let mut rules = Vec::new();
+    for item in list {
+        let item = item.as_object().ok_or(Field("a rule in `acl` is not an object"))?;
+        if item.keys().any(|name| !RULE_FIELDS.contains(&name.as_str())) {
+            return Err(Field("a rule in `acl` has a field other than permission, action, topic, qos and retain"));
+        }
+        let word = |name| field(item, name).and_then(Value::as_str);
+        let allows = match word("permission") {
+            Some("allow") => true,
+            Some("deny") => false,
+            _ => return Err(Field("the permission of a rule in `acl` is neither allow nor deny")),
+        };
+        let action = word("action").and_then(operation);
+        let action = action.ok_or(Field("the action of a rule in `acl` is not publish, subscribe or all"))?;
+        let qos_bits = field(item, "qos").map(qos_bits).transpose()?.filter(|bits| *bits != 0b111);
+        let retain = field(item, "retain").filter(|value| *value != "all");
+        let retain = retain.map(|value| boolean(value).ok_or(Field("`retain` of a rule is neither true nor false")));
+        let retain = retain.transpose()?;
+        let topics =
+            texts(field(item, "topic")).zip(texts(field(item, "topics"))).map(|(one, more)| [one, more].concat());
+        for topic in topics.filter(|all| !all.is_empty()).ok_or(Field("a rule in `acl` has no topic"))? {
+            rules.push(GrantRule { qos_bits, retain, ..rule(allows, action, topic)? });
+        }
+    }
+    Ok(rules)
+}
+
+fn operation(word: &str) -> Option<Operation> {
+    match word {
+        "publish" | "pub" => Some(Operation::Publish),
+        "subscribe" | "sub" => Some(Operation::Subscribe),
+        "all" => Some(Operation::All),
+        _ => None,
+    }
+}
+
+fn qos_bits(value: &Value) -> Result<u8, GrantError> {
+    let levels: Vec<String> = items(value).iter().map(|item| scalar(item).unwrap_or_default()).collect();
+    let bit = |level: &str| level.trim().parse::<u8>().ok().filter(|level| *level <= 2).map(|level| 1 << level);
+    let bits = levels.iter().flat_map(|text| text.split(',')).try_fold(0_u8, |bits, level| Some(bits | bit(level)?));
+    bits.filter(|bits| *bits != 0).ok_or(Field("`qos` of a rule is not a list of 0, 1 and 2"))
+}
+
+fn rule(allows: bool, action: Operation, text: &str) -> Result<GrantRule, GrantError> {
+    let (filter, is_literal) = text.strip_prefix("eq ").map_or((text, false), |filter| (filter, true));
+    topic::check_filter(filter).map_err(|_| Field("a topic in `acl` is not a valid topic filter"))?;
+    let mut rest = filter;
+    while let Some((_, name, after)) = placeholder(rest).filter(|_| !is_literal) {
+        if !matches!(name, "clientid" | "username") && !name.starts_with(ATTRIBUTE) {
+            return Err(Field("a placeholder in `acl` is not clientid, username or client_attrs.NAME"));
+        }
+        rest = after;
+    }
+    Ok(GrantRule { allows, action, topic: filter.to_owned(), is_literal, qos_bits: None, retain: None })
+}

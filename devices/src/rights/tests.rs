@@ -1,0 +1,158 @@
+//! Tests of grants: the examples of EMQX's manual, hostile names, and the promises about subscriptions.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{GrantError, Issuer};
+
+fn read(claims: &Value) -> Result<Grant, GrantError> {
+    Grant::from_claims(Issuer::Token, claims.as_object().unwrap())
+}
+
+fn grant(claims: &Value) -> Grant {
+    read(claims).unwrap().bind("c7", Some("alice")).unwrap()
+}
+
+fn rights<'a>(grant: &'a Grant, acl: Option<&'a Acl>) -> Rights<'a> {
+    Rights { acl, client: Client { client_id: "c7", username: Some("alice"), groups: &grant.groups }, grant }
+}
+
+fn rule(permission: &str, action: &str, topic: &str) -> Value {
+    json!({"permission": permission, "action": action, "topic": topic})
+}
+
+#[test]
+fn the_first_matching_rule_of_a_list_decides_and_the_file_decides_the_rest() {
+    let grant = grant(&json!({"acl": [
+        rule("allow", "publish", "t/${clientid}"),
+        rule("allow", "subscribe", "eq e/#"),
+        {"permission": "deny", "action": "publish", "topic": "t/2", "retain": true},
+        {"permission": "allow", "action": "pub", "topics": ["q"], "qos": [0, 1]},
+        rule("deny", "all", "t/3"),
+        rule("allow", "all", "t/3"),
+        rule("allow", "all", "vault"),
+    ]}));
+    let acl = Acl::parse(b"user alice\ntopic t/2\ntopic t/3\ntopic deny vault").unwrap();
+    let (both, alone) = (rights(&grant, Some(&acl)), rights(&grant, None));
+    for (topic, qos, retain, with_file, without) in [
+        ("t/c7", 2, true, true, true),
+        ("t/c8", 0, false, false, false),
+        ("t/2", 0, false, true, false),
+        ("t/2", 0, true, false, false),
+        ("q", 1, false, true, true),
+        ("q", 2, false, false, false),
+        ("t/3", 0, false, false, false),
+        ("vault", 0, false, false, true),
+        ("e/1", 0, false, false, false),
+    ] {
+        let may = [both, alone].map(|rights| rights.may_write(topic, qos, retain));
+        assert_eq!(may, [Some(with_file), Some(without)], "{topic} {qos} {retain}");
+    }
+    let readings = ["e/#", "e/1", "t/+", "t/3", "vault"].map(|filter| both.reading(filter).unwrap());
+    assert_eq!(readings, [Reading::All, Reading::None, Reading::Some, Reading::None, Reading::None]);
+    assert_eq!(both.explain("t/3", true).unwrap(), "a rule from the token: deny all t/3");
+    assert_eq!(alone.explain("x", false).unwrap(), "no rule from the token lets the client read it");
+    assert_eq!([both.explain("vault", true), both.explain("x", true)], [None, None]);
+}
+
+#[test]
+fn lists_of_topics_are_complete() {
+    let grant = grant(&json!({"acl": {"pub": ["p/${username}"], "sub": ["s/#"], "all": ["a"]}}));
+    let acl = Acl::parse(b"pattern #").unwrap();
+    let rights = rights(&grant, Some(&acl));
+    let may =
+        ["p/alice", "s/1", "a", "b"].map(|it| (rights.may_read(it).unwrap(), rights.may_write(it, 0, false).unwrap()));
+    assert_eq!(may, [(false, true), (true, false), (true, true), (false, false)]);
+}
+
+#[test]
+fn a_grant_without_rules_gives_groups_and_a_superuser_needs_no_rule() {
+    let acl = Acl::parse(b"group a\ntopic a\ngroup b\ntopic b\ngroup c\ntopic c\ntopic deny vault").unwrap();
+    let member = grant(&json!({"groups": ["a"], "client_attrs": {"group": "b"}, "acl": null}));
+    assert_eq!(["a", "b", "c"].map(|it| rights(&member, Some(&acl)).may_read(it).unwrap()), [true, true, false]);
+    assert_eq!(rights(&member, None).may_read("c"), None);
+    let root = grant(&json!({"is_superuser": true, "groups": "c", "acl": []}));
+    assert_eq!(rights(&root, Some(&acl)).may_write("vault", 0, false), Some(true));
+}
+
+#[test]
+fn names_never_widen_a_rule() {
+    let claims = json!({
+        "client_attrs": {"site": "+", "line": 4},
+        "acl": {"all": ["${clientid}/#", "u/${username}", "s/${client_attrs.site}", "l/${client_attrs.line}"]},
+    });
+    for (client_id, topic) in [("+", "x/y"), ("a/b", "a/b/c"), ("$SYS", "$SYS/x"), ("c", "s/1"), ("c", "u/")] {
+        let grant = read(&claims).unwrap().bind(client_id, None).unwrap();
+        assert_eq!(rights(&grant, None).may_read(topic), Some(false), "{client_id} {topic}");
+        assert_eq!(rights(&grant, None).may_read("l/4"), Some(true));
+    }
+    assert_eq!(read(&claims).unwrap().bind(&"c".repeat(65_535), None), Err(GrantError::TooLarge));
+}
+
+#[test]
+fn rights_with_an_invalid_part_are_refused() {
+    let with = |name: &str, value: Value| {
+        let mut rule = rule("allow", "all", "a");
+        rule[name] = value;
+        json!({"acl": [rule]})
+    };
+    assert!(read(&with("qos", json!("0,1"))).is_ok());
+    for claims in [
+        with("ipaddr", json!("10.0.0.0/8")),
+        with("permission", json!("permit")),
+        with("action", json!("read")),
+        with("topic", json!("a/#/b")),
+        with("topic", json!("a/${cert_common_name}")),
+        with("topic", Value::Null),
+        with("qos", json!([3])),
+        with("qos", json!([])),
+        with("retain", json!("never")),
+        json!({"acl": "a"}),
+        json!({"acl": {"deny": ["a"]}}),
+        json!({"acl": {"pub": vec!["a"; 257]}}),
+        json!({"groups": [1]}),
+        json!({"client_attrs": {"a": []}}),
+        json!({"is_superuser": "yes"}),
+    ] {
+        assert!(read(&claims).is_err(), "{claims}");
+    }
+}
+
+#[test]
+fn an_unreadable_stored_grant_allows_nothing() {
+    let acl = Acl::parse(b"pattern #").unwrap();
+    for text in ["", r#"{"issuer":"token","is_superuser":true,"only_on":"mondays"}"#] {
+        assert_eq!(rights(&Grant::from_stored(text), Some(&acl)).may_read("a"), Some(false));
+    }
+}
+
+fn filters() -> impl Strategy<Value = String> {
+    "([ab+]/){0,2}[ab+#]"
+}
+
+proptest! {
+    /// The broker checks no message of a subscription that is readable as a whole.
+    #[test]
+    fn promises_about_subscriptions_hold_for_each_topic_and_after_storing(
+        rules in prop::collection::vec(("allow|deny", "publish|subscribe|all", "(eq )?", filters()), 0..5),
+        lines in prop::collection::vec(("read|deny", filters()), 0..3),
+        filter in filters(),
+    ) {
+        let has_eq = rules.iter().any(|rule| !rule.2.is_empty());
+        let rules: Vec<_> = rules.iter().map(|(is, action, eq, it)| rule(is, action, &format!("{eq}{it}"))).collect();
+        let grant = grant(&json!({"acl": rules, "groups": "g"}));
+        prop_assert_eq!(&Grant::from_stored(&grant.to_stored()), &grant);
+        let text: String = lines.iter().map(|(access, it)| format!("topic {access} {it}\n")).collect();
+        let acl = Acl::parse(format!("group g\n{text}").as_bytes()).unwrap();
+        let rights = rights(&grant, Some(&acl));
+        let topics = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "c/c", "a/a/a", "a/b/a", "b/a/b", "b/b/c"];
+        for topic in topics.into_iter().filter(|topic| topic::matches(&filter, topic)) {
+            match rights.reading(&filter).unwrap() {
+                Reading::All => prop_assert_eq!(rights.may_read(topic), Some(true), "{}", topic),
+                Reading::None if !has_eq => prop_assert_eq!(rights.may_read(topic), Some(false), "{}", topic),
+                _ => {}
+            }
+        }
+    }
+}
