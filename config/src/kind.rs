@@ -9,6 +9,7 @@ use std::{
 use ipnet::IpNet;
 use primer_broker::cluster;
 use primer_core::quantity::{count_text, size, size_text, time, time_text};
+use primer_login::ServiceUrl;
 use toml::de::{DeArray, DeInteger, DeValue};
 
 use crate::value::{Address, Value, quoted};
@@ -60,6 +61,12 @@ pub enum Kind {
     Names,
     /// Names or addresses of machines, each with or without a port.
     Hosts,
+    /// An `http` or `https` URL.
+    Url,
+    /// Claims of a token as `CLAIM=VALUE`.
+    Claims,
+    /// Any text that is not empty; secret.
+    Password,
     /// The secret of a cluster.
     Secret,
     /// The secret of a cluster and addresses of its nodes, as `SECRET@HOST,HOST`; secret.
@@ -121,6 +128,12 @@ impl Kind {
             Self::Filters => every(given, &list, filter).map(Value::Texts),
             Self::Names => every(given, &list, |name| Some(name.to_owned())).map(Value::Texts),
             Self::Hosts => every(given, &list, host).map(Value::Texts),
+            Self::Url => match text(given).map(|text| (text, text.parse::<ServiceUrl>())) {
+                Some((_, Err(why))) => return Err(why.to_owned()), // the URL may contain a password
+                url => url.map(|(text, _)| Value::Text(text.to_owned())),
+            },
+            Self::Claims => every(given, &list, claim).map(Value::Texts),
+            Self::Password => text(given).map(secret),
             Self::Secret => text(given).filter(|text| cluster::Secret::new(text).is_ok()).map(secret),
             Self::Join => text(given).filter(|text| text.parse::<cluster::Invitation>().is_ok()).map(secret),
             Self::Users => every(given, &list, user).map(Value::Users),
@@ -157,7 +170,7 @@ impl Kind {
                     _ => words.concat(),
                 }
             }
-            Self::Text => "a text that is not empty".to_owned(),
+            Self::Text | Self::Password => "a text that is not empty".to_owned(),
             Self::Level => "a name without / + #".to_owned(),
             Self::Location => "a path that begins with /, or \"*\" for any".to_owned(),
             Self::Path(Wanted::File) => "the path of a file".to_owned(),
@@ -173,6 +186,8 @@ impl Kind {
             Self::Hosts => {
                 "a list of machines, each with or without a port: [\"10.0.0.5\", \"gate-2:7883\"]".to_owned()
             }
+            Self::Url => "a URL: \"https://example.org/path\"".to_owned(),
+            Self::Claims => "a list of claims with their values: [\"CLAIM=VALUE\"]".to_owned(),
             Self::Secret => format!("a text of at least {} characters", cluster::SECRET_CHARS_MIN),
             Self::Join => format!(
                 "SECRET@HOST or SECRET@HOST,HOST, where the secret has at least {} characters; `primer cluster create` \
@@ -212,6 +227,7 @@ impl Kind {
                 | Self::Filters
                 | Self::Names
                 | Self::Hosts
+                | Self::Claims
                 | Self::Certificates
         )
     }
@@ -234,7 +250,7 @@ impl Kind {
 
     fn shown(&self, given: Given<'_>) -> String {
         match (self, given) {
-            (Self::Users | Self::Secret | Self::Join, _) => "what is given".to_owned(),
+            (Self::Users | Self::Secret | Self::Password | Self::Join, _) => "what is given".to_owned(),
             (_, Given::Word(text)) => format!("`{text}`"),
             (_, Given::Toml(value)) => match value {
                 DeValue::String(text) => quoted(text),
@@ -358,6 +374,11 @@ fn filter(text: &str) -> Option<String> {
 
 fn host(text: &str) -> Option<String> {
     cluster::is_host(text).then(|| text.to_owned())
+}
+
+fn claim(text: &str) -> Option<String> {
+    let (name, value) = text.split_once('=')?;
+    (!name.trim().is_empty() && !value.trim().is_empty()).then(|| text.to_owned())
 }
 
 fn secret(text: &str) -> Value {

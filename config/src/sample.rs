@@ -153,6 +153,8 @@ mod tests {
             "passwords",
             "acl",
             "api-keys",
+            "issuer.pem",
+            "jwks.json",
             "server.crt",
             "server.key",
             "ca.crt",

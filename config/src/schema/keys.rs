@@ -40,6 +40,7 @@ pub static SECTIONS: &[Section] = &[
         doc: "Dashboard, REST API, metrics and health checks, see docs/guides/http.md.",
         keys: super::http::KEYS,
     },
+    Section { name: "jwt", doc: "JSON Web Tokens as passwords, see docs/guides/access.md.", keys: super::login::JWT },
     Section { name: "sys", doc: "Statistics below $SYS.", keys: SYS },
 ];
 
@@ -80,7 +81,7 @@ const ACCESS: &[Key] = &[
     Key::new(
         "allow_anonymous",
         Boolean,
-        Nothing { means: "true if there is neither a password file nor a user, else false", example: "false" },
+        Nothing { means: "false with a password file, users, tokens or a hook, else true", example: "false" },
         "Accept clients without a user name.",
     )
     .live(),

@@ -6,6 +6,7 @@
 mod http;
 mod keys;
 mod listeners;
+mod login;
 
 use crate::{
     kind::{Given, Kind},
@@ -138,7 +139,7 @@ impl Key {
     /// Returns true if the value must not be shown. A variable may then name a file that contains the value.
     #[must_use]
     pub const fn is_secret(&self) -> bool {
-        matches!(self.kind, Kind::Users | Kind::Secret | Kind::Join)
+        matches!(self.kind, Kind::Users | Kind::Secret | Kind::Password | Kind::Join)
     }
 
     /// Returns the default value; `None` if the key has no value by default.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::listeners::is_enabled;
+use super::{listeners::is_enabled, login};
 use crate::{
     Machine,
     effective::{Effective, table_of},
@@ -137,11 +137,11 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Reports listeners that refuse all clients, and warns of reachable listeners that need no password.
 fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems: &mut Problems) {
-    if problems.has("access") {
+    if ["access", "jwt"].into_iter().any(|table| problems.has(table)) {
         return;
     }
     let has_users = matches!(effective.value("access.users"), Some(Value::Users(users)) if !users.is_empty());
-    let knows_users = has_users || effective.path("access.password_file").is_some();
+    let knows_users = has_users || effective.path("access.password_file").is_some() || login::is_on(effective);
     let in_general = effective.boolean("access.allow_anonymous");
     let by_default = in_general.unwrap_or(!knows_users);
     let of = |(transport, name): &(Transport, String), key: &str| {

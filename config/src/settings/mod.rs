@@ -3,6 +3,7 @@
 mod checks;
 pub(crate) mod http;
 mod listeners;
+mod login;
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +20,7 @@ use primer_broker::{
     options::{Overlap, ShareStrategy},
 };
 use primer_core::backlog::OverflowPolicy;
+use primer_login::JwtOptions;
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
@@ -50,6 +52,8 @@ pub struct Access {
     pub users: Vec<(String, String)>,
     /// True if any user may resume a session by its client identifier.
     pub share_sessions: bool,
+    /// Options for tokens, if a key is configured.
+    pub jwt: Option<JwtOptions>,
 }
 
 /// Options of the log.
@@ -105,6 +109,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     let effective = Effective::new(layers, &mut problems);
     checks::run(&effective, machine, &mut problems);
     http::check(&effective, &mut problems);
+    login::check(&effective, &mut problems);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
@@ -132,10 +137,10 @@ impl Settings {
         self.effective.listeners().map(bind).filter(|origin| matches!(origin, Origin::File { .. })).count()
     }
 
-    /// Returns true if a password file or users are configured.
+    /// Returns true if a password file, users or an authority are configured.
     #[must_use]
     pub fn asks_for_passwords(&self) -> bool {
-        self.access.password_file.is_some() || !self.access.users.is_empty()
+        self.access.password_file.is_some() || !self.access.users.is_empty() || login::is_on(&self.effective)
     }
 
     /// Returns true if the configuration sets `access.allow_anonymous`.
@@ -233,11 +238,13 @@ fn access(effective: &Effective) -> Access {
     let password_file = effective.path("access.password_file");
     let allow_anonymous = effective.boolean("access.allow_anonymous");
     Access {
-        allow_anonymous: allow_anonymous.unwrap_or(users.is_empty() && password_file.is_none()),
+        allow_anonymous: allow_anonymous
+            .unwrap_or(users.is_empty() && password_file.is_none() && !login::is_on(effective)),
         password_file,
         acl_file: effective.path("access.acl_file"),
         users,
         share_sessions: effective.boolean("access.share_sessions") == Some(true),
+        jwt: login::jwt(effective),
     }
 }
 

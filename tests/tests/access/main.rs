@@ -3,7 +3,11 @@
 
 mod acl;
 mod denied;
+mod login;
 mod owners;
 mod passwd;
 mod place;
 mod reload;
+mod service;
+mod signer;
+mod tokens;

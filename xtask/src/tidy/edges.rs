@@ -31,7 +31,11 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-bench", These(&["primer-mqtt"])),
     ("primer-dial", These(&[])),
     ("primer-client", These(&["primer-core", "primer-dial", "primer-mqtt"])),
-    ("primer-config", These(&["primer", "primer-bridge", "primer-broker", "primer-core", "primer-mqtt"])),
+    ("primer-login", These(&["primer", "primer-broker", "primer-devices", "primer-dial"])),
+    (
+        "primer-config",
+        These(&["primer", "primer-bridge", "primer-broker", "primer-core", "primer-login", "primer-mqtt"]),
+    ),
     ("primer-daemon", Anything),
     ("primer-examples", These(&["primer", "primer-broker"])),
     ("primer-tests", Anything),

@@ -1,14 +1,17 @@
 //! Access control for the broker, from the configuration, with hashed passwords.
 
+use std::sync::Arc;
+
 use anyhow::Context;
 use primer_broker::{
     SCRAM_ITERATIONS,
-    access::{AccessOptions, Guard},
+    access::{AccessOptions, Authority, Guard},
 };
 use primer_config::Access;
+use primer_login::Tokens;
 use primer_mqtt::auth::scram::{Credentials, SALT_BYTES};
 
-/// Loads the password file, the ACL file and the users of the configuration.
+/// Loads the password file, the ACL file, the users and the authorities of the configuration.
 pub(crate) fn guard(access: &Access) -> anyhow::Result<Guard> {
     Guard::load(options(access)?).map_err(anyhow::Error::from)
 }
@@ -21,8 +24,17 @@ pub(super) fn options(access: &Access) -> anyhow::Result<AccessOptions> {
         acl_file: access.acl_file.clone(),
         users: users.collect::<anyhow::Result<_>>()?,
         shares_sessions: access.share_sessions,
-        authorities: Vec::new(),
+        authorities: authorities(access)?,
     })
+}
+
+/// Returns the authorities in the order in which they are asked.
+fn authorities(access: &Access) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
+    let mut all: Vec<Arc<dyn Authority>> = Vec::new();
+    if let Some(options) = &access.jwt {
+        all.push(Arc::new(Tokens::load(options)?));
+    }
+    Ok(all)
 }
 
 /// Derives the credentials that verify a password. The password itself is not kept.

@@ -62,8 +62,8 @@ impl Running<'_> {
         let has_access = self.reload_access(&new);
         let is_whole = self.reload_certificates() && has_access;
         // Only applied changes are logged. A change that needs a restart is logged at each reload until then.
-        let is_taken =
-            |difference: &&Difference| difference.is_live && (has_access || !difference.name.starts_with("access."));
+        let is_of_access = |name: &str| ["access.", "jwt."].iter().any(|table| name.starts_with(table));
+        let is_taken = |difference: &&Difference| difference.is_live && (has_access || !is_of_access(&difference.name));
         for difference in settings.differences(&new).iter().filter(is_taken) {
             tracing::info!("{}: {}", difference.name, difference.says);
         }

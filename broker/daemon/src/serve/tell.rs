@@ -31,7 +31,7 @@ pub(super) fn tell(settings: &Settings, broker: &Broker, begun: Instant) {
 
 /// Describes the clients that a listener accepts.
 fn who(settings: &Settings, listener: &str) -> &'static str {
-    let Access { allow_anonymous, password_file, users, .. } = &settings.access;
+    let Access { allow_anonymous, .. } = &settings.access;
     let options = settings.broker.listeners.iter().find(|options| options.name == listener);
     let is_certified = options.is_some_and(|options| {
         options.certificate_name != CertificateName::Unused
@@ -41,7 +41,7 @@ fn who(settings: &Settings, listener: &str) -> &'static str {
         return "root and the broker's user with all rights, and other clients as usual";
     }
     let allow_anonymous = options.and_then(|options| options.allow_anonymous).unwrap_or(*allow_anonymous);
-    match (is_certified, password_file.is_some() || !users.is_empty(), allow_anonymous) {
+    match (is_certified, settings.asks_for_passwords(), allow_anonymous) {
         (true, ..) => "clients with a certificate",
         (_, true, true) => "anonymous clients, and users with passwords",
         (_, true, false) => "users with passwords",

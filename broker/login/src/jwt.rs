@@ -1,0 +1,174 @@
+//! JSON Web Tokens (RFC 7519) in the password of a CONNECT: signature, times, required claims and rights.
+//!
+//! A token that no key has signed is left to the next authority. Claims are read only after the signature is verified.
+
+mod key;
+mod remote_keys;
+mod token;
+
+use std::{fs::File, io::Read, path::Path, sync::Arc};
+
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
+use primer::Node;
+use primer_broker::access::{Asking, Attempt, Authority, Denial, Grant, Issuer, ReasonCode, Ruling};
+use primer_devices::GrantError;
+use serde_json::{Map, Value};
+
+use self::{key::Key, remote_keys::RemoteKeys, token::Token};
+use crate::{
+    limits::DOCUMENT_BYTES_MAX,
+    options::{JwtOptions, OptionError, Secret},
+};
+
+const UNSIGNED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "no known key has signed the token");
+const NO_KEYS: Denial = (ReasonCode::SERVER_UNAVAILABLE, "the broker cannot fetch the key of the token");
+
+/// Authority that admits clients with a valid token.
+#[derive(Debug)]
+pub struct Tokens {
+    keys: Vec<Key>,
+    remote: Option<RemoteKeys>,
+    /// Required claims. The values have their placeholders as `%c` and `%u`.
+    checks: Vec<(String, String)>,
+    user_claim: String,
+}
+
+impl Tokens {
+    /// Reads the key files. A key set at a URL is fetched at the first login with a token.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a source has no usable key.
+    pub fn load(options: &JwtOptions) -> Result<Self, OptionError> {
+        let wrong = |key| move |why| OptionError { key, why };
+        let mut keys = Vec::new();
+        if let Some(secret) = &options.secret {
+            keys.push(secret_key(secret, options.is_secret_base64).map_err(wrong("jwt.secret"))?);
+        }
+        if let Some(path) = &options.public_key {
+            keys.extend(read_keys(path, key::from_pem).map_err(wrong("jwt.public_key"))?);
+        }
+        if let Some(path) = &options.jwks_file {
+            keys.extend(read_keys(path, |file| key::from_jwks(file, true)).map_err(wrong("jwt.jwks_file"))?);
+        }
+        let remote = |url| RemoteKeys::new(url, options.jwks_cafile.as_deref(), options.jwks_refresh);
+        let remote = options.jwks_url.as_ref().map(remote).transpose().map_err(wrong("jwt.jwks_cafile"))?;
+        let mut checks = options.verify_claims.clone();
+        for (claim, value) in &mut checks {
+            *value = value.replace("${clientid}", "%c").replace("${username}", "%u");
+            if value.contains("${") {
+                let why = format!("{claim}: the placeholders are %c, %u, ${{clientid}} and ${{username}}");
+                return Err(wrong("jwt.verify_claims")(why));
+            }
+        }
+        Ok(Self { keys, remote, checks, user_claim: options.user_claim.clone() })
+    }
+
+    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+        let Some(token) = attempt.password.and_then(Token::parse) else { return Ruling::NotMine(None) };
+        let mut claims = token.verified_claims(&self.keys);
+        if let Some(remote) = self.remote.as_ref().filter(|_| claims.is_none() && token.needs_public_key()) {
+            let (keys, is_current) = remote.keys_for(node, &token).await;
+            claims = token.verified_claims(&keys);
+            if !is_current && !keys.iter().any(|key| token.fits(key)) {
+                return Ruling::NotMine(Some(NO_KEYS));
+            }
+        }
+        let Some(claims) = claims else { return Ruling::NotMine(Some(UNSIGNED)) };
+        // A signed token is no guess, so these refusals do not slow down other devices behind the same address.
+        self.admit(&claims, attempt, node.clock().unix_ms())
+            .unwrap_or_else(|why| Ruling::No((ReasonCode::NOT_AUTHORIZED, why)))
+    }
+
+    fn admit(&self, claims: &Map<String, Value>, attempt: &Attempt<'_>, unix_ms: u64) -> Result<Ruling, &'static str> {
+        let mut grant = Grant::from_claims(Issuer::Token, claims).map_err(|error| match error {
+            GrantError::Field(why) => why,
+            _ => "the rights in the token are too large",
+        })?;
+        grant.expires_unix_s = seconds(claims, "exp")?;
+        if grant.is_expired(unix_ms) {
+            return Err("the token has expired");
+        }
+        if seconds(claims, "nbf")?.is_some_and(|start_s| unix_ms / 1000 < start_s) {
+            return Err("the token is not valid yet: compare the clocks of the issuer and the broker");
+        }
+        for (claim, template) in &self.checks {
+            let wanted = expand(template, attempt);
+            if !claims.get(claim).zip(wanted).is_some_and(|(value, wanted)| has(value, &wanted)) {
+                return Err("a claim of the token lacks the value that jwt.verify_claims requires");
+            }
+        }
+        // With both placeholders in a value, a client could shift text between its two names.
+        let is_name_proven = self.checks.iter().any(|(_, value)| value.contains("%u") && !value.contains("%c"));
+        let user = match claims.get(&self.user_claim) {
+            _ if is_name_proven => attempt.username,
+            None => None,
+            Some(value) => {
+                Some(value.as_str().filter(|name| is_name(name)).ok_or("the token has an invalid user name")?)
+            }
+        };
+        Ok(Ruling::Yes { user: user.map(Arc::from), grant })
+    }
+}
+
+impl Authority for Tokens {
+    fn issuer(&self) -> Issuer {
+        Issuer::Token
+    }
+
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a> {
+        Box::pin(self.judge(node, attempt))
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_control)
+}
+
+/// Reads a NumericDate (RFC 7519, section 2). Times before 1970 become 0.
+fn seconds(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, &'static str> {
+    let read = |value: &Value| value.as_f64().map(|seconds| seconds as u64).ok_or("`exp` or `nbf` is not a number");
+    claims.get(name).map(read).transpose()
+}
+
+/// Inserts the names of a client in a single pass; `None` if a required user name is missing.
+fn expand(template: &str, attempt: &Attempt<'_>) -> Option<String> {
+    let username = if template.contains("%u") { attempt.username? } else { "" };
+    Some(template.split("%c").map(|part| part.replace("%u", username)).collect::<Vec<_>>().join(attempt.client_id))
+}
+
+/// Returns true if a claim has the value, or is a list with the value, as `aud` may be.
+fn has(claim: &Value, wanted: &str) -> bool {
+    claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().any(|value| match value {
+        Value::String(text) => text == wanted,
+        Value::Number(number) => number.to_string().as_str() == wanted,
+        Value::Bool(is) => wanted.parse() == Ok(*is),
+        _ => false,
+    })
+}
+
+fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, String> {
+    if text.contains("-----BEGIN") {
+        return Err("this is a key in PEM, not a secret: name its file in jwt.public_key".to_owned());
+    }
+    let decoded = || BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok();
+    let bytes = if is_base64 { decoded() } else { Some(text.clone().into_bytes()) };
+    let why = "the secret is empty, or is not Base64 although jwt.secret_base64 is set";
+    bytes.as_deref().and_then(Key::secret).ok_or_else(|| why.to_owned())
+}
+
+fn read_keys(path: &Path, parse: impl Fn(&[u8]) -> Result<Vec<Key>, &'static str>) -> Result<Vec<Key>, String> {
+    let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+    if !path.metadata().map_err(|error| wrong(&error))?.is_file() {
+        return Err(wrong(&"it is no regular file")); // reading a pipe would block
+    }
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| wrong(&error))? > DOCUMENT_BYTES_MAX {
+        return Err(wrong(&format_args!("the file has more than {DOCUMENT_BYTES_MAX} bytes")));
+    }
+    let keys = parse(&bytes).map_err(|why| wrong(&why))?;
+    if keys.is_empty() { Err(wrong(&"the file has no key for RS256, ES256, EdDSA or HS256")) } else { Ok(keys) }
+}
+
+#[cfg(test)]
+mod tests;

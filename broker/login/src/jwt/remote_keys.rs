@@ -1,0 +1,125 @@
+//! Key set at a URL. Logins fetch the set when it is too old, or lacks the key of a token; no task runs in between.
+//!
+//! The last valid set stays in use while the service is away. A table of the node keeps a copy for the next reload and
+//! the next start.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use primer::Node;
+
+use super::{
+    key::{self, Key},
+    token::Token,
+};
+use crate::{
+    limits::{FETCH_PAUSE, FETCH_RETRY, FETCH_TIMEOUT},
+    service::{Service, ServiceUrl},
+};
+
+/// Table with a single entry: the SHA-256 of the URL, followed by the key set as fetched.
+const TABLE: &str = "jwks";
+const ENTRY: &str = "set";
+
+/// Keys from a URL.
+#[derive(Debug)]
+pub(super) struct RemoteKeys {
+    service: Service,
+    refresh: Duration,
+    last: Mutex<Option<Fetch>>,
+    /// Held during a fetch, so that simultaneous logins cause a single request.
+    fetching: tokio::sync::Mutex<()>,
+}
+
+/// Outcome of a fetch.
+#[derive(Debug, Clone)]
+struct Fetch {
+    /// Fetched keys, or the earlier keys after a failure.
+    keys: Arc<[Key]>,
+    has_succeeded: bool,
+    ended_at: Instant,
+}
+
+impl RemoteKeys {
+    pub(super) fn new(url: &ServiceUrl, cafile: Option<&Path>, refresh: Duration) -> Result<Self, String> {
+        let service = Service::new(url, cafile)?;
+        Ok(Self { service, refresh, last: Mutex::default(), fetching: tokio::sync::Mutex::default() })
+    }
+
+    /// Returns the keys, and true if the last fetch has succeeded.
+    pub(super) async fn keys_for(&self, node: &Node, token: &Token<'_>) -> (Arc<[Key]>, bool) {
+        let seen = self.last.lock().clone();
+        if let Some(seen) = seen.as_ref().filter(|seen| !self.is_due(seen, token)) {
+            return (Arc::clone(&seen.keys), seen.has_succeeded);
+        }
+        let _only_fetch = self.fetching.lock().await;
+        let last = self.last.lock().clone();
+        let fetch = match last {
+            Some(last) if seen.is_none_or(|seen| seen.ended_at != last.ended_at) => last,
+            last => {
+                let fetch = self.fetch(node, last).await;
+                *self.last.lock() = Some(fetch.clone());
+                fetch
+            }
+        };
+        (fetch.keys, fetch.has_succeeded)
+    }
+
+    fn is_due(&self, last: &Fetch, token: &Token<'_>) -> bool {
+        let age = last.ended_at.elapsed();
+        age >= self.refresh
+            || !last.has_succeeded && age >= FETCH_RETRY
+            || age >= FETCH_PAUSE && token.misses_key(&last.keys)
+    }
+
+    async fn fetch(&self, node: &Node, last: Option<Fetch>) -> Fetch {
+        let (url, had_succeeded) = (&self.service.url, last.as_ref().map(|last| last.has_succeeded));
+        let (keys, has_succeeded) = match self.download(node).await {
+            Ok(keys) => {
+                if had_succeeded != Some(true) {
+                    tracing::info!("Fetched {} keys for tokens from {url}", keys.len());
+                }
+                (keys.into(), true)
+            }
+            Err(why) => {
+                let keys = last.map_or_else(|| self.stored(node).unwrap_or_default().into(), |last| last.keys);
+                if had_succeeded != Some(false) {
+                    let count = keys.len();
+                    tracing::warn!(
+                        "cannot fetch the keys for tokens from {url}: {why}; {count} known keys stay in use"
+                    );
+                }
+                (keys, false)
+            }
+        };
+        Fetch { keys, has_succeeded, ended_at: Instant::now() }
+    }
+
+    async fn download(&self, node: &Node) -> Result<Vec<Key>, String> {
+        let (status, document) = self.service.call(None, None, FETCH_TIMEOUT).await?;
+        if !status.is_success() {
+            return Err(format!("the service answers {status}"));
+        }
+        let keys = key::from_jwks(&document, false)?;
+        let (table, entry) = (node.table(TABLE), [self.url_digest().as_ref(), &document].concat());
+        if table.get(ENTRY).as_ref() != Some(&entry)
+            && let Err(error) = table.set(ENTRY, Some(&entry))
+        {
+            tracing::warn!(%error, "cannot store the keys for tokens");
+        }
+        Ok(keys)
+    }
+
+    fn stored(&self, node: &Node) -> Option<Vec<Key>> {
+        let entry = node.find_table(TABLE)?.get(ENTRY)?;
+        key::from_jwks(entry.strip_prefix(self.url_digest().as_ref())?, false).ok()
+    }
+
+    fn url_digest(&self) -> ring::digest::Digest {
+        ring::digest::digest(&ring::digest::SHA256, self.service.url.whole().as_bytes())
+    }
+}

@@ -1,0 +1,203 @@
+//! HTTP/1.1 client for a single URL, with reuse of connections. Follows no redirects.
+
+use std::{
+    fmt,
+    net::IpAddr,
+    path::Path,
+    str::FromStr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{
+    Method, Request, StatusCode, Uri,
+    client::conn::http1::{self, SendRequest},
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT},
+};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use primer_dial::{LinkError, Server, Tls, tls};
+
+use crate::limits::{DOCUMENT_BYTES_MAX, IDLE_MAX};
+
+const JSON: &str = "application/json";
+
+type Connection = SendRequest<Full<Bytes>>;
+
+/// Valid `http` or `https` URL. `Display` and `Debug` leave out the path and the query, which may contain a key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ServiceUrl(Uri);
+
+impl ServiceUrl {
+    /// Returns true if requests leave the machine without TLS.
+    #[must_use]
+    pub fn is_exposed(&self) -> bool {
+        let is_local = self.host() == "localhost" || self.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        !self.is_tls() && !is_local
+    }
+
+    /// Returns the whole URL, which must not be logged.
+    pub(crate) fn whole(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn is_tls(&self) -> bool {
+        self.0.scheme_str() == Some("https")
+    }
+
+    fn host(&self) -> &str {
+        self.0.host().unwrap_or_default().trim_matches(['[', ']'])
+    }
+
+    fn authority(&self) -> &str {
+        self.0.authority().map_or("", |authority| authority.as_str())
+    }
+}
+
+impl FromStr for ServiceUrl {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let url = Self(text.parse().map_err(|_| "it is not a valid URL; placeholders are not supported")?);
+        let has_port = url.authority().len() > url.0.host().unwrap_or_default().len();
+        if !matches!(url.0.scheme_str(), Some("http" | "https")) || url.host().is_empty() {
+            Err("a URL begins with http:// or https:// and a host")
+        } else if url.authority().contains('@') {
+            Err("a user name or a password in the URL is not supported")
+        } else if text.contains("${") {
+            Err("placeholders in the URL are not supported")
+        } else if has_port && url.0.port_u16().is_none_or(|port| port == 0) {
+            Err("the port is not a number from 1 to 65535")
+        } else {
+            Ok(url)
+        }
+    }
+}
+
+impl fmt::Display for ServiceUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.authority())
+    }
+}
+
+impl fmt::Debug for ServiceUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Client of a service. The caller limits the number of simultaneous requests, and so of the connections.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) url: ServiceUrl,
+    server: Server,
+    tls: Option<tls::Config>,
+    /// Connections without a request, each with the time of its last answer.
+    idle: Mutex<Vec<(Connection, Instant)>>,
+}
+
+impl Service {
+    /// Reads the certificate authorities. Opens no connection.
+    pub(crate) fn new(url: &ServiceUrl, cafile: Option<&Path>) -> Result<Self, String> {
+        let tls = Tls {
+            cafile: cafile.map(Path::to_owned),
+            os_certs: cafile.is_none(),
+            is_off: !url.is_tls(),
+            ..Tls::default()
+        };
+        let port = url.0.port_u16().unwrap_or(if url.is_tls() { 443 } else { 80 });
+        let server = Server { host: Some(url.host().to_owned()), port: Some(port), tls, ..Server::default() };
+        let tls = tls::config(&server).map_err(|error| error.to_string().replace("--cafile", "the file"))?;
+        Ok(Self { url: url.clone(), server, tls, idle: Mutex::default() })
+    }
+
+    /// Posts a JSON body, or sends GET if there is no body. Returns the status and the body of the answer.
+    pub(crate) async fn call(
+        &self,
+        body: Option<Bytes>,
+        authorization: Option<&HeaderValue>,
+        time_limit: Duration,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let request = || self.request(body.clone(), authorization);
+        let answer = async {
+            // A server closes an idle connection at any time.
+            if let Some(known) = self.take_idle()
+                && let Ok(answer) = self.exchange(known, request()?).await
+            {
+                return Ok(answer);
+            }
+            self.exchange(self.connect().await?, request()?).await
+        };
+        let late = |_| format!("no answer in {} ms", time_limit.as_millis());
+        tokio::time::timeout(time_limit, answer).await.map_err(late)?
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        idle.retain(|(connection, since)| !connection.is_closed() && since.elapsed() < IDLE_MAX);
+        idle.pop().map(|(connection, _)| connection)
+    }
+
+    async fn connect(&self) -> Result<Connection, String> {
+        let link = primer_dial::open(&self.server, self.tls.as_ref()).await.map_err(|error| match error {
+            // The whole sentences are about brokers and the options of `primer pub`.
+            LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why,
+            other => other.to_string(),
+        })?;
+        let (connection, driver) = http1::handshake(TokioIo::new(link)).await.map_err(|error| error.to_string())?;
+        tokio::spawn(driver); // ends with the connection
+        Ok(connection)
+    }
+
+    async fn exchange(
+        &self,
+        mut connection: Connection,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, Bytes), String> {
+        connection.ready().await.map_err(|error| error.to_string())?;
+        let (head, body) = connection.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
+        let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
+        self.idle.lock().push((connection, Instant::now()));
+        Ok((head.status, body.to_bytes()))
+    }
+
+    fn request(
+        &self,
+        body: Option<Bytes>,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Request<Full<Bytes>>, String> {
+        let query = self.url.0.query().map_or_else(String::new, |query| format!("?{query}"));
+        let mut request = Request::builder()
+            .uri(format!("{}{query}", self.url.0.path()))
+            .header(HOST, self.url.authority())
+            .header(ACCEPT, JSON)
+            .header(USER_AGENT, concat!("primer/", env!("CARGO_PKG_VERSION")));
+        if body.is_some() {
+            request = request.method(Method::POST).header(CONTENT_TYPE, JSON);
+        }
+        if let Some(value) = authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        request.body(Full::new(body.unwrap_or_default())).map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_checked_and_shown_without_their_query() {
+        let url = |text: &str| text.parse::<ServiceUrl>();
+        assert_eq!(format!("{:?}", url("https://id.example:8443/a?key=k").unwrap()), "id.example:8443");
+        let exposed =
+            ["http://[::1]:80/", "http://localhost", "https://a.example", "http://a.example", "http://10.0.0.1"];
+        assert_eq!(exposed.map(|text| url(text).unwrap().is_exposed()), [false, false, false, true, true]);
+        for text in
+            ["a.example/x", "ftp://a/", "http://u:p@a/", "http://a:0/", "http://a:99999/", "http://a/${username}"]
+        {
+            assert!(url(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Steps that the tests of tokens and of the hook share.
+
+use std::fs;
+
+use primer_harness::wire::{Connect, Version, connect};
+use primer_harness::{Broker, Client, Launch};
+
+use crate::place::Place;
+
+pub(crate) const WRONG: u8 = 0x86;
+pub(crate) const NOT_AUTHORIZED: u8 = 0x87;
+pub(crate) const UNAVAILABLE: u8 = 0x88;
+
+pub(crate) fn write(place: &Place, name: &str, text: &str) {
+    fs::write(place.path(name), text).expect("a file");
+}
+
+/// Starts a broker with a configuration and a data directory.
+pub(crate) fn start(place: &Place, config: &str) -> Broker {
+    write(place, "primer.toml", config);
+    Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &place.path("data")]).start()
+}
+
+pub(crate) fn reload(place: &Place, broker: &mut Broker, config: &str) {
+    write(place, "primer.toml", config);
+    broker.hang_up_and_wait("Reloaded; ");
+}
+
+pub(crate) fn login(client_id: &str, user: &str, password: &str) -> Connect {
+    connect(Version::V5, client_id).user(user).password(password.as_bytes())
+}
+
+/// Returns the reason code of the CONNACK.
+pub(crate) fn code(broker: &Broker, connect: &Connect) -> u8 {
+    Client::try_open(broker.addr(), connect).map_or_else(
+        |refused| refused.code.expect("a CONNACK"),
+        |client| {
+            client.disconnect();
+            0
+        },
+    )
+}
+
+/// Returns true for each topic to which the client may publish.
+pub(crate) fn may_write<const N: usize>(client: &mut Client, topics: [&str; N]) -> [bool; N] {
+    topics.map(|topic| client.publish(topic, "", 1) != NOT_AUTHORIZED)
+}

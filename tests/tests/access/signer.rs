@@ -1,0 +1,99 @@
+//! Tokens and keys from the `openssl` program, which shares no code with the broker's verifier.
+
+use std::{
+    fs,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use primer_harness::peers;
+use serde_json::{Value, json};
+
+use crate::place::Place;
+
+pub(crate) const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
+
+/// Key of an issuer, in a file of a test's folder.
+pub(crate) struct Signer {
+    algorithm: &'static str,
+    /// Path of the private key, or the secret for HS256.
+    key: String,
+    /// Path of the file with the text to sign.
+    input: String,
+}
+
+impl Signer {
+    /// Returns a signer for HS256; `None` without `openssl`.
+    pub(crate) fn with_secret(place: &Place, secret: &str) -> Option<Self> {
+        peers::openssl().map(|_| Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") })
+    }
+
+    /// Generates a key pair.
+    pub(crate) fn generate(place: &Place, name: &str, algorithm: &'static str) -> Self {
+        let kind: &[&str] = match algorithm {
+            "RS256" => &["RSA", "-pkeyopt", "rsa_keygen_bits:2048"],
+            "ES256" => &["EC", "-pkeyopt", "ec_paramgen_curve:P-256"],
+            _ => &["ED25519"],
+        };
+        let key = place.path(name);
+        openssl(&[&["genpkey", "-out", &key, "-algorithm"], kind].concat());
+        Self { algorithm, key, input: place.path("signed") }
+    }
+
+    pub(crate) fn public_pem(&self) -> String {
+        String::from_utf8(openssl(&["pkey", "-pubout", "-in", &self.key])).expect("PEM")
+    }
+
+    pub(crate) fn certificate(&self) -> String {
+        String::from_utf8(openssl(&["req", "-x509", "-subj", "/CN=issuer", "-key", &self.key])).expect("PEM")
+    }
+
+    /// Returns the public key as a JWK. The numbers are at the end of the DER.
+    pub(crate) fn jwk(&self, kid: &str) -> Value {
+        let der = openssl(&["pkey", "-pubout", "-outform", "DER", "-in", &self.key]);
+        let part = |from_end: usize, len: usize| encode(&der[der.len() - from_end..][..len]);
+        match self.algorithm {
+            "RS256" => json!({"kid": kid, "kty": "RSA", "n": part(261, 256), "e": part(3, 3)}),
+            "ES256" => json!({"kid": kid, "kty": "EC", "crv": "P-256", "x": part(64, 32), "y": part(32, 32)}),
+            _ => json!({"kid": kid, "kty": "OKP", "crv": "Ed25519", "x": part(32, 32)}),
+        }
+    }
+
+    pub(crate) fn token(&self, claims: &Value) -> String {
+        self.token_with(json!({}), claims)
+    }
+
+    /// Returns a token with further fields in its header. `alg` is the signer's, unless the header has another.
+    pub(crate) fn token_with(&self, mut header: Value, claims: &Value) -> String {
+        header.as_object_mut().expect("an object").entry("alg").or_insert(self.algorithm.into());
+        let signed = format!("{}.{}", encode(header.to_string().as_bytes()), encode(claims.to_string().as_bytes()));
+        fs::write(&self.input, &signed).expect("a file");
+        let signature = match self.algorithm {
+            "HS256" => openssl(&["dgst", "-sha256", "-binary", "-hmac", &self.key, &self.input]),
+            "RS256" => openssl(&["dgst", "-sha256", "-sign", &self.key, &self.input]),
+            "ES256" => fixed(&openssl(&["dgst", "-sha256", "-sign", &self.key, &self.input])),
+            _ => openssl(&["pkeyutl", "-sign", "-rawin", "-inkey", &self.key, "-in", &self.input]),
+        };
+        format!("{signed}.{}", encode(&signature))
+    }
+}
+
+pub(crate) fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs()
+}
+
+fn encode(bytes: &[u8]) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// Converts an ECDSA signature from DER to two numbers of 32 bytes (RFC 7518, section 3.4).
+fn fixed(der: &[u8]) -> Vec<u8> {
+    let (r, rest) = der[4..].split_at(der[3].into());
+    [r, &rest[2..]].iter().flat_map(|number| [&[0; 32], *number].concat().split_off(number.len())).collect()
+}
+
+fn openssl(arguments: &[&str]) -> Vec<u8> {
+    let output = peers::openssl().expect("openssl").args(arguments).output().expect("openssl runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}

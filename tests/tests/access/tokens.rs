@@ -1,0 +1,295 @@
+//! Tests of the real program with tokens that OpenSSL has signed.
+
+use primer_harness::wire::{Version, Will, connect};
+use primer_harness::{Broker, Client, Launch, eventually, port::free_port, ran};
+use serde_json::{Value, json};
+
+use crate::{
+    login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, write},
+    place::Place,
+    service::{Reply, Service},
+    signer::{SECRET, Signer, now_s},
+};
+
+const ROOT: &str = "[access]\nusers = ['root:root']\n";
+
+fn with_secret(before: &str) -> String {
+    format!("{before}[jwt]\nsecret = '{SECRET}'\n")
+}
+
+fn root(broker: &Broker) -> Client {
+    Client::open(broker.addr(), &login("", "root", "root"))
+}
+
+/// Returns the reason code for a token. Each token has a user name of its own, so the login throttle adds no wait.
+fn code_of(broker: &Broker, token: &str) -> u8 {
+    code(broker, &login("c", &format!("u{}", token.bytes().map(u32::from).sum::<u32>()), token))
+}
+
+fn key_set(keys: &[Value]) -> Reply {
+    Reply::With(200, json!({"keys": keys}).to_string())
+}
+
+#[test]
+fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
+    let place = Place::new();
+    let Some(shared) = Signer::with_secret(&place, SECRET) else { return };
+    let signers = ["RS256", "ES256", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
+    write(&place, "keys.pem", &signers.each_ref().map(Signer::public_pem).concat());
+    write(&place, "certificates.pem", &signers.each_ref().map(Signer::certificate).concat());
+    write(&place, "keys.json", &json!({"keys": signers.each_ref().map(|signer| signer.jwk("k"))}).to_string());
+    let claims = json!({"sub": "pump"});
+    let mut broker = start(&place, &with_secret(""));
+    assert_eq!(code_of(&broker, &shared.token(&claims)), 0);
+    assert_eq!(code(&broker, &connect(Version::V5, "c").password(shared.token(&claims).as_bytes())), 0);
+    assert_eq!(code(&broker, &connect(Version::V5, "c")), NOT_AUTHORIZED, "anonymous clients are off by default");
+    assert_eq!(code(&broker, &login("c", "pump", "no token")), WRONG);
+    for source in ["public_key = 'keys.pem'", "public_key = 'certificates.pem'", "jwks_file = 'keys.json'"] {
+        reload(&place, &mut broker, &format!("[jwt]\n{source}"));
+        assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the secret is gone");
+        for signer in &signers {
+            let (token, other) = (signer.token(&claims), signer.token(&json!({"sub": source})));
+            assert_eq!(code_of(&broker, &token), 0, "{source}");
+            let parts = token.rsplit_once('.').zip(other.rsplit_once('.')).expect("tokens");
+            assert_eq!(code_of(&broker, &format!("{}.{}", parts.0.0, parts.1.1)), WRONG, "{source}");
+        }
+    }
+}
+
+#[test]
+fn a_token_cannot_choose_its_algorithm_or_its_key() {
+    let place = Place::new();
+    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
+    let [issuer, mallory] = ["issuer", "mallory"].map(|name| Signer::generate(&place, name, "ES256"));
+    write(&place, "issuer.pem", &issuer.public_pem());
+    let broker = start(&place, "[jwt]\npublic_key = 'issuer.pem'");
+    let claims = json!({"sub": "pump"});
+    assert_eq!(code_of(&broker, &issuer.token(&claims)), 0);
+    let none = issuer.token_with(json!({"alg": "none"}), &claims);
+    for token in [
+        none[..=none.rfind('.').expect("a dot")].to_owned(),
+        none,
+        Signer::with_secret(&place, &issuer.public_pem()).expect("openssl").token(&claims),
+        mallory.token_with(json!({"jwk": mallory.jwk("k")}), &claims),
+        issuer.token_with(json!({"crit": ["x"], "x": 1}), &claims),
+    ] {
+        assert_eq!(code_of(&broker, &token), WRONG, "{token}");
+    }
+}
+
+#[test]
+fn claims_decide_the_user_the_groups_and_the_topics() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    write(&place, "acl", "user admin\ntopic admin\ngroup pumps\npattern pumps/%u\ntopic deny site/7/vault\n");
+    let config = with_secret(&format!("{ROOT}acl_file = 'acl'\n")) + "verify_claims = ['id=%c']";
+    let broker = start(&place, &format!("{config}\n[log]\nlevel = 'trace'"));
+    let token = signer.token(&json!({
+        "sub": "p1", "id": "c", "groups": ["pumps"], "client_attrs": {"site": "7"},
+        "acl": [
+            {"permission": "deny", "action": "all", "topic": "site/7/off"},
+            {"permission": "allow", "action": "all", "topic": "site/${client_attrs.site}/+", "retain": false},
+        ],
+    }));
+    assert_eq!(code(&broker, &login("other", "admin", &token)), NOT_AUTHORIZED);
+    assert_eq!(code(&broker, &login("c", "root", &token)), WRONG, "the listed user comes first");
+    assert_eq!(code_of(&broker, &signer.token(&json!({"sub": "root", "id": "c"}))), NOT_AUTHORIZED);
+    assert_eq!(code_of(&broker, &signer.token(&json!({"id": "c", "nbf": now_s() + 3600}))), NOT_AUTHORIZED);
+    assert_eq!(code_of(&broker, &signer.token(&json!({"id": "c", "acl": [{"topic": "a"}]}))), NOT_AUTHORIZED);
+    let mut nameless = Client::open(broker.addr(), &login("c", "admin", &signer.token(&json!({"id": "c"}))));
+    assert_eq!(may_write(&mut nameless, ["admin"]), [false], "a token without a user proves no name");
+    nameless.disconnect();
+    let will = Will::new("site/8/state", b"");
+    assert_eq!(code(&broker, &login("c", "admin", &token).will(will)), NOT_AUTHORIZED);
+
+    let mut pump = Client::open(broker.addr(), &login("c", "admin", &token));
+    let topics = ["pumps/p1", "site/7/a", "admin", "pumps/admin", "site/8/a", "site/7/off", "site/7/vault"];
+    assert_eq!(may_write(&mut pump, topics), [true, true, false, false, false, false, false]);
+    assert_eq!(pump.publish_retained("site/7/a", "x", 1), NOT_AUTHORIZED);
+    assert_eq!([pump.subscribe("site/7/+", 1), pump.subscribe("site/8/+", 1)], [1, NOT_AUTHORIZED]);
+    let operator = signer.token(&json!({"sub": "operator", "id": "why", "is_superuser": true}));
+    let mut superuser = Client::open(broker.addr(), &login("why", "", &operator));
+    assert_eq!(
+        may_write(&mut superuser, ["site/7/off", "site/7/vault", "site/7/b", "$SYS/x"]),
+        [true, true, true, false]
+    );
+    assert_eq!(pump.recv().topic, "site/7/b");
+    let log = broker.stderr();
+    assert!(!log.contains(SECRET) && !log.contains(token.rsplit('.').next().expect("a signature")), "{log}");
+}
+
+#[test]
+fn why_names_the_rule_of_the_token() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &with_secret("[access]\nallow_anonymous = true\n"));
+    let acl = [("deny", "a/b"), ("allow", "#")].map(|(is, it)| json!({"permission": is, "action": "all", "topic": it}));
+    let token = signer.token(&json!({"sub": "pump", "exp": now_s() + 7200, "acl": acl}));
+    let mut pump = Client::open(broker.addr(), &login("c", "", &token));
+    pump.subscribe("#", 1);
+    let words = ["as user pump, admitted by the token for another", "a rule from the token: deny all a/b"];
+    ran::against(&broker, "why c a/b").printed(1, &words);
+}
+
+#[test]
+fn the_expiry_ends_the_connection_but_not_the_session() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &with_secret(ROOT));
+    let mut root = root(&broker);
+    root.subscribe("state", 1);
+    let comes = |user: &str, lasts_s: u64| {
+        let token = signer.token(&json!({"sub": user, "exp": now_s() + lasts_s, "acl": {"all": ["state", "do"]}}));
+        login("c", "", &token).clean(false).session_expiry(600)
+    };
+    Client::open(broker.addr(), &comes("pump", 3600)).subscribe("do", 1);
+    let short = comes("pump", 3).will(Will::new("state", b"gone"));
+    assert_eq!(Client::open(broker.addr(), &short).expect_closed(), Some(NOT_AUTHORIZED));
+    assert_eq!(root.recv().text(), "gone");
+    assert_eq!(root.publish("do", "stop", 1), 0);
+    assert_eq!(code(&broker, &short), NOT_AUTHORIZED);
+    assert_eq!(code(&broker, &comes("mallory", 3600)), 0x85);
+    assert_eq!(Client::open(broker.addr(), &comes("pump", 3600)).recv().text(), "stop");
+}
+
+/// There is no ACL file, so only the stored grant keeps messages out of the session.
+#[test]
+fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let mut broker = start(&place, &with_secret(ROOT));
+    let comes = |topics: &[&str]| {
+        login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": topics}}))).clean(false).session_expiry(600)
+    };
+    let mut pump = Client::open(broker.addr(), &comes(&["t/own"]));
+    assert_eq!(pump.subscribe("t/+", 1), 1);
+    pump.disconnect();
+    let publish = |broker: &Broker, text: &str| {
+        let mut root = root(broker);
+        root.publish("t/other", "forbidden", 1);
+        assert_eq!(root.publish("t/own", text, 1), 0);
+    };
+    publish(&broker, "offline");
+    broker.restart();
+    publish(&broker, "restarted");
+    broker.terminate();
+    let (dump, restored) = (place.path("dump"), place.path("restored"));
+    ran::run(&["dump", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
+    ran::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
+    let broker = Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &restored]).start();
+    publish(&broker, "restored");
+
+    // The wider token would get the other messages if they had been queued.
+    let mut pump = Client::open(broker.addr(), &comes(&["t/#"]));
+    let texts: Vec<String> = pump.recv_publishes(3).iter().map(|message| message.text().to_string()).collect();
+    assert_eq!(texts, ["offline", "restarted", "restored"]);
+    pump.unsubscribe("t/+");
+    pump.subscribe("t/other", 1);
+    pump.subscribe("t/own", 1);
+    pump.disconnect();
+    publish(&broker, "narrowed");
+    assert_eq!(Client::open(broker.addr(), &comes(&["t/own"])).recv().text(), "narrowed");
+}
+
+#[test]
+fn the_rights_of_a_token_bind_the_replica_at_another_node() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    write(&place, "primer.toml", &with_secret(ROOT));
+    let binds = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
+    let (config, join) = (place.path("primer.toml"), format!("a secret for the tests@{}", binds.join(",")));
+    let [mut first, second] = [0, 1].map(|at| {
+        Broker::with_args(&["-c", &config, "--join", &join, "--cluster-bind", &binds[at], "--node", &format!("n{at}")])
+    });
+    let _lines = (first.wait_for_line("Connected to node n1 "), second.wait_for_line("Connected to node n0 "));
+    let comes = |topic: &str| {
+        login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": [topic]}}))).clean(false).session_expiry(600)
+    };
+    let mut pump = Client::open(first.addr(), &comes("t/own"));
+    assert_eq!(pump.subscribe("t/+", 1), 1);
+    pump.disconnect();
+    let mut root = root(&second);
+    let mut publish = |text: &str| {
+        root.publish("t/other", "forbidden", 1);
+        assert_eq!(root.publish("t/own", text, 1), 0);
+    };
+    publish("both nodes");
+    first.kill9();
+    publish("survivor");
+    // The wider token would get the other messages if they had been queued.
+    let mut pump = Client::open(second.addr(), &comes("t/#"));
+    assert_eq!([0; 2].map(|_| pump.recv().text().to_string()), ["both nodes", "survivor"]);
+}
+
+#[test]
+fn a_reload_disconnects_the_clients_of_tokens_only_if_tokens_are_turned_off() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let mut broker = start(&place, &with_secret(""));
+    let mut pump = Client::open(broker.addr(), &login("c", "", &signer.token(&json!({"sub": "pump"}))));
+    write(&place, "primer.toml", "");
+    broker.hang_up_and_wait("would admit all clients");
+    write(&place, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
+    broker.hang_up_and_wait("Reloaded in part");
+    assert_eq!(code(&broker, &login("other", "", &signer.token(&json!({"sub": "pump"})))), 0);
+    reload(&place, &mut broker, &with_secret("").replace(SECRET, "another-secret"));
+    pump.ping();
+    reload(&place, &mut broker, ROOT);
+    assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
+    assert!(!broker.stderr().contains("another-secret"));
+}
+
+#[test]
+fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
+    let place = Place::new();
+    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
+    let [old, new] = ["old", "new"].map(|name| Signer::generate(&place, name, "EdDSA"));
+    let token = |signer: &Signer, kid: &str| signer.token_with(json!({"kid": kid}), &json!({"sub": "pump"}));
+    let (old_token, new_token) = (token(&old, "old"), token(&new, "new"));
+    let service = Service::start(Reply::With(503, String::new()));
+    let config = format!("[jwt]\njwks_url = '{}'\n", service.url());
+    let mut broker = start(&place, &config);
+    assert_eq!(code_of(&broker, &old_token), UNAVAILABLE);
+    service.set(key_set(&[old.jwk("old")]));
+    reload(&place, &mut broker, &config);
+    assert_eq!([0; 3].map(|_| code_of(&broker, &old_token)), [0; 3]);
+    assert_eq!((service.requests().len(), service.connections()), (2, 2), "a known key causes no request");
+
+    service.set(key_set(&[new.jwk("new")]));
+    let mut attempts = 0;
+    eventually("an unknown key causes a fetch", || {
+        attempts += 1;
+        code(&broker, &login("c", &attempts.to_string(), &new_token)) == 0
+    });
+    assert_eq!(service.requests().len(), 3, "{attempts} attempts cause a single request");
+    assert_eq!(code_of(&broker, &old_token), WRONG);
+
+    service.set(Reply::With(200, "<html>".to_owned()));
+    reload(&place, &mut broker, &format!("{config}jwks_refresh = '1s'"));
+    assert_eq!(code_of(&broker, &new_token), 0);
+    service.set(key_set(&[old.jwk("old")]));
+    eventually("a refresh removes the key", || code_of(&broker, &new_token) == WRONG);
+    broker.terminate();
+    drop(service);
+    broker.start_again();
+    assert_eq!([&old_token, &new_token].map(|token| code_of(&broker, token)), [0, UNAVAILABLE]);
+    let line = broker.wait_for_line("connection refused; 1 known keys stay in use");
+    assert!(!line.contains("in-the-query"), "{line}");
+}
+
+#[test]
+fn config_check_names_faults_without_showing_secrets() {
+    let place = Place::new();
+    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
+    Signer::generate(&place, "private.pem", "EdDSA");
+    let run = |command: &str, config: &str| {
+        write(&place, "primer.toml", &format!("[jwt]\n{config}"));
+        ran::run(&["config", command, "-c", &place.path("primer.toml")], b"")
+    };
+    run("check", "public_key = 'private.pem'").said(1, &["jwt.public_key", "the file has a private key"]);
+    run("check", "verify_claims = ['aud=mqtt']").said(1, &["primer.toml:2: jwt.verify_claims: tokens need a key"]);
+    run("check", "secret = 'x'\nverify_claims = ['aud']").said(1, &["primer.toml:3", "CLAIM=VALUE"]);
+    run("check", "jwks_url = 'id.example'").said(1, &["jwt.jwks_url", "begins with http:// or https://"]);
+    run("check", "secret = 'hunter2'").printed(0, &["can guess a short secret", "ok"]);
+    assert!(!run("show", "secret = 'hunter2'").text().contains("hunter2"));
+}
