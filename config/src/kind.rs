@@ -61,7 +61,7 @@ pub enum Kind {
     Names,
     /// Names or addresses of machines, each with or without a port.
     Hosts,
-    /// An `http` or `https` URL.
+    /// An `http` or `https` URL; secret if the URL has a query.
     Url,
     /// Claims of a token as `CLAIM=VALUE`.
     Claims,
@@ -130,6 +130,7 @@ impl Kind {
             Self::Hosts => every(given, &list, host).map(Value::Texts),
             Self::Url => match text(given).map(|text| (text, text.parse::<ServiceUrl>())) {
                 Some((_, Err(why))) => return Err(why.to_owned()), // the URL may contain a password
+                Some((text, _)) if text.contains('?') => Some(secret(text)), // the query may contain a key
                 url => url.map(|(text, _)| Value::Text(text.to_owned())),
             },
             Self::Claims => every(given, &list, claim).map(Value::Texts),

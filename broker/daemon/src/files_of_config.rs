@@ -31,7 +31,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
             faults.push(format!("listener {}: {error}", listener.name));
         }
     }
-    if let Err(error) = serve::guard(&settings.access) {
+    if let Err(error) = serve::guard(&settings.access, &primer_login::HookMemory::default()) {
         faults.push(format!("{error:#}"));
     }
     if settings.http.bind.is_some() {

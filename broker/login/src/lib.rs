@@ -5,13 +5,15 @@
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod hook;
 mod jwt;
 mod limits;
 mod options;
 mod service;
 
 pub use self::{
+    hook::{Hook, HookMemory},
     jwt::Tokens,
-    options::{JwtOptions, OptionError, Secret},
+    options::{HookOptions, HookStyle, JwtOptions, OptionError, Secret},
     service::ServiceUrl,
 };

@@ -22,3 +22,18 @@ pub(crate) const FETCH_RETRY: Duration = Duration::from_secs(30);
 
 /// Age after which an idle connection is not used again. A NAT may have forgotten the connection.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// Maximum number of logins that wait for the hash of their password. Further allowed logins are not remembered.
+pub(crate) const JOBS_MAX: usize = 4096;
+
+/// Maximum number of passwords with a fast check in memory: more than a full table has entries.
+pub(crate) const PROOFS_MAX: usize = 65_536;
+
+/// Maximum number of writes per `keep` for a login that does not change. The login may end a hundredth earlier.
+pub(crate) const RENEWALS_PER_KEEP: u64 = 100;
+
+/// A full table loses one entry in this many, so that the search for entries is rare.
+pub(crate) const EVICTED_SHARE: usize = 10;
+
+/// Minimum time between two searches for remembered logins that are too old.
+pub(crate) const PURGE_INTERVAL: Duration = Duration::from_secs(3600);

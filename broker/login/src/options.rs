@@ -47,3 +47,35 @@ pub struct JwtOptions {
     /// Claim with the user name, unless `verify_claims` proves the name in CONNECT.
     pub user_claim: String,
 }
+
+/// Options of a [`Hook`](crate::Hook).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HookOptions {
+    /// Address to which logins are posted.
+    pub url: ServiceUrl,
+    /// Convention of the answers.
+    pub style: HookStyle,
+    /// Value of the header `Authorization`.
+    pub authorization: Option<Secret>,
+    /// Certificate authorities for `url`, in place of the system's.
+    pub service_cafile: Option<PathBuf>,
+    /// Time limit of a request, and also of the wait before the request.
+    pub timeout: Duration,
+    /// Maximum number of simultaneous requests.
+    pub requests_max: usize,
+    /// Time for which an allowed login counts while the service is away. Zero remembers nothing.
+    pub keep: Duration,
+}
+
+/// Convention of the answers of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HookStyle {
+    /// EMQX 5: JSON with `result` and rights.
+    Emqx,
+    /// mosquitto-go-auth: a successful status allows.
+    GoAuthStatus,
+    /// mosquitto-go-auth: JSON with `ok`.
+    GoAuthJson,
+    /// mosquitto-go-auth: the text `ok`.
+    GoAuthText,
+}

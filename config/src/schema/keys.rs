@@ -41,6 +41,11 @@ pub static SECTIONS: &[Section] = &[
         keys: super::http::KEYS,
     },
     Section { name: "jwt", doc: "JSON Web Tokens as passwords, see docs/guides/access.md.", keys: super::login::JWT },
+    Section {
+        name: "hook",
+        doc: "HTTP service that judges logins, see docs/guides/access.md.",
+        keys: super::login::HOOK,
+    },
     Section { name: "sys", doc: "Statistics below $SYS.", keys: SYS },
 ];
 

@@ -5,7 +5,7 @@ use super::{
     Key,
 };
 use crate::kind::{
-    Kind::{Boolean, Claims, Password, Path, Text, Time, Url},
+    Kind::{Boolean, Choice, Claims, Integer, Password, Path, Text, Time, Url},
     Wanted,
 };
 
@@ -60,7 +60,8 @@ pub(super) const JWT: &[Key] = &[
         "verify_claims",
         Claims,
         Value(""),
-        "Claims that a token must have, such as [\"aud=mqtt\", \"sub=%u\"]. %c is the client identifier, %u the user name.",
+        "Claims that a token must have, such as [\"aud=mqtt\", \"sub=%u\"]. %c is the client identifier, %u the user \
+         name.",
     )
     .live(),
     Key::new(
@@ -68,6 +69,59 @@ pub(super) const JWT: &[Key] = &[
         Text,
         Value("sub"),
         "Claim that replaces the user name of the client, unless `verify_claims` checks the name with %u.",
+    )
+    .live(),
+];
+
+pub(super) const HOOK: &[Key] = &[
+    Key::new(
+        "url",
+        Url,
+        Nothing { means: "no hook", example: "\"https://auth.example.com/mqtt\"" },
+        "Address to which the broker posts the logins of users that it does not know.",
+    )
+    .live(),
+    Key::new(
+        "style",
+        Choice(&["emqx", "go_auth"]),
+        Value("emqx"),
+        "Convention of the answers: that of EMQX 5, or of mosquitto-go-auth.",
+    )
+    .live(),
+    Key::new(
+        "response",
+        Choice(&["status", "json", "text"]),
+        Value("status"),
+        "Form of the answers in the style of mosquitto-go-auth, as its `http_response_mode`.",
+    )
+    .live(),
+    Key::new(
+        "authorization",
+        Password,
+        Nothing { means: "no such header", example: "\"Bearer KEY\"" },
+        "Value of the header Authorization in each request.",
+    )
+    .live(),
+    Key::new(
+        "service_cafile",
+        Path(Wanted::File),
+        Nothing { means: "the authorities of the system", example: "\"ca.crt\"" },
+        "Certificate authorities for `url`.",
+    )
+    .live(),
+    Key::new(
+        "timeout",
+        Time(10, 600 * SECOND, 1),
+        Value("3s"),
+        "Time limit of a request. A login waits at most as long again for its turn.",
+    )
+    .live(),
+    Key::new("max_requests", Integer(1, 128), Value("32"), "Maximum number of simultaneous requests.").live(),
+    Key::new(
+        "keep",
+        Time(0, 366 * DAY, SECOND),
+        Value("7d"),
+        "Time for which an allowed login is accepted again while the service is away. 0 remembers nothing.",
     )
     .live(),
 ];

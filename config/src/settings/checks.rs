@@ -137,7 +137,7 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Reports listeners that refuse all clients, and warns of reachable listeners that need no password.
 fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems: &mut Problems) {
-    if ["access", "jwt"].into_iter().any(|table| problems.has(table)) {
+    if ["access", "jwt", "hook"].into_iter().any(|table| problems.has(table)) {
         return;
     }
     let has_users = matches!(effective.value("access.users"), Some(Value::Users(users)) if !users.is_empty());

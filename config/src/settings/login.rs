@@ -1,6 +1,6 @@
 //! Options for logins beside the password file, and their checks.
 
-use primer_login::{JwtOptions, Secret, ServiceUrl};
+use primer_login::{HookOptions, HookStyle, JwtOptions, Secret, ServiceUrl};
 
 use crate::{effective::Effective, problem::Problems, schema::named_keys, value::Value};
 
@@ -12,7 +12,7 @@ const SECRET_BYTES_MIN: usize = 32;
 
 /// Returns true if an authority can admit clients.
 pub(super) fn is_on(effective: &Effective) -> bool {
-    jwt(effective).is_some()
+    jwt(effective).is_some() || hook(effective).is_some()
 }
 
 pub(super) fn jwt(effective: &Effective) -> Option<JwtOptions> {
@@ -30,7 +30,48 @@ pub(super) fn jwt(effective: &Effective) -> Option<JwtOptions> {
     })
 }
 
+pub(super) fn hook(effective: &Effective) -> Option<HookOptions> {
+    Some(HookOptions {
+        url: url(effective, "hook.url")?,
+        style: match (effective.text("hook.style"), effective.text("hook.response")) {
+            (Some("go_auth"), Some("json")) => HookStyle::GoAuthJson,
+            (Some("go_auth"), Some("text")) => HookStyle::GoAuthText,
+            (Some("go_auth"), _) => HookStyle::GoAuthStatus,
+            _ => HookStyle::Emqx,
+        },
+        authorization: secret(effective, "hook.authorization"),
+        service_cafile: effective.path("hook.service_cafile"),
+        timeout: effective.time("hook.timeout").unwrap_or_default(),
+        requests_max: effective.number("hook.max_requests").and_then(|count| count.try_into().ok()).unwrap_or(1),
+        keep: effective.time("hook.keep").unwrap_or_default(),
+    })
+}
+
 pub(super) fn check(effective: &Effective, problems: &mut Problems) {
+    check_jwt(effective, problems);
+    check_hook(effective, problems);
+}
+
+fn check_hook(effective: &Effective, problems: &mut Problems) {
+    let Some(hook) = hook(effective) else {
+        return refuse_unused(effective, "hook", "the hook needs the address of its service: set hook.url", problems);
+    };
+    if hook.style == HookStyle::Emqx && effective.text("hook.response") != Some("status") {
+        problems.fault(&effective.origin("hook.response"), "hook.response", "it applies only to style = \"go-auth\"");
+    }
+    let mut warn = |key, says| problems.warn(&effective.origin(key), key, says);
+    if hook.url.is_exposed() {
+        warn("hook.url", "passwords cross the network unencrypted; use https");
+    }
+    if hook.style != HookStyle::Emqx && effective.path("access.acl_file").is_none() {
+        warn("hook.style", "the service is not asked about topics, so clients may use all topics; set access.acl_file");
+    }
+    if effective.time("mqtt.connect_timeout").is_some_and(|limit| limit <= 2 * hook.timeout) {
+        warn("hook.timeout", "logins can fail while the service is slow; use less than half of mqtt.connect_timeout");
+    }
+}
+
+fn check_jwt(effective: &Effective, problems: &mut Problems) {
     let Some(jwt) = jwt(effective) else {
         let says = "tokens need a key: set jwt.secret, jwt.public_key, jwt.jwks_file or jwt.jwks_url";
         return refuse_unused(effective, "jwt", says, problems);
@@ -65,5 +106,8 @@ fn secret(effective: &Effective, key: &str) -> Option<Secret> {
 }
 
 fn url(effective: &Effective, key: &str) -> Option<ServiceUrl> {
-    effective.text(key)?.parse().ok()
+    match effective.value(key)? {
+        Value::Text(text) | Value::Secret(text) => text.parse().ok(),
+        _ => None,
+    }
 }

@@ -20,7 +20,7 @@ use primer_broker::{
     options::{Overlap, ShareStrategy},
 };
 use primer_core::backlog::OverflowPolicy;
-use primer_login::JwtOptions;
+use primer_login::{HookOptions, JwtOptions};
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
@@ -54,6 +54,8 @@ pub struct Access {
     pub share_sessions: bool,
     /// Options for tokens, if a key is configured.
     pub jwt: Option<JwtOptions>,
+    /// Options of the hook, if its URL is configured.
+    pub hook: Option<HookOptions>,
 }
 
 /// Options of the log.
@@ -245,6 +247,7 @@ fn access(effective: &Effective) -> Access {
         users,
         share_sessions: effective.boolean("access.share_sessions") == Some(true),
         jwt: login::jwt(effective),
+        hook: login::hook(effective),
     }
 }
 

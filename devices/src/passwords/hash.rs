@@ -153,7 +153,8 @@ impl Hash {
     }
 
     /// Like [`verify`](Self::verify), but reuses the memory of earlier checks.
-    pub(super) fn verify_in(&self, password: &[u8], scratch: &mut Scratch) -> bool {
+    #[must_use]
+    pub fn verify_in(&self, password: &[u8], scratch: &mut Scratch) -> bool {
         let hash = compute(self.kind, password, &self.salt, self.hash.len(), scratch);
         hash.is_ok_and(|hash| hash.ct_eq(&self.hash).into())
     }

@@ -1,6 +1,6 @@
 //! Steps that the tests of tokens and of the hook share.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use primer_harness::wire::{Connect, Version, connect};
 use primer_harness::{Broker, Client, Launch};
@@ -19,6 +19,11 @@ pub(crate) fn write(place: &Place, name: &str, text: &str) {
 pub(crate) fn start(place: &Place, config: &str) -> Broker {
     write(place, "primer.toml", config);
     Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &place.path("data")]).start()
+}
+
+pub(crate) fn stop(broker: &mut Broker) {
+    broker.terminate();
+    assert!(broker.wait(Duration::from_secs(30)).is_some_and(|status| status.success()));
 }
 
 pub(crate) fn reload(place: &Place, broker: &mut Broker, config: &str) {

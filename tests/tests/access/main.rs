@@ -3,6 +3,7 @@
 
 mod acl;
 mod denied;
+mod hook;
 mod login;
 mod owners;
 mod passwd;

@@ -12,6 +12,8 @@ use std::{
 pub(crate) enum Reply {
     /// Answers with a status and a body.
     With(u16, String),
+    /// Never answers, and keeps the connection open.
+    Silence,
     /// Closes the connection.
     Hangup,
 }
@@ -96,6 +98,7 @@ fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> Option<()> {
                 let answer = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
                 stream.write_all(answer.as_bytes()).ok()?;
             }
+            Reply::Silence => {}
             Reply::Hangup => return None,
         }
     }

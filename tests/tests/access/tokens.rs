@@ -5,7 +5,7 @@ use primer_harness::{Broker, Client, Launch, eventually, port::free_port, ran};
 use serde_json::{Value, json};
 
 use crate::{
-    login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, write},
+    login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
     place::Place,
     service::{Reply, Service},
     signer::{SECRET, Signer, now_s},
@@ -172,7 +172,7 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
     publish(&broker, "offline");
     broker.restart();
     publish(&broker, "restarted");
-    broker.terminate();
+    stop(&mut broker);
     let (dump, restored) = (place.path("dump"), place.path("restored"));
     ran::run(&["dump", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
     ran::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
@@ -269,7 +269,7 @@ fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
     assert_eq!(code_of(&broker, &new_token), 0);
     service.set(key_set(&[old.jwk("old")]));
     eventually("a refresh removes the key", || code_of(&broker, &new_token) == WRONG);
-    broker.terminate();
+    stop(&mut broker);
     drop(service);
     broker.start_again();
     assert_eq!([&old_token, &new_token].map(|token| code_of(&broker, token)), [0, UNAVAILABLE]);

@@ -8,15 +8,15 @@ use primer_broker::{
     access::{AccessOptions, Authority, Guard},
 };
 use primer_config::Access;
-use primer_login::Tokens;
+use primer_login::{Hook, HookMemory, Tokens};
 use primer_mqtt::auth::scram::{Credentials, SALT_BYTES};
 
 /// Loads the password file, the ACL file, the users and the authorities of the configuration.
-pub(crate) fn guard(access: &Access) -> anyhow::Result<Guard> {
-    Guard::load(options(access)?).map_err(anyhow::Error::from)
+pub(crate) fn guard(access: &Access, memory: &HookMemory) -> anyhow::Result<Guard> {
+    Guard::load(options(access, memory)?).map_err(anyhow::Error::from)
 }
 
-pub(super) fn options(access: &Access) -> anyhow::Result<AccessOptions> {
+pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<AccessOptions> {
     let users = access.users.iter().map(|(name, password)| Ok((name.clone(), credentials(name, password)?)));
     Ok(AccessOptions {
         allow_anonymous: access.allow_anonymous,
@@ -24,15 +24,18 @@ pub(super) fn options(access: &Access) -> anyhow::Result<AccessOptions> {
         acl_file: access.acl_file.clone(),
         users: users.collect::<anyhow::Result<_>>()?,
         shares_sessions: access.share_sessions,
-        authorities: authorities(access)?,
+        authorities: authorities(access, memory)?,
     })
 }
 
 /// Returns the authorities in the order in which they are asked.
-fn authorities(access: &Access) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
+fn authorities(access: &Access, memory: &HookMemory) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
     let mut all: Vec<Arc<dyn Authority>> = Vec::new();
     if let Some(options) = &access.jwt {
         all.push(Arc::new(Tokens::load(options)?));
+    }
+    if let Some(options) = &access.hook {
+        all.push(Arc::new(Hook::load(options, memory)?));
     }
     Ok(all)
 }

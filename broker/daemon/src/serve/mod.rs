@@ -20,6 +20,7 @@ use clap::Args;
 use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard, bridging::Bridging};
 use primer_config::{Flags, Settings};
+use primer_login::HookMemory;
 use primer_mapping::{Host, Mapping};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -73,7 +74,8 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
-    let guard = guard(&settings.access).context("the broker did not start")?;
+    let memory = &HookMemory::default();
+    let guard = guard(&settings.access, memory).context("the broker did not start")?;
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
@@ -108,7 +110,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
             _ = hangup.recv() => {
                 systemd::tell_reloading();
                 let (bridges, admin) = (&bridges, admin.as_ref());
-                let running = Running { broker: &broker, guard: &guard, bridges, log, started, admin };
+                let running = Running { broker: &broker, guard: &guard, memory, bridges, log, started, admin };
                 if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
                     mapping.reload().await; // logs its own result
                 }

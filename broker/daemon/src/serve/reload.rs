@@ -5,6 +5,7 @@ use primer_admin::Admin;
 use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard};
 use primer_config::{Difference, Flags, Settings};
+use primer_login::HookMemory;
 
 use super::{access, log::Output};
 use crate::config;
@@ -13,6 +14,7 @@ use crate::config;
 pub(super) struct Running<'b> {
     pub(super) broker: &'b Broker,
     pub(super) guard: &'b Guard,
+    pub(super) memory: &'b HookMemory,
     pub(super) bridges: &'b Bridges,
     pub(super) log: &'b Output,
     pub(super) admin: Option<&'b Admin>,
@@ -62,7 +64,7 @@ impl Running<'_> {
         let has_access = self.reload_access(&new);
         let is_whole = self.reload_certificates() && has_access;
         // Only applied changes are logged. A change that needs a restart is logged at each reload until then.
-        let is_of_access = |name: &str| ["access.", "jwt."].iter().any(|table| name.starts_with(table));
+        let is_of_access = |name: &str| ["access.", "jwt.", "hook."].iter().any(|table| name.starts_with(table));
         let is_taken = |difference: &&Difference| difference.is_live && (has_access || !is_of_access(&difference.name));
         for difference in settings.differences(&new).iter().filter(is_taken) {
             tracing::info!("{}: {}", difference.name, difference.says);
@@ -85,7 +87,7 @@ impl Running<'_> {
     }
 
     fn reload_access(&self, new: &Settings) -> bool {
-        let options = access::options(&new.access);
+        let options = access::options(&new.access, self.memory);
         let loaded = options.and_then(|options| self.guard.reload_with(options).map_err(anyhow::Error::from));
         match loaded {
             Ok(_) => {

@@ -178,7 +178,7 @@ pub trait Decider: Send + Sync + 'static {
         "the program's own rules deny it".to_owned()
     }
 
-    /// Returns false if every client without a grant may read every topic. The broker then skips the checks for reading.
+    /// Returns false if every client without a grant may read every topic. The broker then skips the checks.
     fn restricts_reading(&self) -> bool {
         true
     }

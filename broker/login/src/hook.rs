@@ -1,0 +1,140 @@
+//! HTTP hook: a service judges each login. While the service is away, its remembered answers count.
+
+mod answer;
+mod memory;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use hyper::header::HeaderValue;
+use primer::Node;
+use primer_broker::access::{Asking, Attempt, Authority, Denial, Grant, Issuer, ReasonCode, Ruling};
+use serde_json::json;
+use tokio::{sync::Semaphore, time::timeout};
+
+pub use self::memory::HookMemory;
+use self::{answer::Answer, memory::Login};
+use crate::{
+    options::{HookOptions, HookStyle, OptionError},
+    service::Service,
+};
+
+const DENIED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook has denied the login");
+const IGNORED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook has answered `ignore`, or with a status 4xx");
+const EXPIRED: Denial = (ReasonCode::NOT_AUTHORIZED, "`expire_at` in the answer of the hook is in the past");
+const BUSY: Denial = (ReasonCode::SERVER_BUSY, "too many logins wait for the hook");
+const AWAY: Denial = (ReasonCode::SERVER_UNAVAILABLE, "the hook does not answer, and no earlier login is remembered");
+const CHANGED: Denial =
+    (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook does not answer, and the last login had another password");
+
+/// Authority that asks an HTTP service.
+#[derive(Debug)]
+pub struct Hook {
+    service: Service,
+    style: HookStyle,
+    /// Marked as sensitive, so `Debug` hides the value.
+    authorization: Option<HeaderValue>,
+    timeout: Duration,
+    requests: Semaphore,
+    /// True if the last request has got no usable answer.
+    is_away: AtomicBool,
+    keep: Duration,
+    memory: HookMemory,
+}
+
+impl Hook {
+    /// Reads the certificate authorities. Opens no connection.
+    ///
+    /// # Errors
+    /// The file or the value of the header is invalid.
+    pub fn load(options: &HookOptions, memory: &HookMemory) -> Result<Self, OptionError> {
+        let service = Service::new(&options.url, options.service_cafile.as_deref())
+            .map_err(|why| OptionError { key: "hook.service_cafile", why })?;
+        let authorization = options.authorization.as_ref().map(|secret| HeaderValue::from_str(&secret.0)).transpose();
+        let why = "the text is not a valid value of an HTTP header".to_owned();
+        let mut authorization = authorization.map_err(|_| OptionError { key: "hook.authorization", why })?;
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        Ok(Self {
+            service,
+            style: options.style,
+            authorization,
+            timeout: options.timeout,
+            requests: Semaphore::new(options.requests_max.min(Semaphore::MAX_PERMITS)),
+            is_away: AtomicBool::new(false),
+            keep: options.keep,
+            memory: memory.clone(),
+        })
+    }
+
+    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+        // The login throttle counts guesses by user name, and JSON cannot carry other bytes than UTF-8.
+        let (Some(user), Ok(password)) = (attempt.username, std::str::from_utf8(attempt.password.unwrap_or_default()))
+        else {
+            return Ruling::NotMine(None);
+        };
+        let login = Login::new(&self.service.url, (user, attempt.client_id), password, self.keep);
+        let yes = |grant| Ruling::Yes { user: Some(Arc::from(user)), grant };
+        let is_expired = |grant: &Grant| grant.is_expired(node.clock().unix_ms());
+        let refusal = match self.request(attempt, password).await {
+            Some(Answer::Allow(grant)) if !is_expired(&grant) => {
+                self.memory.remember(node, login, grant.clone());
+                return yes(grant);
+            }
+            Some(Answer::Allow(_)) => Ruling::No(EXPIRED),
+            Some(Answer::Invalid(why)) => Ruling::No((ReasonCode::NOT_AUTHORIZED, why)),
+            Some(Answer::Deny) => Ruling::No(DENIED),
+            Some(Answer::Ignore) => Ruling::NotMine(Some(IGNORED)),
+            // Otherwise a flood of logins would let a user in whom the service denies by now.
+            None if !self.is_away.load(Relaxed) => return Ruling::No(BUSY),
+            Some(Answer::Unusable(_)) | None => {
+                return match self.memory.recall(node, login).await {
+                    Some((true, grant)) if !is_expired(&grant) => yes(grant),
+                    Some((false, _)) => Ruling::No(CHANGED),
+                    _ => Ruling::No(AWAY),
+                };
+            }
+        };
+        self.memory.forget(node, login).await;
+        refusal
+    }
+
+    /// Asks the service. Returns `None` if other requests leave no room in time.
+    async fn request(&self, attempt: &Attempt<'_>, password: &str) -> Option<Answer> {
+        let _permit = timeout(self.timeout, self.requests.acquire()).await.ok()?.ok()?;
+        let mut body = json!({"clientid": attempt.client_id, "username": attempt.username, "password": password});
+        if self.style == HookStyle::Emqx {
+            body["peerhost"] = attempt.peer.ip().to_canonical().to_string().into();
+            body["listener"] = attempt.listener.into();
+        }
+        let body = Some(Bytes::from(body.to_string()));
+        let answer = match self.service.call(body, self.authorization.as_ref(), self.timeout).await {
+            Ok((status, body)) => Answer::read(self.style, status, &body),
+            Err(why) => Answer::Unusable(why),
+        };
+        let url = &self.service.url;
+        match (&answer, self.is_away.swap(matches!(answer, Answer::Unusable(_)), Relaxed)) {
+            (Answer::Unusable(why), false) => {
+                tracing::warn!("The hook at {url} fails: {why}; only clients with a remembered login can connect");
+            }
+            (Answer::Unusable(_), true) | (_, false) => {}
+            (_, true) => tracing::info!("The hook at {url} answers again"),
+        }
+        Some(answer)
+    }
+}
+
+impl Authority for Hook {
+    fn issuer(&self) -> Issuer {
+        Issuer::Hook
+    }
+
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a> {
+        Box::pin(self.judge(node, attempt))
+    }
+}

@@ -1,0 +1,273 @@
+//! Logins that the hook has allowed, in a table of the node, for the time when the service is away.
+//!
+//! ```text
+//! key     digest of the URL and the user name, "/", digest of the client identifier
+//! value   JSON: steady time of the answer in milliseconds, salted Argon2id hash of the password, grant
+//! ```
+//!
+//! A single thread computes the hashes and changes the table, in the order of the answers. A login that the service
+//! allows does not wait for the thread.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use primer::{Node, Table};
+use primer_devices::{Grant, Hash, Kind, Scratch, limits::ARGON2_SALT_BYTES};
+use ring::{
+    digest, hmac,
+    rand::{self, SystemRandom},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    limits::{EVICTED_SHARE, JOBS_MAX, PROOFS_MAX, PURGE_INTERVAL, RENEWALS_PER_KEEP},
+    service::ServiceUrl,
+};
+
+const TABLE: &str = "hook_logins";
+
+/// Bytes of each of the two digests in a key.
+const DIGEST_BYTES: usize = 15;
+
+/// Handle of the thread that remembers the logins of one broker. Clones share the thread. Give the same handle to the
+/// hook of each reload, so that a denial cannot overtake an earlier answer.
+#[derive(Debug, Clone, Default)]
+pub struct HookMemory(Arc<OnceLock<Option<Jobs>>>);
+
+/// Queue of the thread, which starts with the first job.
+type Jobs = mpsc::Sender<(Login, Job)>;
+
+/// Key of an entry, with the password of an attempt.
+pub(super) struct Login {
+    key: String,
+    password: String,
+    /// Age from which entries are too old, by the options of the asking hook.
+    keep_ms: u64,
+}
+
+enum Job {
+    Remember(Grant),
+    Forget(oneshot::Sender<()>),
+    Recall(oneshot::Sender<(bool, Grant)>),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    at_ms: u64,
+    hash: String,
+    grant: Grant,
+}
+
+impl Login {
+    /// Creates the login of a client. An answer may depend on the client identifier, so the key includes both names.
+    pub(super) fn new(url: &ServiceUrl, (user, client_id): (&str, &str), password: &str, keep: Duration) -> Self {
+        let [user, client] = [&format!("{}\0{user}", url.whole()), client_id].map(|text| {
+            BASE64_URL_SAFE_NO_PAD.encode(&digest::digest(&digest::SHA256, text.as_bytes()).as_ref()[..DIGEST_BYTES])
+        });
+        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+        Self { key: format!("{user}/{client}"), password: password.to_owned(), keep_ms }
+    }
+}
+
+impl HookMemory {
+    /// Records an allowed login. If the thread is too far behind, the earlier login is removed instead, because the
+    /// password or the rights may have changed.
+    pub(super) fn remember(&self, node: &Node, login: Login, grant: Grant) {
+        let key = login.key.clone();
+        if self.jobs(node).is_none_or(|jobs| jobs.try_send((login, Job::Remember(grant))).is_err()) {
+            remove(node, &key);
+        }
+    }
+
+    /// Removes a login that the service has refused. An entry with another password stays: otherwise any client could
+    /// erase the login of a device.
+    pub(super) async fn forget(&self, node: &Node, login: Login) {
+        self.ask(node, login, Job::Forget).await;
+    }
+
+    /// Returns the grant of a remembered login, with true if the password is the same.
+    pub(super) async fn recall(&self, node: &Node, login: Login) -> Option<(bool, Grant)> {
+        self.ask(node, login, Job::Recall).await
+    }
+
+    async fn ask<T>(&self, node: &Node, login: Login, job: impl FnOnce(oneshot::Sender<T>) -> Job) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.jobs(node)?.send((login, job(sender))).await.ok()?;
+        answer.await.ok()
+    }
+
+    fn jobs(&self, node: &Node) -> Option<&Jobs> {
+        let start = || {
+            let (mut keeper, (sender, mut jobs)) = (Keeper::new(node)?, mpsc::channel(JOBS_MAX));
+            let run = move || {
+                while let Some((login, job)) = jobs.blocking_recv() {
+                    keeper.handle(&login, job);
+                }
+            };
+            std::thread::Builder::new().name("hook-memory".to_owned()).spawn(run).ok().map(|_| sender)
+        };
+        let failed = || {
+            tracing::error!("cannot start the thread that remembers the answers of the hook; no login is remembered");
+            None
+        };
+        self.0.get_or_init(|| start().or_else(failed)).as_ref()
+    }
+}
+
+/// State of the thread.
+struct Keeper {
+    node: Node,
+    keep_ms: u64,
+    scratch: Scratch,
+    /// Fast MAC of a password that matches a hash, by hash. Saves Argon2 at each reconnect, and is never stored.
+    proofs: HashMap<String, hmac::Tag>,
+    proof_key: hmac::Key,
+    purged_at: Option<Instant>,
+}
+
+impl Keeper {
+    fn new(node: &Node) -> Option<Self> {
+        Some(Self {
+            node: node.clone(),
+            keep_ms: 0,
+            scratch: Scratch::default(),
+            proofs: HashMap::new(),
+            proof_key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok()?,
+            purged_at: None,
+        })
+    }
+
+    fn handle(&mut self, login: &Login, job: Job) {
+        let is_changed = std::mem::replace(&mut self.keep_ms, login.keep_ms) != login.keep_ms;
+        if is_changed || self.purged_at.is_none_or(|at| at.elapsed() >= PURGE_INTERVAL) {
+            self.purge();
+        }
+        let value = self.node.find_table(TABLE).and_then(|table| table.get(&login.key));
+        let entry = value.and_then(|value| self.read(&value));
+        match (job, entry) {
+            (Job::Remember(grant), entry) if self.keep_ms > 0 => {
+                if self.remember(login, grant, entry).is_none() {
+                    remove(&self.node, &login.key);
+                }
+            }
+            (Job::Forget(_done), Some(entry)) if self.matches(&entry.hash, &login.password) => {
+                remove(&self.node, &login.key);
+            }
+            (Job::Recall(answer), Some(entry)) if !answer.is_closed() => {
+                let _the_client_may_be_gone = answer.send((self.matches(&entry.hash, &login.password), entry.grant));
+            }
+            _ => {}
+        }
+    }
+
+    fn remember(&mut self, login: &Login, grant: Grant, known: Option<Entry>) -> Option<()> {
+        let at_ms = self.now_ms();
+        let hash = match known.filter(|known| self.matches(&known.hash, &login.password)) {
+            // A device that reconnects all day must not wear out the flash memory.
+            Some(known)
+                if known.grant == grant && at_ms.saturating_sub(known.at_ms) < self.keep_ms / RENEWALS_PER_KEEP =>
+            {
+                return Some(());
+            }
+            Some(known) => known.hash,
+            None => {
+                let salt: [u8; ARGON2_SALT_BYTES] = rand::generate(&SystemRandom::new()).ok()?.expose();
+                let hash = Hash::new(Kind::DEFAULT, login.password.as_bytes(), &salt).ok()?.to_string();
+                self.note_proof(&hash, &login.password);
+                hash
+            }
+        };
+        let (table, value) = (self.node.table(TABLE), serde_json::to_vec(&Entry { at_ms, hash, grant }).ok()?);
+        if table.check(&login.key, Some(&value)).is_err() {
+            self.make_room(&table);
+        }
+        table.set(&login.key, Some(&value)).ok().map(drop)
+    }
+
+    fn matches(&mut self, hash: &str, password: &str) -> bool {
+        if let Some(proof) = self.proofs.get(hash) {
+            return hmac::verify(&self.proof_key, password.as_bytes(), proof.as_ref()).is_ok();
+        }
+        let is_right = Hash::parse(hash).is_ok_and(|hash| hash.verify_in(password.as_bytes(), &mut self.scratch));
+        if is_right {
+            self.note_proof(hash, password);
+        }
+        is_right
+    }
+
+    fn note_proof(&mut self, hash: &str, password: &str) {
+        if self.proofs.len() >= PROOFS_MAX {
+            self.proofs.clear();
+        }
+        self.proofs.insert(hash.to_owned(), hmac::sign(&self.proof_key, password.as_bytes()));
+    }
+
+    /// Removes the entries that are too old.
+    fn purge(&mut self) {
+        self.purged_at = Some(Instant::now());
+        for (key, value) in self.node.find_table(TABLE).iter().flat_map(|table| table.entries("")) {
+            if self.read(&value).is_none() {
+                remove(&self.node, &key);
+            }
+        }
+    }
+
+    fn make_room(&self, table: &Table) {
+        let at_ms = |value: &[u8]| self.read(value).map_or(0, |entry| entry.at_ms);
+        let evicted = evicted(table.entries("").into_iter().map(|(key, value)| (key, at_ms(&value))).collect());
+        tracing::warn!("The table of remembered logins is full; {} logins are forgotten", evicted.len());
+        evicted.iter().for_each(|key| remove(&self.node, key));
+    }
+
+    /// Decodes an entry; `None` if the entry is too old.
+    fn read(&self, value: &[u8]) -> Option<Entry> {
+        serde_json::from_slice(value)
+            .ok()
+            .filter(|entry: &Entry| self.now_ms().saturating_sub(entry.at_ms) < self.keep_ms)
+    }
+
+    /// Returns the steady time, because a gateway without a network often has a wrong wall clock.
+    fn now_ms(&self) -> u64 {
+        self.node.clock().stamp().steady_ms
+    }
+}
+
+fn remove(node: &Node, key: &str) {
+    if let Some(table) = node.find_table(TABLE).filter(|table| table.get(key).is_some()) {
+        let _a_removal_always_fits = table.set(key, None);
+    }
+}
+
+/// Chooses the keys to remove from a full table: first the old entries of the users with the most entries. A user with
+/// ever new client identifiers then displaces no other user.
+fn evicted(mut entries: Vec<(String, u64)>) -> Vec<String> {
+    let count = entries.len().div_ceil(EVICTED_SHARE);
+    entries.sort_by_key(|(_, at_ms)| std::cmp::Reverse(*at_ms));
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    let rank = |(key, _): (String, u64)| {
+        let newer = counts.entry(key.split('/').next().unwrap_or_default().to_owned()).or_default();
+        *newer += 1;
+        (*newer, key)
+    };
+    let mut ranked: Vec<(usize, String)> = entries.into_iter().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank); // stable, so older entries stay behind newer entries
+    ranked.into_iter().rev().take(count).map(|(_, key)| key).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_with_the_most_entries_gives_up_the_oldest() {
+        let devices = (0..10).map(|number| (format!("device{number}/c"), number));
+        let churn = (0..10).map(|number| (format!("script/{number}"), 100 + number));
+        assert_eq!(evicted(devices.clone().chain(churn).collect()), ["script/0", "script/1"]);
+        assert_eq!(evicted(devices.collect()), ["device0/c"]);
+    }
+}

@@ -1,0 +1,201 @@
+//! Tests of the real program with an HTTP service that answers, or is slow, wrong or away.
+
+use std::{fs, thread};
+
+use primer_harness::{Broker, Client, eventually, ran};
+use serde_json::{Value, json};
+
+use crate::{
+    login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
+    place::Place,
+    service::{Reply, Service},
+    signer::{SECRET, Signer, now_s},
+};
+
+const PASSWORD: &str = "correct-horse-battery";
+
+fn answer(body: &Value) -> Reply {
+    Reply::With(200, body.to_string())
+}
+
+fn allow(topic: &str) -> Reply {
+    answer(&json!({"result": "allow", "acl": [{"permission": "allow", "action": "all", "topic": topic}]}))
+}
+
+fn config(service: &Service, rest: &str) -> String {
+    format!("[hook]\nurl = '{}'\n{rest}", service.url())
+}
+
+fn pump(broker: &Broker) -> u8 {
+    code(broker, &login("c", "pump", PASSWORD))
+}
+
+#[test]
+fn the_service_gets_the_login_and_its_answer_decides() {
+    let (place, service) = (Place::new(), Service::start(allow("a")));
+    write(&place, "acl", "group pumps\ntopic g\n");
+    let rest = "authorization = 'Bearer key-of-the-broker'\n[access]\nacl_file = 'acl'\n[log]\nlevel = 'trace'";
+    let broker = start(&place, &config(&service, rest));
+    let acl = json!({"pub": ["s/${client_attrs.site}/${username}"]});
+    for (body, wanted) in [
+        (json!({"result": "allow"}), [false, false, false]),
+        (json!({"result": "allow", "client_attrs": {"group": "pumps"}}), [true, false, false]),
+        (
+            json!({"result": "allow", "groups": ["pumps"], "client_attrs": {"site": "7"}, "acl": acl}),
+            [false, true, false],
+        ),
+        (json!({"result": "allow", "is_superuser": true}), [true, true, true]),
+    ] {
+        service.set(answer(&body));
+        let mut client = Client::open(broker.addr(), &login("c", "pump", PASSWORD));
+        assert_eq!(may_write(&mut client, ["g", "s/7/pump", "x"]), wanted, "{body}");
+    }
+    for (body, wanted) in [
+        (json!({"result": "deny"}), WRONG),
+        (json!({"result": "ignore"}), WRONG),
+        (json!({"result": "allow", "acl": [{"permission": "deny"}]}), NOT_AUTHORIZED),
+        (json!({"result": "allow", "expire_at": 1}), NOT_AUTHORIZED),
+    ] {
+        service.set(answer(&body));
+        assert_eq!(pump(&broker), wanted, "{body}");
+    }
+    let (head, body) = service.requests().remove(0);
+    assert!(head.starts_with("POST /auth?key=in-the-query ") && head.contains("Bearer key-of-the-broker"), "{head}");
+    let body: Value = serde_json::from_str(&body).expect("JSON");
+    assert_eq!(
+        ["clientid", "username", "password", "peerhost"].map(|it| &body[it]),
+        ["c", "pump", PASSWORD, "127.0.0.1"]
+    );
+    assert_eq!(service.connections(), 1);
+
+    service.set(answer(&json!({"result": "allow", "expire_at": now_s() + 3})));
+    assert_eq!(Client::open(broker.addr(), &login("c", "pump", PASSWORD)).expect_closed(), Some(NOT_AUTHORIZED));
+    service.set(Reply::Hangup);
+    assert_eq!(pump(&broker), UNAVAILABLE, "a remembered answer expires too");
+    let log = broker.stderr();
+    assert!([PASSWORD, "key-of-the-broker", "in-the-query"].iter().all(|secret| !log.contains(secret)), "{log}");
+}
+
+#[test]
+fn the_hook_is_asked_last() {
+    let (place, service) = (Place::new(), Service::start(allow("a")));
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &config(&service, &format!("[jwt]\nsecret = '{SECRET}'\n[access]\nusers = ['root:r']")));
+    let (valid, expired) = (signer.token(&json!({})), signer.token(&json!({"exp": 1})));
+    let logins = [("root", "r"), ("root", "wrong"), ("pump", &valid), ("pump", &expired)];
+    assert_eq!(
+        logins.map(|(user, password)| code(&broker, &login("c", user, password))),
+        [0, WRONG, 0, NOT_AUTHORIZED]
+    );
+    assert_eq!(service.requests(), []);
+    let foreign = Signer::with_secret(&place, "another issuer").expect("openssl").token(&json!({}));
+    assert_eq!((code(&broker, &login("c", "pump", &foreign)), service.requests().len()), (0, 1));
+}
+
+#[test]
+fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away() {
+    let (place, service) = (Place::new(), Service::start(allow("wide")));
+    let mut broker = start(&place, &config(&service, "timeout = '1s'"));
+    assert_eq!(pump(&broker), 0);
+    service.set(allow("narrow"));
+    assert_eq!(pump(&broker), 0);
+    let is_remembered = |broker: &Broker| {
+        let mut client = Client::open(broker.addr(), &login("c", "pump", PASSWORD));
+        assert_eq!(may_write(&mut client, ["narrow", "wide"]), [true, false]);
+    };
+    let too_long = format!(r#"{{"result": "deny", "why": "{}"}}"#, "x".repeat(300_000));
+    for reply in [Reply::Silence, Reply::Hangup, Reply::With(502, String::new()), Reply::With(200, too_long)] {
+        service.set(reply);
+        is_remembered(&broker);
+    }
+    let _line = broker.wait_for_line("fails: no answer in 1000 ms");
+    stop(&mut broker);
+    drop(service);
+    broker.start_again();
+    assert_eq!(code(&broker, &login("c", "pump", "a guess")), WRONG);
+    is_remembered(&broker);
+    assert_eq!(code(&broker, &login("c", "pump", "another guess")), WRONG);
+    assert_eq!(
+        [("d", "pump"), ("c", "valve")].map(|(id, user)| code(&broker, &login(id, user, PASSWORD))),
+        [UNAVAILABLE; 2]
+    );
+
+    stop(&mut broker);
+    let files = fs::read_dir(place.path("data")).expect("a folder").flatten();
+    let stored: Vec<u8> = files.flat_map(|file| fs::read(file.path()).unwrap_or_default()).collect();
+    let has = |text: &str| stored.windows(text.len()).any(|bytes| bytes == text.as_bytes());
+    assert!(has("$argon2id$") && !has(PASSWORD));
+}
+
+#[test]
+fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
+    let (place, service) = (Place::new(), Service::start(allow("a")));
+    let mut broker = start(&place, &config(&service, ""));
+    let steps = |broker: &Broker, steps: &[(&Reply, &str, u8)]| {
+        for (index, (reply, password, wanted)) in steps.iter().enumerate() {
+            service.set((*reply).clone());
+            assert_eq!(code(broker, &login("c", "pump", password)), *wanted, "step {index}");
+        }
+    };
+    let (yes, no, away) = (&allow("a"), &answer(&json!({"result": "deny"})), &Reply::Hangup);
+    steps(&broker, &[(yes, "old", 0), (no, "a guess", WRONG), (away, "old", 0)]);
+    steps(&broker, &[(yes, "new", 0), (away, "old", WRONG), (away, "new", 0)]);
+    steps(&broker, &[(no, "new", WRONG), (away, "new", UNAVAILABLE), (yes, "new", 0)]);
+    let _line = broker.wait_for_line("answers again");
+    reload(&place, &mut broker, &config(&service, "").replace("/auth", "/other"));
+    steps(&broker, &[(away, "new", UNAVAILABLE)]);
+    reload(&place, &mut broker, &config(&service, ""));
+    steps(&broker, &[(away, "new", 0)]);
+    reload(&place, &mut broker, &config(&service, "keep = '1s'"));
+    assert!(!broker.stderr().contains("in-the-query"));
+    eventually("the login is too old", || code(&broker, &login("c", "pump", "new")) == UNAVAILABLE);
+}
+
+#[test]
+fn a_silent_service_gets_a_bounded_number_of_requests_and_delays_no_listed_user() {
+    let (place, service) = (Place::new(), Service::start(Reply::Silence));
+    let mut broker = start(&place, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
+    let address = broker.addr();
+    let comes = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
+    let waiting: Vec<_> = (0..6).map(|number| thread::spawn(move || comes(number))).collect();
+    eventually("two requests are open", || service.requests().len() >= 2);
+    assert_eq!([0; 3].map(|_| code(&broker, &login("r", "root", "r"))), [0; 3]);
+    assert_eq!(service.requests().len(), 2);
+    broker.kill9();
+    assert!(waiting.into_iter().all(|client| !client.join().expect("a refusal")));
+}
+
+#[test]
+fn a_service_for_go_auth_is_understood() {
+    let (place, service) = (Place::new(), Service::start(Reply::With(200, String::new())));
+    let mut broker = start(&place, &config(&service, "style = 'go-auth'"));
+    assert_eq!(pump(&broker), 0);
+    let body: Value = serde_json::from_str(&service.requests()[0].1).expect("JSON");
+    assert_eq!(body, json!({"clientid": "c", "username": "pump", "password": PASSWORD}));
+    for (response, yes, no) in [
+        ("status", Reply::With(200, "welcome".to_owned()), Reply::With(403, String::new())),
+        ("json", answer(&json!({"ok": true})), answer(&json!({"ok": false, "error": "no"}))),
+        ("text", Reply::With(200, "ok".to_owned()), Reply::With(200, "welcome".to_owned())),
+    ] {
+        reload(&place, &mut broker, &config(&service, &format!("style = 'go-auth'\nresponse = '{response}'")));
+        let codes = [yes, no].map(|reply| {
+            service.set(reply);
+            pump(&broker)
+        });
+        assert_eq!(codes, [0, WRONG], "{response}");
+    }
+}
+
+#[test]
+fn config_check_names_faults_and_risks() {
+    let place = Place::new();
+    let check = |config: &str| {
+        write(&place, "primer.toml", &format!("[hook]\n{config}"));
+        ran::run(&["config", "check", "-c", &place.path("primer.toml")], b"")
+    };
+    check("keep = '1d'").said(1, &["primer.toml:2: hook.keep: the hook needs the address"]);
+    check("url = 'http://a.example'\nresponse = 'json'").said(1, &["hook.response", "go-auth"]);
+    check("url = 'https://a.example'\nservice_cafile = 'primer.toml'").said(1, &["hook.service_cafile"]);
+    let risks = ["passwords cross the network", "access.acl_file", "mqtt.connect_timeout", "ok"];
+    check("url = 'http://a.example'\nstyle = 'go-auth'\ntimeout = '8s'").printed(0, &risks);
+}
