@@ -1,6 +1,6 @@
 //! Keys of the tables about logins beside the password file.
 
-use super::{
+use super::key::{
     Default::{Nothing, Value},
     Key,
 };
