@@ -54,8 +54,7 @@ impl Hook {
     /// # Errors
     /// The file or the value of the header is invalid.
     pub fn load(options: &HookOptions, memory: &HookMemory) -> Result<Self, OptionError> {
-        let service = Service::new(&options.url, options.service_cafile.as_deref())
-            .map_err(|why| OptionError { key: "hook.service_cafile", why })?;
+        let service = Service::new(&options.url, options.service_cafile.as_deref(), "hook.service_cafile")?;
         let authorization = options.authorization.as_ref().map(|secret| HeaderValue::from_str(&secret.0)).transpose();
         let why = "the text is not a valid value of an HTTP header".to_owned();
         let mut authorization = authorization.map_err(|_| OptionError { key: "hook.authorization", why })?;

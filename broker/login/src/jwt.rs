@@ -51,7 +51,7 @@ impl Tokens {
             keys.extend(read_keys(path, |file| key::from_jwks(file, true)).map_err(wrong("jwt.jwks_file"))?);
         }
         let remote = |url| RemoteKeys::new(url, options.jwks_cafile.as_deref(), options.jwks_refresh);
-        let remote = options.jwks_url.as_ref().map(remote).transpose().map_err(wrong("jwt.jwks_cafile"))?;
+        let remote = options.jwks_url.as_ref().map(remote).transpose()?;
         let mut checks = options.verify_claims.clone();
         for (claim, value) in &mut checks {
             *value = value.replace("${clientid}", "%c").replace("${username}", "%u");

@@ -19,7 +19,10 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use primer_dial::{LinkError, Server, Tls, tls};
 
-use crate::limits::{DOCUMENT_BYTES_MAX, IDLE_MAX};
+use crate::{
+    limits::{DOCUMENT_BYTES_MAX, IDLE_MAX},
+    options::OptionError,
+};
 
 const JSON: &str = "application/json";
 
@@ -91,6 +94,8 @@ impl fmt::Debug for ServiceUrl {
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) url: ServiceUrl,
+    /// Key of the configuration with the certificate authorities, for errors.
+    cafile_key: &'static str,
     server: Server,
     tls: Option<tls::Config>,
     /// Connections without a request, each with the time of its last answer.
@@ -99,7 +104,7 @@ pub(crate) struct Service {
 
 impl Service {
     /// Reads the certificate authorities. Opens no connection.
-    pub(crate) fn new(url: &ServiceUrl, cafile: Option<&Path>) -> Result<Self, String> {
+    pub(crate) fn new(url: &ServiceUrl, cafile: Option<&Path>, cafile_key: &'static str) -> Result<Self, OptionError> {
         let tls = Tls {
             cafile: cafile.map(Path::to_owned),
             os_certs: cafile.is_none(),
@@ -108,8 +113,9 @@ impl Service {
         };
         let port = url.0.port_u16().unwrap_or(if url.is_tls() { 443 } else { 80 });
         let server = Server { host: Some(url.host().to_owned()), port: Some(port), tls, ..Server::default() };
-        let tls = tls::config(&server).map_err(|error| error.to_string().replace("--cafile", "the file"))?;
-        Ok(Self { url: url.clone(), server, tls, idle: Mutex::default() })
+        let tls = tls::config(&server)
+            .map_err(|error| OptionError { key: cafile_key, why: error.to_string().replace("--cafile", "the file") })?;
+        Ok(Self { url: url.clone(), cafile_key, server, tls, idle: Mutex::default() })
     }
 
     /// Posts a JSON body, or sends GET if there is no body. Returns the status and the body of the answer.
@@ -143,6 +149,7 @@ impl Service {
         let link = primer_dial::open(&self.server, self.tls.as_ref()).await.map_err(|error| match error {
             // The whole sentences are about brokers and the options of `primer pub`.
             LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why,
+            LinkError::Tls { why, .. } => why.replace("the broker", "the service").replace("--cafile", self.cafile_key),
             other => other.to_string(),
         })?;
         let (connection, driver) = http1::handshake(TokioIo::new(link)).await.map_err(|error| error.to_string())?;
@@ -157,7 +164,8 @@ impl Service {
     ) -> Result<(StatusCode, Bytes), String> {
         connection.ready().await.map_err(|error| error.to_string())?;
         let (head, body) = connection.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
+        let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| format!("the body of the answer: {}", error.source().unwrap_or(&*error)))?;
         self.idle.lock().push((connection, Instant::now()));
         Ok((head.status, body.to_bytes()))
     }

@@ -119,6 +119,17 @@ fn claims_decide_the_user_the_groups_and_the_topics() {
 }
 
 #[test]
+fn a_listener_that_names_clients_by_user_takes_only_the_proven_name() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &with_secret("[listeners.tcp.default]\nuse_username_as_clientid = true\n"));
+    let token = signer.token(&json!({"sub": "pump", "acl": {"pub": ["of/${clientid}"]}}));
+    let mut pump = Client::open(broker.addr(), &login("valve", "valve", &token));
+    assert_eq!(may_write(&mut pump, ["of/pump", "of/valve"]), [true, false]);
+    assert_eq!(code(&broker, &login("valve", "valve", &signer.token(&json!({})))), NOT_AUTHORIZED);
+}
+
+#[test]
 fn why_names_the_rule_of_the_token() {
     let place = Place::new();
     let Some(signer) = Signer::with_secret(&place, SECRET) else { return };

@@ -151,9 +151,8 @@ impl Keeper {
         let entry = value.and_then(|value| self.read(&value));
         match (job, entry) {
             (Job::Remember(grant), entry) if self.keep_ms > 0 => {
-                if self.remember(login, grant, entry).is_none() {
-                    remove(&self.node, &login.key);
-                }
+                // An earlier entry must not stay in place of an answer that cannot be stored.
+                self.remember(login, grant, entry).unwrap_or_else(|| remove(&self.node, &login.key));
             }
             (Job::Forget(_done), Some(entry)) if self.matches(&entry.hash, &login.password) => {
                 remove(&self.node, &login.key);

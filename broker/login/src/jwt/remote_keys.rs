@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     limits::{FETCH_PAUSE, FETCH_RETRY, FETCH_TIMEOUT},
+    options::OptionError,
     service::{Service, ServiceUrl},
 };
 
@@ -45,8 +46,8 @@ struct Fetch {
 }
 
 impl RemoteKeys {
-    pub(super) fn new(url: &ServiceUrl, cafile: Option<&Path>, refresh: Duration) -> Result<Self, String> {
-        let service = Service::new(url, cafile)?;
+    pub(super) fn new(url: &ServiceUrl, cafile: Option<&Path>, refresh: Duration) -> Result<Self, OptionError> {
+        let service = Service::new(url, cafile, "jwt.jwks_cafile")?;
         Ok(Self { service, refresh, last: Mutex::default(), fetching: tokio::sync::Mutex::default() })
     }
 
