@@ -251,7 +251,7 @@ impl Kind {
 
     fn shown(&self, given: Given<'_>) -> String {
         match (self, given) {
-            (Self::Users | Self::Secret | Self::Password | Self::Join, _) => "what is given".to_owned(),
+            (Self::Users | Self::Secret | Self::Password | Self::Join | Self::Url, _) => "what is given".to_owned(),
             (_, Given::Word(text)) => format!("`{text}`"),
             (_, Given::Toml(value)) => match value {
                 DeValue::String(text) => quoted(text),

@@ -293,6 +293,12 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         ("PRIMER_BIND", "example.org", "PRIMER_BIND: `example.org` is no IP address"),
         ("PRIMER_CONFIG", "none.toml", "PRIMER_CONFIG: cannot read none.toml"),
         ("PRIMER_DATA", "", ""),
+        ("PRIMER_URL", "mqtt://gate", ""),
+        ("PRIMER_TIMEOUT", "5", ""),
+        ("PRIMER_PUBLIC_KEY", "pw", ""),
+        ("PRIMER_HOOK_URL", "http://a/", "did you mean PRIMER_HOOK__URL?"),
+        ("PRIMER_JWT_SECRET", "s", "did you mean PRIMER_JWT__SECRET?"),
+        ("PRIMER_JWKS_URL", "http://a/", "did you mean PRIMER_JWT__JWKS_URL?"),
     ] {
         let loaded = Imagined::default().file("pw", "").variable(name, value).load(&Flags::default());
         match loaded {
@@ -613,5 +619,13 @@ fn a_file_in_mosquitto_s_words_is_told_as_one() {
     ] {
         let faults = Imagined::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
         assert!(faults.contains(says), "{text}: {faults}");
+    }
+}
+
+#[test]
+fn a_faulty_line_does_not_show_its_secret() {
+    for text in ["[jwt]\nsecret = hush", "hook.authorization = hush", "[hook]\nurl = ['https://a/?key=hush']"] {
+        let faults = Imagined::default().file("primer.toml", text).load(&Flags::default()).err().unwrap().to_string();
+        assert!(!faults.contains("hush"), "{faults}");
     }
 }

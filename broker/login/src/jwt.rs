@@ -150,6 +150,9 @@ fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, String> {
     if text.contains("-----BEGIN") {
         return Err("this is a key in PEM, not a secret: name its file in jwt.public_key".to_owned());
     }
+    if text.starts_with("REPLACE-WITH-") {
+        return Err("this is the published example: make a secret with `openssl rand -hex 32`".to_owned());
+    }
     let decoded = || BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok();
     let bytes = if is_base64 { decoded() } else { Some(text.clone().into_bytes()) };
     let why = "the secret is empty, or is not Base64 although jwt.secret_base64 is set";

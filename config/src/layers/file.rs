@@ -65,9 +65,12 @@ pub(super) fn queues_of(file: &Path, text: &str, problems: &mut Problems) -> Vec
     reader.layer.queues
 }
 
-/// Cuts a line before its first string, which may be a password.
+/// Cuts a line before its first string, which may be a password, or before a secret value, which may lack its quotes.
 fn without_texts(line: &str) -> String {
-    let end = if line.starts_with("users") { line.find('=').map(|at| at + 1) } else { line.find(['"', '\'']) };
+    let key = line.split_once('=').map_or("", |(key, _)| key.trim_end());
+    let is_secret = ["secret", "join", "authorization", "url"].into_iter().any(|name| key.ends_with(name));
+    let is_hidden = line.starts_with("users") || (is_secret && !key.contains(['"', '\'']));
+    let end = if is_hidden { line.find('=').map(|at| at + 1) } else { line.find(['"', '\'']) };
     end.and_then(|end| line.get(..end)).map_or_else(|| line.to_owned(), |begin| format!("{begin}..."))
 }
 

@@ -116,6 +116,8 @@ fn claims_decide_the_user_the_groups_and_the_topics() {
     assert_eq!(pump.recv().topic, "site/7/b");
     let log = broker.stderr();
     assert!(!log.contains(SECRET) && !log.contains(token.rsplit('.').next().expect("a signature")), "{log}");
+    let is_spoofed = |line: &str| line.contains("New client connected") && line.contains("u'admin'");
+    assert!(!log.lines().any(is_spoofed), "an unproven name is dropped: {log}");
 }
 
 #[test]

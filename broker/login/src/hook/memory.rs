@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key     digest of the URL and the user name, "/", digest of the client identifier
-//! value   JSON: steady time of the answer in milliseconds, salted Argon2id hash of the password, grant
+//! value   JSON: steady time of the answer in milliseconds, salted Argon2id hash of the password's digest, grant
 //! ```
 //!
 //! A single thread computes the hashes and changes the table, in the order of the answers. A login that the service
@@ -45,6 +45,7 @@ type Jobs = mpsc::Sender<(Login, Job)>;
 /// Key of an entry, with the password of an attempt.
 pub(super) struct Login {
     key: String,
+    /// Digest of the password. A job outlives its connection, and a client chooses the size of its password.
     password: String,
     /// Age from which entries are too old, by the options of the asking hook.
     keep_ms: u64,
@@ -70,7 +71,8 @@ impl Login {
             BASE64_URL_SAFE_NO_PAD.encode(&digest::digest(&digest::SHA256, text.as_bytes()).as_ref()[..DIGEST_BYTES])
         });
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        Self { key: format!("{user}/{client}"), password: password.to_owned(), keep_ms }
+        let password = digest::digest(&digest::SHA256, format!("{user}\0{password}").as_bytes());
+        Self { key: format!("{user}/{client}"), password: BASE64_URL_SAFE_NO_PAD.encode(password.as_ref()), keep_ms }
     }
 }
 
@@ -261,6 +263,14 @@ fn evicted(mut entries: Vec<(String, u64)>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_waiting_login_has_a_fixed_size() {
+        let url: ServiceUrl = "http://localhost/".parse().unwrap();
+        let digest_of = |password: &str| Login::new(&url, ("u", "c"), password, Duration::ZERO).password;
+        assert_eq!(digest_of(&"p".repeat(65_535)).len(), 43);
+        assert_ne!(digest_of("a"), digest_of("b"));
+    }
 
     #[test]
     fn the_user_with_the_most_entries_gives_up_the_oldest() {

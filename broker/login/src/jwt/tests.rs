@@ -98,3 +98,9 @@ fn the_user_name_of_connect_counts_only_if_a_claim_confirms_it() {
     assert!(admit(&[], &json!({"sub": ""})).is_err());
     assert_eq!(Tokens::load(&options(&[("a", "${peerhost}")])).unwrap_err().key, "jwt.verify_claims");
 }
+
+#[test]
+fn the_secret_of_the_sample_configuration_is_refused() {
+    let sample = crate::options::Secret("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
+    assert!(super::secret_key(&sample, false).is_err());
+}

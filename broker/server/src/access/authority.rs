@@ -16,7 +16,7 @@ pub type Asking<'a> = Pin<Box<dyn Future<Output = Ruling> + Send + 'a>>;
 pub enum Ruling {
     /// The client is admitted.
     Yes {
-        /// Proven user name, in place of the name in CONNECT. `None` leaves the name in CONNECT unproven.
+        /// Proven user name, in place of the name in CONNECT. With `None`, the client has no user name.
         user: Option<Arc<str>>,
         /// Groups and rights, not yet bound to the names of the client.
         grant: Grant,

@@ -36,7 +36,8 @@ impl Login {
         match ruling {
             Ruling::Yes { user, grant } => {
                 let standing = if user.is_some() { Standing::Proven } else { Standing::Claimed };
-                Ok(Admission { username: user.or(username), standing, grant: Some(grant) })
+                // Rules, events and operators would take an unproven name for the user of that name.
+                Ok(Admission { username: user, standing, grant: Some(grant) })
             }
             Ruling::No(denial) | Ruling::NotMine(Some(denial)) => Err(denial),
             Ruling::NotMine(None) => match self.authenticate(hub, turn).await {

@@ -155,8 +155,7 @@ fn judge(
     (standing, grant): (Standing, Option<Grant>),
 ) -> Result<Identity, Denial> {
     if origin.listener.names_clients_by_user() {
-        let is_unproven = grant.is_some() && standing == Standing::Claimed;
-        let username = request.username.as_ref().filter(|name| !name.is_empty() && !is_unproven);
+        let username = request.username.as_ref().filter(|name| !name.is_empty());
         let why = "clients are named by their user names here, and there is none";
         request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
