@@ -101,6 +101,6 @@ fn the_user_name_of_connect_counts_only_if_a_claim_confirms_it() {
 
 #[test]
 fn the_secret_of_the_sample_configuration_is_refused() {
-    let sample = crate::options::Secret("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
-    assert!(super::secret_key(&sample, false).is_err());
+    let sample = Secret("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
+    assert!(secret_key(&sample, false).is_err());
 }
