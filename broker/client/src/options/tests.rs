@@ -231,7 +231,7 @@ fn what_cannot_be_is_said_with_its_option() {
         (Tool::Subscribe, &["--retain-handling", "maybe"], "always, new or never"),
         (Tool::Publish, &["-A", "eth0"], "-A \"eth0\": it is no IP address"),
         (Tool::Publish, &["-S"], "DNS SRV records are not supported"),
-        (Tool::Publish, &["--proxy", "http://p"], "http:// is no proxy that is known"),
+        (Tool::Publish, &["--proxy", "ftp://p"], "ftp:// is no proxy that is known"),
         (Tool::Publish, &["--ws", "--ws-path", "mqtt"], "--ws-path \"mqtt\": it is a path as /mqtt"),
         (Tool::Publish, &["--ws", "--ws-path", "/a b"], "--ws-path \"/a b\": it is a path as /mqtt"),
         (Tool::Publish, &["-t", "a", "-n", "--ws-path", "/a"], "--ws-path is for WebSocket: say --ws"),
