@@ -167,3 +167,15 @@ fn a_sent_message_does_not_expire_with_its_copy() {
     await_sys(&cluster.nodes[1], "drops/expired", |count| count > 0);
     assert_eq!(resume(&cluster.nodes[0], "van").recv().pid, first.pid);
 }
+
+/// The former home noted the end of the connection on the claim of the new home, if that claim arrived at this very
+/// moment. The new home then took the client for one that had moved on, and disconnected it.
+#[test]
+fn a_client_that_moves_while_its_last_connection_ends_stays_connected() {
+    let cluster = Cluster::start(2);
+    for turn in 0..200 {
+        let mut van = resume(&cluster.nodes[turn % 2], "van");
+        van.ping();
+        van.abort();
+    }
+}

@@ -126,7 +126,8 @@ impl Replica {
         if admitted.epoch != self.layout.epoch {
             return Some(false);
         }
-        (self.committed().index >= admitted.index).then_some(true)
+        // After a hand-over, the batch at this index may be another one: this head may have run on an old disk.
+        (self.is_open() && self.committed().index >= admitted.index).then_some(true)
     }
 
     fn check_head(&self) -> Result<(), Rejection> {

@@ -298,15 +298,18 @@ mod tests {
     use crate::log::wire::Append;
 
     /// The head came back on an old disk, and took a record before it heard of that. Its new life then refused each
-    /// hand-over, because its tail differed.
+    /// hand-over, because its tail differed. Later the hand-over of the real batch passed for the record's commit.
     #[test]
     fn a_new_life_drops_the_tail_of_an_old_disk() {
         let mut replica = Replica::new(1, StoredReplica::default());
         replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
-        replica.append(9, &Append::default(), usize::MAX).unwrap();
+        let admitted = replica.append(9, &Append::default(), usize::MAX).unwrap();
         replica.begin_life(3);
         let committed = Mark::default().after(5, &["real".into()], &[]);
         replica.handle(2, Part { epoch: 1, is_seal: true, committed, ..Part::default() });
         assert_eq!((replica.end(), replica.commits.len()), (committed, 0));
+        assert_eq!(replica.outcome(&admitted), None, "the dropped record is acknowledged");
+        replica.adopt(0, &Layout { epoch: 2, chain: vec![2, 3], ..Layout::default() });
+        assert_eq!(replica.outcome(&admitted), Some(false));
     }
 }

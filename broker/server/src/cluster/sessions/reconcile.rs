@@ -122,7 +122,7 @@ fn while_connected(
         hub.replication.defer(&session.client_id); // the end of the connection may be unread in the socket
     } else if let Some(row) = rows.row_of(state).filter(|_| !is_here) {
         // Another node has presumed the client gone.
-        rows.revise(&session.client_id, Some(&row));
+        rows.revise(&session.client_id, Some(&row), stamp);
         state.replica.iter_mut().for_each(|replica| replica.placed = None);
         state.place(hub);
     }

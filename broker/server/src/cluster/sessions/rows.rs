@@ -66,11 +66,10 @@ impl<'h> Rows<'h> {
         self.store(key);
     }
 
-    /// Changes or deletes a row without a new claim.
-    pub(super) fn revise(&self, key: &str, value: Option<&[u8]>) {
-        if let Some((_, stamp)) = self.cluster.session_row(key) {
-            self.write(key, value, claim::revise(stamp, self.own));
-        }
+    /// Changes or deletes a row without a new claim. `read` is the stamp on which the caller has decided. A claim of
+    /// another node can arrive at any moment, even under this lock, and must win.
+    pub(super) fn revise(&self, key: &str, value: Option<&[u8]>, read: Stamp) {
+        self.write(key, value, claim::revise(read, self.own));
     }
 
     /// Returns the encoded row of a session whose home is this node; `None` if other nodes need not know the session.
@@ -87,24 +86,24 @@ impl<'h> Rows<'h> {
         (state.replica.is_some() || state.will.is_some()).then(|| row().encode_to_vec())
     }
 
-    /// Returns true if the row belongs to the last connection that this node knows of, and names this node as the home.
-    fn is_own(&self, session: &SharedSession) -> bool {
-        let Some((row, stamp)) = self.session(&session.client_id) else { return false };
+    /// Returns the stamp if the row belongs to the last connection known here, and names this node as the home.
+    fn own_stamp(&self, session: &SharedSession) -> Option<Stamp> {
+        let (row, stamp) = self.session(&session.client_id)?;
         let is_own =
             row.is_some_and(|row| row.home == self.own.0) && session.lock().claim.as_deref() == Some(&claim::of(stamp));
         if !is_own {
             self.hub.replication.defer(&session.client_id);
         }
-        is_own
+        is_own.then_some(stamp)
     }
 
     /// Tells all nodes that the connection has ended, or that the will is gone.
     pub(crate) fn update(&self, session: &SharedSession) {
         self.share_positions(session);
-        if self.is_own(session) {
+        if let Some(stamp) = self.own_stamp(session) {
             let state = session.lock();
             if !state.ended {
-                self.revise(&session.client_id, self.row_of(&state).as_deref());
+                self.revise(&session.client_id, self.row_of(&state).as_deref(), stamp);
             }
         }
     }
@@ -138,9 +137,11 @@ impl<'h> Rows<'h> {
 
     /// Tells all nodes that a session has ended.
     pub(crate) fn end(&self, session: &SharedSession) {
-        if self.is_own(session) {
-            self.revise(&session.client_id, None);
-            self.cluster.session_keys(&key_of(&session.client_id, "")).iter().for_each(|key| self.revise(key, None));
+        if let Some(stamp) = self.own_stamp(session) {
+            self.revise(&session.client_id, None, stamp);
+            for key in self.cluster.session_keys(&key_of(&session.client_id, "")) {
+                self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
+            }
         }
     }
 

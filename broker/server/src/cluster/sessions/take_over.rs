@@ -4,7 +4,7 @@
 //! clients that do not come back: the successor publishes their wills, and ends their sessions.
 
 use primer::cluster::{
-    NodeId,
+    NodeId, Stamp,
     replica::wire::{Message as _, SessionRow},
 };
 
@@ -18,7 +18,7 @@ use crate::{
 /// Takes over a session if the local node is the successor of its home, and places the replica for the present view.
 pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     let (hub, view) = (rows.hub, rows.hub.replication.view());
-    let Some((Some(row), _)) = rows.session(client_id) else { return };
+    let Some((Some(row), stamp)) = rows.session(client_id) else { return };
     let (home, session) = (NodeId(row.home), hub.registry.get(client_id));
     session.iter().for_each(|session| session.lock().place(hub));
     let lost_at_ms = hub.replication.lost_at_ms(home);
@@ -28,7 +28,7 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         match &session {
             Some(session) if row.is_connected && row.is_persistent && session.lock().is_free() => rows.update(session),
             None if is_early => hub.replication.sweep_at(lost_at_ms),
-            None if !row.is_persistent => publish_will(rows, client_id, &row),
+            None if !row.is_persistent => publish_will(rows, client_id, &row, stamp),
             _ => {}
         }
         return;
@@ -53,15 +53,19 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     hub.counters.wills_adopted.add(u64::from(row.will.is_some()));
     if row.is_persistent {
         hub.counters.sessions_adopted.add(1);
-        rows.revise(client_id, Some(&SessionRow { home: rows.own.0, is_connected: false, ..row }.encode_to_vec()));
+        rows.revise(
+            client_id,
+            Some(&SessionRow { home: rows.own.0, is_connected: false, ..row }.encode_to_vec()),
+            stamp,
+        );
         reconcile::session(rows, client_id);
     } else {
-        publish_will(rows, client_id, &row);
+        publish_will(rows, client_id, &row, stamp);
     }
 }
 
 /// Publishes the will of a client whose session has ended with its connection.
-fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow) {
+fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     if let Some(will) = row.will.as_deref().and_then(Will::from_stored) {
         if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(hub, &identity)) {
@@ -73,5 +77,5 @@ fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow) {
             will.give_up(hub, client_id);
         }
     }
-    rows.revise(client_id, None);
+    rows.revise(client_id, None, stamp);
 }
