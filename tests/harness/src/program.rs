@@ -100,7 +100,13 @@ fn build(profile_dir: &Path) -> Result<()> {
     };
     let target_dir = profile_dir.parent().context("the profile's folder lies at the root")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
-    let output = Command::new(cargo)
+    let mut command = Command::new(cargo);
+    // ring watches the variables that cargo sets for a test, and would be built again with all its dependents.
+    let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_package(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
+    let output = command
         .current_dir(workspace())
         .args(["build", "--package", "primer-daemon", "--bin", "primer", "--profile", profile, "--target-dir"])
         .arg(target_dir)
