@@ -102,7 +102,7 @@ fn two_thousand_idle_connections_are_held_at_once() {
     }
     await_sys(&broker, "clients/connected", |connected| connected >= count as u64);
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 100, "{count} idle connections take {megabytes} MB");
+    assert!(megabytes < 50, "{count} idle connections take {megabytes} MB");
     let begun = Instant::now();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("all", "to each", 0);

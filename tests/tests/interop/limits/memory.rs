@@ -122,7 +122,7 @@ fn consumers_that_do_not_read_are_held_to_the_limit() {
         publisher.ping();
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 64, "{megabytes} MB with a memory limit of 8 MB");
+    assert!(megabytes < 24, "{megabytes} MB with a memory limit of 8 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     drop(deaf);
     let deadline = Instant::now() + Duration::from_secs(5);
@@ -146,7 +146,7 @@ fn packets_that_never_end_are_held_to_the_limit() {
         }
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 80, "{megabytes} MB with a memory limit of 16 MB");
+    assert!(megabytes < 32, "{megabytes} MB with a memory limit of 16 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
 }
 
