@@ -67,7 +67,8 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
         .filter(|word| word.starts_with("primer_") || word.starts_with("process_"))
     {
         // A forecast has a series only while an outbox grows or shrinks.
-        let is_described = text.contains(&format!("# TYPE {name} gauge"));
+        let is_forecast = name.starts_with("primer_bridge_") && (name.contains("_drain") || name.contains("_full"));
+        let is_described = is_forecast && text.contains(&format!("# TYPE {name} gauge"));
         assert!(is_described || text.lines().any(|line| line.split([' ', '{']).next() == Some(name)), "{name}");
     }
     let queries = board.lines().filter_map(|line| line.trim().trim_end_matches(',').strip_prefix("\"expr\": "));
