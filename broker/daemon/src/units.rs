@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-pub(crate) use primer_core::readable::span;
+pub(crate) use primer_core::{quantity::count_text as count, readable::span};
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
@@ -20,19 +20,6 @@ pub(crate) fn bytes(bytes: u64) -> String {
     let name = UNITS.get(unit).copied().unwrap_or_default();
     let text = format!("{size:.1}");
     format!("{} {name}", text.strip_suffix(".0").unwrap_or(&text))
-}
-
-/// Formats a count with separators for thousands: `1,000,000`.
-pub(crate) fn count(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 /// Formats the time since a moment, or `-` for `None`.
