@@ -277,6 +277,12 @@ pub(crate) const TRACE_LINES_MAX: usize = 1_000;
 /// Maximum number of filters or subscribers read under a lock for an operator.
 pub(crate) const LOOKS_MAX: usize = 1_000;
 
+/// Bytes of filters after which a copy for an operator ends and releases the session's lock.
+pub(crate) const LOOK_BYTES_MAX: usize = 64 << 10;
+
+/// Number of separately locked parts of the registry of sessions. A list of 100,000 sessions copies 400 under a lock.
+pub(crate) const REGISTRY_SHARDS: usize = 256;
+
 /// Maximum number of subscriptions of a session to logs.
 pub(crate) const LOGS_READ_MAX: usize = 256;
 /// Bytes charged for a subscription to a log, which has two blocks in memory.

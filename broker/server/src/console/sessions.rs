@@ -19,7 +19,7 @@ use super::Console;
 use crate::{
     access::{Identity, Reading},
     cluster::sessions::rows::Rows,
-    limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX, SWEEP_SLICE},
+    limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
     schema,
     session::{
         SessionState, SharedSession, end, log_feed::LogFeed, state::replay::Replay, stored_subscription, subscribe,
@@ -131,7 +131,7 @@ impl Console {
         for session in
             client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect())
         {
-            let mut some = session.lock().subscriptions.after("", SWEEP_SLICE);
+            let mut some = session.lock().subscriptions.after("");
             while let Some(last) = some.last() {
                 for filter in &some {
                     if let Some((options, _)) = stored_subscription::get(&self.hub, &session, filter)
@@ -140,7 +140,7 @@ impl Console {
                         visit(SubscriptionInfo { client: &session.client_id, filter, options });
                     }
                 }
-                some = session.lock().subscriptions.after(last, SWEEP_SLICE);
+                some = session.lock().subscriptions.after(last);
             }
         }
     }
@@ -289,8 +289,7 @@ impl Console {
             Some("is denied to the client by the ACL")
         } else if state.durable.is_some() && hub.plane.journal().is_some_and(Journal::is_read_only) {
             Some("cannot be stored: the disk takes no writes")
-        } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.filters().count() >= QUEUES_CONSUMED_MAX)
-        {
+        } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
             Some("names one queue too many for a session")
         } else if state.subscriptions.len() >= SUBSCRIPTIONS_MAX || state.has_no_memory(hub) {
             Some("does not fit into the memory of the session")

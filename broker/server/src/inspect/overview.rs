@@ -151,12 +151,16 @@ type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
 
 fn note_consumer(all: &mut Consumers, session: &SharedSession) {
     let state = session.lock();
-    for whole in state.consuming.iter().filter(|_| state.connected.is_some()).flat_map(|consuming| consuming.filters())
-    {
+    if state.connected.is_none() || state.consuming.is_none() {
+        return;
+    }
+    let is_at_limit = state.machine.credit() == 0;
+    drop(state);
+    for whole in session.consumed().flatten() {
         if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole) {
             let ([clients, at_limit], id) = (all.entry(name.to_owned()).or_default(), cut(&session.client_id));
             clients.insert(id.to_owned());
-            at_limit.extend((state.machine.credit() == 0).then(|| id.to_owned()));
+            at_limit.extend(is_at_limit.then(|| id.to_owned()));
         }
     }
 }

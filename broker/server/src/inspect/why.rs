@@ -230,9 +230,8 @@ impl Inquiry<'_> {
 
     /// Returns true if the client consumes a queue or a log that gets the topic.
     fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
-        let (node, filters) =
-            (&self.hub.plane.node, session.lock().consuming.iter().flat_map(|all| all.filters()).collect::<Vec<_>>());
-        for whole in filters {
+        let node = &self.hub.plane.node;
+        for whole in session.consumed().flatten() {
             if let Some(FilterAddress::Log { name, .. }) = FilterAddress::of(&whole)
                 && node.appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
             {

@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use crate::inspect::model::cut;
+use crate::{
+    inspect::model::cut,
+    limits::{LOOK_BYTES_MAX, SWEEP_SLICE},
+};
 
 /// Set of filters as the client wrote them, including share prefixes.
 #[derive(Debug, Default)]
@@ -77,11 +80,11 @@ impl Filters {
         first
     }
 
-    /// Returns up to `count` filters after a filter, in order.
-    pub(crate) fn after(&self, last: &str, count: usize) -> Vec<Box<str>> {
+    /// Returns the next [`slice`] of the filters after a filter, in order.
+    pub(crate) fn after(&self, last: &str) -> Vec<Box<str>> {
         match self {
             Self::Many(filters) => {
-                filters.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).take(count).cloned().collect()
+                slice(filters.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).map(|filter| &**filter))
             }
             Self::One(filter) if **filter > *last => vec![filter.clone()],
             _ => Vec::new(),
@@ -108,9 +111,35 @@ impl Filters {
     }
 }
 
+/// Copies as many of the first filters as fit under one lock of a session, and at least one filter.
+pub(crate) fn slice<'f>(filters: impl Iterator<Item = &'f str>) -> Vec<Box<str>> {
+    let mut bytes = 0;
+    let fits = |filter: &&str| {
+        let has_room = bytes < LOOK_BYTES_MAX;
+        bytes += filter.len();
+        has_room
+    };
+    filters.take(SWEEP_SLICE).take_while(fits).map(Box::from).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: a list of long filters copied 16 MB under the lock of their session.
+    #[test]
+    fn slices_are_bounded_in_number_and_bytes_and_miss_nothing() {
+        for (width, slice_len_max) in [(5, SWEEP_SLICE), (1_024, 64), (65_535, 2)] {
+            let (mut filters, mut seen) = (Filters::default(), Vec::<Box<str>>::new());
+            (0..300).for_each(|at| assert!(filters.insert(&format!("{at:05}{}", "x".repeat(width - 5)))));
+            while seen.len() < filters.len() {
+                let slice = filters.after(seen.last().map_or("", |last| last));
+                assert!((1..=slice_len_max).contains(&slice.len()), "{} of {width} bytes", slice.len());
+                seen.extend(slice);
+            }
+            assert!(seen == filters.all());
+        }
+    }
 
     #[test]
     fn one_filter_and_many_behave_alike() {

@@ -14,20 +14,32 @@ use parking_lot::Mutex;
 use primer::face::SubscriberKey;
 use primer_core::backlog::{Backlog, Bounds};
 
-use crate::session::{SharedSession, keep_alive::SessionPlace};
+use crate::{
+    limits::REGISTRY_SHARDS,
+    session::{SharedSession, keep_alive::SessionPlace},
+};
+
+type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 
 /// Sessions of a broker, by client identifier.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Registry {
-    sessions: Mutex<HashTable<Arc<SharedSession>>>,
+    shards: Box<[Shard]>,
     hasher: foldhash::fast::RandomState,
     next_key: AtomicU64,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
+        Self { shards, hasher: foldhash::fast::RandomState::default(), next_key: AtomicU64::new(0) }
+    }
 }
 
 impl Registry {
     pub(crate) fn get(&self, client_id: &str) -> Option<Arc<SharedSession>> {
         let hash = self.hash(client_id);
-        self.sessions.lock().find(hash, |session| *session.client_id == *client_id).map(Arc::clone)
+        self.shard(hash).lock().find(hash, |session| *session.client_id == *client_id).map(Arc::clone)
     }
 
     pub(crate) fn place(&self, session: &SharedSession) -> SessionPlace {
@@ -36,12 +48,12 @@ impl Registry {
 
     /// Returns the session at a place; `None` if the session has ended.
     pub(crate) fn at(&self, place: SessionPlace) -> Option<Arc<SharedSession>> {
-        self.sessions.lock().find(place.hash, |session| session.key == place.key).map(Arc::clone)
+        self.shard(place.hash).lock().find(place.hash, |session| session.key == place.key).map(Arc::clone)
     }
 
-    /// Returns all current sessions.
+    /// Returns all sessions. A session that begins or ends during the call may be missing.
     pub(crate) fn all(&self) -> Vec<Arc<SharedSession>> {
-        self.sessions.lock().iter().map(Arc::clone).collect()
+        self.shards.iter().flat_map(|shard| shard.lock().iter().map(Arc::clone).collect::<Vec<_>>()).collect()
     }
 
     /// Returns the session with this client identifier for a restore, and creates the session if necessary.
@@ -51,7 +63,7 @@ impl Registry {
 
     pub(crate) fn get_or_create(&self, bounds: &Arc<Bounds>, client_id: &Arc<str>) -> Arc<SharedSession> {
         let hash = self.hash(client_id);
-        let mut sessions = self.sessions.lock();
+        let mut sessions = self.shard(hash).lock();
         let entry =
             sessions.entry(hash, |session| session.client_id == *client_id, |session| self.hash(&session.client_id));
         let create = || {
@@ -63,12 +75,38 @@ impl Registry {
 
     pub(crate) fn remove(&self, session: &SharedSession) {
         let hash = self.hash(&session.client_id);
-        if let Ok(entry) = self.sessions.lock().find_entry(hash, |known| known.key == session.key) {
+        if let Ok(entry) = self.shard(hash).lock().find_entry(hash, |known| known.key == session.key) {
             entry.remove();
         }
     }
 
+    /// Returns the shard for a hash. The tables use the lowest bits and the highest seven, so the shard uses others.
+    fn shard(&self, hash: u64) -> &Shard {
+        &self.shards[(hash >> 32) as usize % REGISTRY_SHARDS]
+    }
+
     fn hash(&self, client_id: &str) -> u64 {
         self.hasher.hash_one(client_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    /// Regression: each list of the sessions kept all clients from connecting for several milliseconds.
+    #[test]
+    fn a_list_of_100_000_sessions_copies_few_under_each_lock() {
+        let (registry, bounds) = (Registry::default(), Arc::new(Options::default().queue));
+        (0..100_000).for_each(|at| drop(registry.create(&bounds, &format!("plc-{at}").into())));
+        assert!(registry.shards.iter().all(|shard| shard.lock().len() < 4_000));
+        let all = registry.all();
+        assert_eq!(all.len(), 100_000);
+        for session in all {
+            assert_eq!(registry.at(registry.place(&session)).map(|found| found.key), Some(session.key));
+            registry.remove(&session);
+        }
+        assert!(registry.all().is_empty());
     }
 }

@@ -25,7 +25,8 @@ use crate::{
     limits::{LOGS_READ_MAX, POSITIONS_MS, PREFETCH_MAX, PUMP_BYTES_MAX, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
-        SessionState, delivery::Queued, lease::Lease, log_feed::LogFeed, party::Membership, subscription_rights,
+        SessionState, SharedSession, delivery::Queued, filters, lease::Lease, log_feed::LogFeed, party::Membership,
+        subscription_rights,
     },
 };
 
@@ -72,8 +73,13 @@ pub(crate) struct Consuming {
 }
 
 impl Consuming {
-    pub(crate) fn filters(&self) -> impl Iterator<Item = Box<str>> {
-        self.subscriptions.iter().map(|one| one.whole.clone())
+    pub(crate) const fn len(&self) -> usize {
+        self.subscriptions.len()
+    }
+
+    /// Returns a [`filters::slice`] of the filters, beginning at an index.
+    fn filters_from(&self, index: usize) -> Vec<Box<str>> {
+        filters::slice(self.subscriptions.iter().skip(index).map(|one| &*one.whole))
     }
 
     /// Returns a subscription in its stored form.
@@ -114,6 +120,19 @@ impl Consuming {
             Some(known) => (known.qos, known.id) = (qos, id),
             None => self.subscriptions.push(Subscription { whole: whole.into(), qos, id, consumer: None, log: None }),
         }
+    }
+}
+
+impl SharedSession {
+    /// Returns the filters of the subscriptions to queues and logs, in slices that each take the lock anew. An
+    /// UNSUBSCRIBE between two slices can hide another filter.
+    pub(crate) fn consumed(&self) -> impl Iterator<Item = Vec<Box<str>>> {
+        let mut index = 0;
+        std::iter::from_fn(move || {
+            let slice = self.lock().consuming.as_ref()?.filters_from(index);
+            index += slice.len();
+            (!slice.is_empty()).then_some(slice)
+        })
     }
 }
 
@@ -403,4 +422,23 @@ fn message(delivery: &Delivery) -> Message {
         payload: message.payload(),
         expires_at_ms: message.expires_at_ms(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Options, limits::SWEEP_SLICE, session::registry::Registry};
+
+    /// Regression: the overview sorted out all queues of a consumer under the lock of its session.
+    #[test]
+    fn consumed_queues_are_listed_in_slices_with_the_lock_free_in_between() {
+        let session = Registry::default().create(&Arc::new(Options::default().queue), &"worker".into());
+        let all: Vec<Box<str>> = (0..1_000).map(|at| format!("$queue/{at}").into()).collect();
+        for whole in &all {
+            session.lock().consuming.get_or_insert_default().add(whole, QoS::AtLeastOnce, None);
+        }
+        let slices: Vec<_> = session.consumed().inspect(|_| drop(session.lock())).collect();
+        assert!(slices.iter().all(|slice| slice.len() <= SWEEP_SLICE));
+        assert_eq!(slices.concat(), all);
+    }
 }
