@@ -147,6 +147,9 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
     }
     let mut definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
     definition.check(name).map_err(|error| error.to_string())?;
+    if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
+        return Err(why);
+    }
     for (key, file) in definition.files_mut() {
         if file.is_relative() {
             return Err(format!("{key}: give the whole path of {} at the broker's machine", file.display()));

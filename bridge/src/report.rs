@@ -204,6 +204,9 @@ fn denials(supervisor: &Supervisor) -> Vec<String> {
     let writes = locals.map(|local| (local, local.replace(['+', '#'], "x"), Action::Write, "write"));
     let denial = |(pattern, topic, action, word): (&String, String, Action, &str)| {
         let why = bridge.broker.denial(&bridge.identity, &topic, action)?;
+        if action == Action::Write && topic.starts_with(primer_core::address::SYS) {
+            return Some(format!("it may not write {pattern} ({why}): let `to` name another topic"));
+        }
         Some(format!(
             "it may not {word} {pattern} ({why}): add `user bridge/{}` and `topic {word} {pattern}` to the ACL file",
             bridge.name

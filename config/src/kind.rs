@@ -7,7 +7,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use primer_broker::cluster;
+use primer_broker::{cluster, options::Quota};
 use primer_core::quantity::{count_text, size, size_text, time, time_text};
 use primer_login::ServiceUrl;
 use toml::de::{DeArray, DeInteger, DeValue};
@@ -65,6 +65,8 @@ pub enum Kind {
     Url,
     /// Claims of a token as `CLAIM=VALUE`.
     Claims,
+    /// Limits of users, groups and networks, as `user NAME=N`.
+    Quotas,
     /// Any text that is not empty; secret.
     Password,
     /// The secret of a cluster.
@@ -134,6 +136,7 @@ impl Kind {
                 url => url.map(|(text, _)| Value::Text(text.to_owned())),
             },
             Self::Claims => every(given, &list, claim).map(Value::Texts),
+            Self::Quotas => every(given, &list, |one| one.parse::<Quota>().ok().map(|_| one.into())).map(Value::Texts),
             Self::Password => text(given).map(secret),
             Self::Secret => text(given).filter(|text| cluster::Secret::new(text).is_ok()).map(secret),
             Self::Join => text(given).filter(|text| text.parse::<cluster::Invitation>().is_ok()).map(secret),
@@ -189,6 +192,7 @@ impl Kind {
             }
             Self::Url => "a URL: \"https://example.org/path\"".to_owned(),
             Self::Claims => "a list of claims with their values: [\"CLAIM=VALUE\"]".to_owned(),
+            Self::Quotas => r#"a list of limits: ["user NAME=5", "group *=100", "address 10.0.0.0/8=50"]"#.to_owned(),
             Self::Secret => format!("a text of at least {} characters", cluster::SECRET_CHARS_MIN),
             Self::Join => format!(
                 "SECRET@HOST or SECRET@HOST,HOST, where the secret has at least {} characters; `primer cluster create` \
@@ -229,6 +233,7 @@ impl Kind {
                 | Self::Names
                 | Self::Hosts
                 | Self::Claims
+                | Self::Quotas
                 | Self::Certificates
         )
     }

@@ -161,6 +161,8 @@ mod tests {
             "revoked.crl",
             "other.crt",
             "other.key",
+            "devices-ca.crt",
+            "devices-ca.key",
         ];
         let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
         let machine = machine.file("primer.toml", &uncommented);

@@ -352,6 +352,12 @@ impl Acl {
         self.rules += 1;
     }
 
+    /// Returns true if the file has a line `user NAME` for this name.
+    #[must_use]
+    pub fn names_user(&self, name: &str) -> bool {
+        self.users.contains_key(name)
+    }
+
     /// Returns the extent to which this client may read the topics that match `filter`, which must not have the prefix
     /// of a shared subscription. Returns [`Reading::Some`] in case of doubt.
     #[must_use]

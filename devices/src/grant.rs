@@ -13,7 +13,10 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::GRANT_BYTES_MAX;
+use crate::{
+    claim::{REQUEST_TOPIC, RESPONSE_TOPIC},
+    limits::GRANT_BYTES_MAX,
+};
 
 /// Reason for refusing the rights in a token or in the answer of a service. Contains no text of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +38,10 @@ pub enum Issuer {
     Token,
     /// The HTTP hook.
     Hook,
+    /// The device registry, for the secret of a device, or for a device that asks for a secret.
+    Registry,
+    /// None: the client has logged in by password or certificate, and the grant has only its groups in the registry.
+    Groups,
 }
 
 /// Groups and rights of a single client.
@@ -49,6 +56,9 @@ pub struct Grant {
     /// Groups of the ACL file in which the client is a member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
+    /// [Revision](crate::registration::Registration::revision) of the client's registration, if the client is a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u32>,
     /// True if no rule restricts the client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superuser: bool,
@@ -95,7 +105,34 @@ impl Grant {
     #[must_use]
     pub fn new(issuer: Issuer) -> Self {
         let (groups, attributes) = (Vec::new(), BTreeMap::new());
-        Self { issuer, expires_unix_s: None, groups, is_superuser: false, rules: None, is_complete: false, attributes }
+        let (expires_unix_s, revision, rules) = (None, None, None);
+        Self { issuer, expires_unix_s, groups, revision, is_superuser: false, rules, is_complete: false, attributes }
+    }
+
+    /// Returns the grant of a device without credentials, which may only ask for them.
+    #[must_use]
+    pub fn to_provision(expires_unix_s: u64) -> Self {
+        let allow = |action, topic: &str| GrantRule {
+            allows: true,
+            action,
+            topic: topic.to_owned(),
+            is_literal: false,
+            qos_bits: None,
+            retain: None,
+        };
+        let rules = vec![allow(Operation::Publish, REQUEST_TOPIC), allow(Operation::Subscribe, RESPONSE_TOPIC)];
+        Self {
+            expires_unix_s: Some(expires_unix_s),
+            rules: Some(rules),
+            is_complete: true,
+            ..Self::new(Issuer::Registry)
+        }
+    }
+
+    /// Returns true for the result of [`to_provision`](Self::to_provision).
+    #[must_use]
+    pub fn is_to_provision(&self) -> bool {
+        self.issuer == Issuer::Registry && self.revision.is_none()
     }
 
     /// Decodes the result of [`to_stored`](Self::to_stored). Any other text yields a grant that allows nothing.
@@ -205,6 +242,7 @@ impl fmt::Display for Issuer {
         f.write_str(match self {
             Self::Token => "the token",
             Self::Hook => "the hook",
+            Self::Registry | Self::Groups => "the device registry",
         })
     }
 }

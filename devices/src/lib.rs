@@ -6,7 +6,9 @@
 //! - [`passwords`] reads, checks and edits password files in mosquitto's format.
 //! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
 //! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
-//! - [`guesses`] computes the delay for an address after wrong passwords.
+//! - [`login_backoff`] computes the delay for an address after wrong passwords, and [`flapping`] that of a clone.
+//! - [`registration`], [`presence`] and [`claim`] are the rows and rules of the device registry.
+//! - [`twin`] is AWS's device shadow. [`sparkplug`] and [`home_assistant`] read what devices say about themselves.
 //!
 //! The crate does not depend on MQTT packets, queues or sessions. The broker maps queue names, commands and `$SYS` to
 //! topics before it checks a right.
@@ -14,11 +16,19 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod acl;
+mod bytes;
+pub mod claim;
+pub mod flapping;
 pub mod grant;
+pub mod home_assistant;
 pub mod limits;
 pub mod login_backoff;
 pub mod passwords;
+pub mod presence;
+pub mod registration;
 pub mod rights;
+pub mod sparkplug;
+pub mod twin;
 
 pub use self::{
     acl::{Acl, AclError, Client, Reading},

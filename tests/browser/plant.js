@@ -11,7 +11,7 @@ const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
 `;
 
 const FILES = {
-  'primer.toml': '[access]\nacl_file = "acl"\n[storage]\ndaily_write_budget = "2G"\n',
+  'primer.toml': '[access]\nacl_file = "acl"\n[storage]\ndaily_write_budget = "2G"\n[devices]\ntwin = true\n',
   acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n' +
     'user bridge/office\ntopic readwrite #\n',
   'heat.rhai': heat(80),
@@ -87,6 +87,27 @@ async function headOffice(tab) {
   return office;
 }
 
+/** Asks for credentials as ThingsBoard's firmware does, and returns the answer. */
+async function provision(broker, claim, deviceName) {
+  const client = await broker.subscriber('', '/provision/response', 0, { username: 'provision' });
+  client.publish('/provision/request', JSON.stringify({ ...claim, deviceName }));
+  const [, answer] = await once(client, 'message');
+  await client.endAsync();
+  return JSON.parse(answer);
+}
+
+/** Registers the lamp, gives the lamp a twin and a product, and lets a valve wait for approval. */
+async function fleet(broker, tab) {
+  const [key, secret] = ['valves', 'at-least-16-characters'];
+  const dev = { ids: 'lamp', name: 'Hall lamp', mf: 'Shelly', mdl: 'Duo RGBW', sw: '1.14.0' };
+  const announcement = { topic: 'homeassistant/light/lamp/config', payload: JSON.stringify({ dev }), retain: true };
+  await tab.request('POST', 'publish', announcement);
+  await tab.request('POST', 'devices', { ids: ['lamp'], groups: ['lights'], tags: { room: 'hall' }, secret: false });
+  await tab.request('POST', 'claims', { key, secret, names: 'hall-*', count: 50, groups: ['hall'], approve: 'manual' });
+  await provision(broker, { provisionDeviceKey: key, provisionDeviceSecret: secret }, 'hall-valve');
+  await broker.says('device twin lamp --desired {"on":true,"level":80} --reported {"on":true,"level":35}', /version/);
+}
+
 /** Freezes a node for long enough to count as lost. */
 async function cutOff(broker, other) {
   other.process.kill('SIGSTOP');
@@ -95,4 +116,4 @@ async function cutOff(broker, other) {
   return () => other.process.kill('SIGCONT');
 }
 
-module.exports = { cutOff, gateway, headOffice, heat, secondSite, stall, stuckCommand, twins, work };
+module.exports = { cutOff, fleet, gateway, headOffice, heat, provision, secondSite, stall, stuckCommand, twins, work };

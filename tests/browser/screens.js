@@ -5,7 +5,7 @@ const { DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
   '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
-  'logs', 'logs?name=temperatures', 'bridges', 'bridges?name=office',
+  'logs', 'logs?name=temperatures', 'bridges', 'bridges?name=office', 'devices', 'devices?name=lamp',
   'topics?prefix=lamp/', 'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
 ].filter((place) => place.match(process.env.PAGES ?? '')); // `PAGES=bridges` is quicker
 
@@ -50,6 +50,7 @@ play({
   async busy() {
     devices = await plant.work(broker);
     office = await plant.headOffice(tab);
+    await plant.fleet(broker, tab);
     other = await plant.secondSite(broker);
     await tab.go('activity');
     await tab.shows(/door\/hall/);

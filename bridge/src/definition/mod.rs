@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use primer_core::topic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -263,6 +264,28 @@ impl BridgeDefinition {
         keys.into_iter()
             .zip([password_file, cafile, capath, certfile, keyfile])
             .filter_map(|(key, file)| Some((key, file.as_mut()?)))
+    }
+
+    /// Returns the reason if the bridge takes the requests for twins to its remote. A broker with twins of its own
+    /// cannot have such a bridge, because two would answer.
+    #[must_use]
+    pub fn conflict_with_twins(&self) -> Option<String> {
+        let takes_requests = |mapping: &&Mapping| {
+            // The filter's own names stand for all things and shadows that the filter matches.
+            let level =
+                |at| mapping.topic.split('/').nth(at).filter(|name| !["+", "#"].contains(name)).unwrap_or("\u{fffd}");
+            let shadows = ["shadow".to_owned(), format!("shadow/name/{}", level(5))];
+            let topics = shadows.iter().flat_map(|shadow| {
+                ["get", "update", "delete"].map(|request| format!("$aws/things/{}/{shadow}/{request}", level(2)))
+            });
+            let mut taken = topics.filter(|name| topic::matches(&mapping.topic, name));
+            taken.any(|name| !mapping.except.iter().any(|except| topic::matches(except, &name)))
+        };
+        let filter = &self.out.iter().find(takes_requests).filter(|_| self.enabled)?.topic;
+        Some(format!(
+            "{filter} takes the requests for twins to the remote, and this broker answers them itself: turn \
+             devices.twin off, or add except = [\"$aws/things/+/shadow/#\"]"
+        ))
     }
 
     /// Makes relative paths begin at a folder.

@@ -73,9 +73,17 @@ impl ApiError {
             "there is no log",
             "there is no group",
             "there is no bridge",
+            "there is no device",
+            "there is no claim",
+            "there is no twin",
         ]) {
             Self::missing(sentence)
-        } else if begins(&["it was done, and the disk", "the log is out of reach", "the broker is stopping"]) {
+        } else if begins(&[
+            "it was done, and the disk",
+            "the log is out of reach",
+            "the broker is stopping",
+            "the change is in effect",
+        ]) {
             Self::unavailable(sentence)
         } else {
             Self::bad(sentence)

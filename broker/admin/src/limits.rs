@@ -28,6 +28,8 @@ pub(crate) const OPEN_BODY_BYTES_MAX: usize = 8 << 10;
 pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// Rows of a page, and items of a bulk request.
 pub(crate) const ROWS_MAX: usize = 1_000;
+/// Names of a bulk request in the log of changes.
+pub(crate) const AUDITED_NAMES_MAX: usize = 10;
 /// Size of an event.
 pub(crate) const FRAME_BYTES_MAX: usize = 16_000;
 /// Queues, and rules, with series of their own.

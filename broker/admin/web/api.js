@@ -4,12 +4,13 @@ import { useEffect, useState } from 'preact/hooks';
 import { connect, state } from './live.js';
 
 /** @typedef {import('openapi').paths} Paths */
-/** @typedef {keyof Paths extends infer K ? K extends `/api/v5${infer P}` ? P : never : never} Path */
+/** @typedef {{[K in keyof Paths as K extends `/api/v5${infer P}` ? P : K & `/things/${string}`]: Paths[K]}} Routes */
+/** @typedef {keyof Routes} Path */
 /**
  * @template {Path} P
  * @template {string} M
- * @typedef {Paths[`/api/v5${P}`] extends Record<M, {responses: {200: {content: {'application/json': infer T}}}}>
- *   ? T : never} Answer
+ * @typedef {Routes[P] extends Record<M, {responses: infer R}>
+ *   ? R[keyof R & (200 | 201)] extends {content: {'application/json': infer T}} ? T : never : never} Answer
  */
 
 /** Returns a query string without the empty values. */
@@ -22,7 +23,8 @@ export function search(values) {
 export function url(path, values = {}) {
   const rest = Object.entries(values).filter(([name]) => !path.includes(`{${name}}`));
   const filled = path.replace(/{(\w+)}/g, (_, name) => encodeURIComponent(values[name]));
-  return new URL(`api/v5${filled}${search(Object.fromEntries(rest))}`, location.href).href;
+  const root = path.startsWith('/things/') ? '.' : 'api/v5'; // twins have the paths of AWS
+  return new URL(`${root}${filled}${search(Object.fromEntries(rest))}`, location.href).href;
 }
 
 /**
@@ -50,7 +52,7 @@ export async function request(method, path, values = {}, body) {
  * @param {P} path
  * @returns {{data?: Answer<P, 'get'>, error?: string}}
  */
-export function useGet(path, values = {}, isWanted = true) {
+export function useGet(path, values = {}, isWanted = true, intervalMs = 2_000) {
   const key = isWanted ? url(path, values) : '';
   const [last, setLast] = useState({ key: '', result: {} });
   useEffect(() => {
@@ -65,7 +67,8 @@ export function useGet(path, values = {}, isWanted = true) {
         if (result && !isOver) setLast({ key, result });
       }
       // A slow answer was work for the broker, so the next request comes later.
-      timer = setTimeout(load, Math.min(2_000 + 10 * (performance.now() - begun), 8_000), false);
+      const pause = intervalMs + Math.min(10 * (performance.now() - begun), 6_000);
+      if (pause < Infinity) timer = setTimeout(load, pause, false);
     }
     load(true);
     return () => ((isOver = true), clearTimeout(timer));

@@ -9,6 +9,7 @@ import { Alarms } from './pages/alarms.js';
 import { Bridges } from './pages/bridges.js';
 import { Clients } from './pages/clients.js';
 import { Cluster } from './pages/cluster.js';
+import { Devices } from './pages/devices.js';
 import { Logs } from './pages/logs.js';
 import { Overview } from './pages/overview.js';
 import { Queues } from './pages/queues.js';
@@ -24,6 +25,7 @@ const PAGES = [
   { path: '', title: 'Overview', key: 'o', view: Overview },
   { path: 'activity', title: 'Activity', key: 'a', view: Activity },
   { path: 'clients', title: 'Clients', key: 'c', view: Clients },
+  { path: 'devices', title: 'Devices', key: 'd', view: Devices },
   { path: 'queues', title: 'Queues', key: 'q', view: Queues },
   { path: 'logs', title: 'Logs', key: 'h', view: Logs },
   { path: 'topics', title: 'Topics', key: 't', view: Topics },

@@ -9,13 +9,13 @@ const kind = (token) => (token.startsWith('//') ? 'muted' : /^[a-z]/.test(token)
 const coloured = (part, at) => (at % 2 ? html`<span class=${kind(part)}>${part}</span>` : part);
 
 /** `faults` are line numbers, from 1. */
-export function Editor({ text, faults, change, isReadOnly }) {
+export function Editor({ text, faults, change, isReadOnly, label = 'Script' }) {
   const line = (one, at) => html`
     <div class=${faults.includes(at + 1) ? 'fault' : ''}>${one.split(TOKEN).map(coloured)}</div>`;
   return html`
     <div class="editor">
       <pre aria-hidden="true">${text.split('\n').map(line)}</pre>
-      <textarea aria-label="Script" aria-invalid=${faults.length > 0} spellcheck=${false} autocapitalize="off"
+      <textarea aria-label=${label} aria-invalid=${faults.length > 0} spellcheck=${false} autocapitalize="off"
         readonly=${isReadOnly} value=${text} onInput=${(event) => change(event.target.value)} />
     </div>`;
 }

@@ -43,8 +43,9 @@ pub(crate) struct Restore {
     #[arg(long = "data", value_name = "DIR", env = "PRIMER_DATA")]
     directory: PathBuf,
     /// Merge the dump into an existing data directory. The dump replaces sessions with the same client identifier
-    /// (including their messages), retained messages on the same topic, and tables with the same name (the scripts and
-    /// the state of mapping rules). Messages of queues with the same name are appended.
+    /// (including their messages), retained messages on the same topic, tables with the same name (the scripts and the
+    /// state of mapping rules), and the rows about the same devices. Messages of queues with the same name are
+    /// appended.
     #[arg(long)]
     merge: bool,
     /// Maximum size of the data directory [default: 4G, or half of the free space if that is less]. Existing files in
@@ -138,14 +139,15 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     let restored = restored.with_context(|| format!("{}: nothing was restored", file.display()))?;
     shown.end(&restored.progress);
     if shown.is_terminal && merge {
-        let Restored { sessions_kept, queues_kept, tables_kept, messages_kept, .. } = restored;
-        let Restored { sessions_replaced, tables_replaced, queues_united, .. } = restored;
+        let Restored { sessions_kept, queues_kept, tables_kept, rows_kept, messages_kept, .. } = restored;
+        let Restored { sessions_replaced, tables_replaced, rows_replaced, queues_united, .. } = restored;
         eprintln!(
-            "kept {sessions_kept} sessions, {queues_kept} queues, {tables_kept} tables and {messages_kept} messages"
+            "kept {sessions_kept} sessions, {queues_kept} queues, {tables_kept} tables, {rows_kept} rows and \
+             {messages_kept} messages"
         );
         eprintln!(
-            "replaced {sessions_replaced} sessions and {tables_replaced} tables, appended messages to {queues_united} \
-             queues"
+            "replaced {sessions_replaced} sessions, {tables_replaced} tables and {rows_replaced} rows, appended \
+             messages to {queues_united} queues"
         );
     }
     if let Some(first) = &restored.first_changed {
@@ -193,10 +195,10 @@ impl Shown {
     fn line(&self, done: &Progress) -> String {
         let seconds = self.begun.elapsed().as_secs_f64();
         let mib = done.bytes as f64 / f64::from(1 << 20);
-        let Progress { sessions, queues, tables, messages, .. } = done;
+        let Progress { sessions, queues, tables, rows, messages, .. } = done;
         format!(
-            "{} {sessions} sessions, {queues} queues, {tables} tables, {messages} messages: {mib:.1} MiB in \
-             {seconds:.1} s, {:.1} MiB/s",
+            "{} {sessions} sessions, {queues} queues, {tables} tables, {rows} rows, {messages} messages: \
+             {mib:.1} MiB in {seconds:.1} s, {:.1} MiB/s",
             self.did,
             mib / seconds.max(0.001)
         )

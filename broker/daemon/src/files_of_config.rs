@@ -34,6 +34,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     if let Err(error) = serve::guard(&settings.access, &primer_login::HookMemory::default()) {
         faults.push(format!("{error:#}"));
     }
+    faults.extend(serve::authority(settings).err().map(|error| format!("{error:#}")));
     if settings.http.bind.is_some() {
         faults.extend(
             settings.http.tls.iter().filter_map(|tls| Some(format!("http: {}", Tls::load(tls, ALPN_HTTP).err()?))),

@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 mod control;
 mod data;
+mod device;
 mod dump;
 mod files_of_config;
 mod http;
@@ -82,6 +83,9 @@ enum Command {
     /// Manage and test the bridges of a running broker.
     #[command(subcommand)]
     Bridge(Box<bridge::BridgeCommand>),
+    /// List, add and ban the devices of a running broker, and manage claims and twins.
+    #[command(subcommand)]
+    Device(Box<device::DeviceCommand>),
     /// Create, join and look at the cluster of a running broker.
     #[command(subcommand)]
     Cluster(Box<cluster::Cluster>),
@@ -124,6 +128,7 @@ fn main() -> ExitCode {
         Command::Key(what) => http::key(&what),
         Command::Queue(what) => queue::run(*what),
         Command::Bridge(what) => control::unless_unread(bridge::run(*what)),
+        Command::Device(what) => control::unless_unread(device::run(*what).map(|()| ExitCode::SUCCESS)),
         Command::Cluster(what) => cluster::run(*what),
         Command::Rules(what) => rules::run(*what),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),

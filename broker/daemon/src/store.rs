@@ -156,12 +156,13 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     println!("files          {:>14}  {} bytes, {} live", survey.files.len(), survey.file_bytes, survey.live_bytes);
     for file in &survey.files {
         let primer_dump::File { name, bytes, live_bytes, live_records } = file;
-        println!("  {name}  {bytes} bytes, {live_bytes} live, in {live_records} messages");
+        println!("  {name}  {bytes} bytes, {live_bytes} live, in {live_records} records");
     }
     println!("sessions       {:>14}  {} subscriptions", survey.sessions, survey.subscriptions);
     println!("queues         {:>14}", survey.named_queues);
     let (entries, bytes) = (survey.in_named_tables, survey.table_bytes);
     println!("tables         {:>14}  {entries} entries, {bytes} bytes", survey.named_tables);
+    println!("rows           {:>14}", survey.rows);
     println!("messages       {:>14}", survey.messages);
     println!("  in sessions  {:>14}  {} of them in flight", survey.queued, survey.in_flight);
     println!("  in queues    {:>14}", survey.in_named_queues);
@@ -177,11 +178,13 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         let more = queue.groups.map_or_else(String::new, |groups| more(groups, queue.oldest_unix_ms));
         println!("  {:>25}  {:>14}  {}{more}", queue.messages, queue.bytes, queue.name);
     }
-    if !survey.tables.is_empty() {
+    if !survey.tables.is_empty() || !survey.keyed_tables.is_empty() {
         println!("largest               entries           bytes");
     }
-    for primer_dump::Table { name, entries, bytes } in &survey.tables {
-        println!("  {entries:>25}  {bytes:>14}  table {name}");
+    for (kind, tables) in [("table", &survey.tables), ("keyed table", &survey.keyed_tables)] {
+        for primer_dump::Table { name, entries, bytes } in tables {
+            println!("  {entries:>25}  {bytes:>14}  {kind} {name}");
+        }
     }
     if survey.files_damaged > 0 || survey.records_damaged > 0 {
         let (files, records) = (survey.files_damaged, survey.records_damaged);
@@ -204,21 +207,25 @@ fn compact(place: &StoreArgs, disk_limit: Option<u64>) -> anyhow::Result<ExitCod
     let budget_bytes = disk_limit.unwrap_or_else(|| budget_bytes(directory));
     let options = journal::Options { budget_bytes, ..journal::Options::default() };
     let done = journal::compact(directory, Some(Box::new(probe::ask)), &options);
+    // The new files are in place, so a failure to count is no failure of the command.
+    let row_records = done.as_ref().ok().and_then(|_| primer_dump::count_row_records(directory).ok());
     leave_to_owner(directory);
     let done = done?;
+    let row_records = row_records.unwrap_or(0);
+    let messages = done.records.saturating_sub(row_records);
     let (before, after) = (done.before, done.after);
     if *json {
         let sizes = |sizes: journal::Sizes| json!({ "files": sizes.files, "bytes": sizes.bytes });
         let done = json!({
-            "before": sizes(before), "after": sizes(after), "messages": done.records, "live_bytes": done.live_bytes,
+            "before": sizes(before), "after": sizes(after), "messages": messages, "live_bytes": done.live_bytes,
             "files_damaged": done.report.files_damaged(), "records_damaged": done.report.damaged,
         });
         println!("{done}");
     } else {
         println!("before  {} files, {} bytes", before.files, before.bytes);
         println!(
-            "after   {} files, {} bytes; {} messages of {} bytes",
-            after.files, after.bytes, done.records, done.live_bytes
+            "after   {} files, {} bytes; {messages} messages and {row_records} rows of {} bytes",
+            after.files, after.bytes, done.live_bytes
         );
     }
     for aside in &done.report.set_aside {

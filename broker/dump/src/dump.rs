@@ -15,7 +15,8 @@ use primer::{
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
-    format::{End, FORMAT, Header, Line, Message},
+    format::{End, FORMAT, Header, Line, Message, Row},
+    keyed,
     lines::hexadecimal,
     logs,
     outward::{self, Gathering},
@@ -80,6 +81,7 @@ pub fn dump(
     gathering.end(&mut |message| writer.message(deadlines.message(message)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
     left_out += gathering.left_out + reading.report().damaged;
+    left_out += keyed::visit(gathering.rows, reading.state(), &mut |row| writer.row(row));
     let logs = gathering.of_logs.into_logs(reading.state(), reading.disk()).and_then(|logs| writer.logs(logs));
     left_out +=
         logs.map_err(|error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) })?;
@@ -111,11 +113,12 @@ impl<'w> Writer<'w> {
 
     /// Writes the last line.
     pub(super) fn end(mut self, left_out: u64) -> Result<Progress, DumpError> {
-        let Progress { sessions, queues, tables, messages, .. } = self.done;
+        let Progress { sessions, queues, tables, rows, messages, .. } = self.done;
         self.write(&Line::End(End {
             sessions,
             queues: Some(queues),
             tables: Some(tables),
+            rows: Some(rows),
             messages,
             left_out,
             crc32c: hexadecimal(self.crc),
@@ -167,6 +170,11 @@ impl<'w> Writer<'w> {
     pub(super) fn message(&mut self, message: Message<'_>) {
         self.done.messages += 1;
         self.write(&Line::Message(message));
+    }
+
+    fn row(&mut self, row: Row<'_>) {
+        self.done.rows += 1;
+        self.write(&Line::Row(row));
     }
 
     /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.

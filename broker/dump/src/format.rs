@@ -15,13 +15,16 @@ use super::{
 };
 
 /// Format of new dumps, and the newest format that can be read.
-pub(super) const FORMAT: u32 = 5;
+pub(super) const FORMAT: u32 = 6;
 
 /// First format with queues.
 pub(super) const FORMAT_OF_QUEUES: u32 = 2;
 
 /// First format with tables.
 pub(super) const FORMAT_OF_TABLES: u32 = 3;
+
+/// First format with the rows of keyed tables.
+pub(super) const FORMAT_OF_ROWS: u32 = 6;
 
 /// A line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,6 +39,8 @@ pub(super) enum Line<'a> {
     Table(Table<'a>),
     #[serde(borrow)]
     Message(Message<'a>),
+    #[serde(borrow)]
+    Row(Row<'a>),
     #[serde(borrow)]
     Log(Log<'a>),
     #[serde(borrow)]
@@ -53,6 +58,18 @@ pub(super) struct Header {
     /// Time of the dump, as in RFC 3339, in UTC.
     pub(super) time: String,
     pub(super) incarnation: u64,
+}
+
+/// A row of a keyed table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Row<'a> {
+    #[serde(borrow)]
+    pub(super) table: Cow<'a, str>,
+    #[serde(borrow)]
+    pub(super) key: Cow<'a, str>,
+    #[serde(borrow)]
+    pub(super) value: Base64<'a>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,6 +318,9 @@ pub(super) struct End {
     /// Missing before format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) tables: Option<u64>,
+    /// Missing before format 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rows: Option<u64>,
     pub(super) messages: u64,
     /// Number of records that were damaged or invalid, and are not in the dump.
     pub(super) left_out: u64,

@@ -59,6 +59,7 @@ pub(super) struct Inward {
     pub(super) queues: HashMap<Box<str>, queue_inward::Target>,
     /// Names of tables.
     pub(super) tables: HashSet<Box<str>>,
+    pub(super) keyed_tables: HashMap<Box<str>, KeyedTarget>,
     retained: QueueId,
     delayed: QueueId,
     /// Offset of the positions of retained and delayed messages; `own_next` is the lowest free position.
@@ -69,6 +70,12 @@ pub(super) struct Inward {
     /// Number of topics with characters that clients refuse, and the first of these topics.
     pub(super) cleaned: u64,
     pub(super) first_cleaned: Option<String>,
+}
+
+/// A keyed table in the new store.
+pub(super) struct KeyedTarget {
+    pub(super) queue: QueueId,
+    pub(super) keys: HashSet<Box<str>>,
 }
 
 /// Key and value.
@@ -97,6 +104,7 @@ impl Inward {
             sessions: HashMap::new(),
             queues: HashMap::new(),
             tables: HashSet::new(),
+            keyed_tables: HashMap::new(),
             retained,
             delayed,
             own_from: 0,
@@ -246,6 +254,14 @@ impl Inward {
         let queue = self.store.new_queue();
         self.change(Change::Define { queue, name });
         queue
+    }
+
+    /// Adds a record with one destination and no note.
+    pub(super) fn record(&mut self, queue: QueueId, position: u64, content: &[u8]) {
+        let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+        ticket.add();
+        destinations.push(queue, position, &[]);
+        self.draft.message(ticket, &destinations, None, &[content]);
     }
 
     pub(super) fn change(&mut self, change: Change) {

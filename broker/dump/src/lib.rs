@@ -5,7 +5,7 @@
 //! broker continues. [`survey`] describes a data directory, [`peruse()`] the messages of a dump. All lock the data
 //! directory, so none of them runs beside a broker on the same directory. [`dump`] and [`survey`] change no file there.
 //!
-//! Payloads are streamed: memory holds one message, and the state of the store.
+//! Payloads are streamed: memory holds one message, the state of the store, and the rows of its keyed tables.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod deadlines;
@@ -13,6 +13,7 @@ mod dump;
 mod foreign;
 mod format;
 mod inward;
+mod keyed;
 mod lines;
 mod logs;
 mod merge;
@@ -33,6 +34,7 @@ use primer::journal::{FolderError, OpenError};
 pub use self::{
     dump::{Dumped, dump, look_for, open},
     foreign::RetainedDump,
+    keyed::count_row_records,
     pack::{Packed, unpack},
     peruse::{Perused, PerusedPlace, peruse},
     restore::{Restore, Restored, Source, restore},
@@ -48,6 +50,8 @@ pub struct Progress {
     pub queues: u64,
     /// Number of tables.
     pub tables: u64,
+    /// Number of rows of keyed tables.
+    pub rows: u64,
     /// Number of messages.
     pub messages: u64,
     /// Bytes of all lines before compression.
@@ -142,8 +146,8 @@ pub enum DumpError {
     },
     /// The data directory is not empty.
     #[error(
-        "the data directory {} is not empty: it has {sessions} sessions, {queues} queues, {tables} tables and \
-         {messages} messages; choose another one, or add to it with --merge",
+        "the data directory {} is not empty: it has {rows} rows about devices, {sessions} sessions, {queues} queues, \
+         {tables} tables and {messages} messages; choose another one, or add to it with --merge",
         directory.display()
     )]
     NotEmpty {
@@ -155,6 +159,8 @@ pub enum DumpError {
         queues: u64,
         /// Number of tables in the directory.
         tables: u64,
+        /// Number of rows of keyed tables in the directory.
+        rows: u64,
         /// Number of messages in the directory.
         messages: u64,
     },

@@ -4,7 +4,7 @@ use std::io::{BufRead, Read};
 
 use super::{
     DumpError, Progress,
-    format::{End, FORMAT, FORMAT_OF_QUEUES, FORMAT_OF_TABLES, Header, Line},
+    format::{End, FORMAT, FORMAT_OF_QUEUES, FORMAT_OF_ROWS, FORMAT_OF_TABLES, Header, Line},
 };
 
 /// Maximum length of a line in bytes. A queue with the maximum number of identifiers, each of maximum length, fits. The
@@ -37,7 +37,7 @@ impl<R: BufRead> Lines<R> {
         Ok((lines, header))
     }
 
-    /// Returns the next session, queue, table or message; `None` after the last line, once its checksum and
+    /// Returns the next session, queue, table, row or message; `None` after the last line, once its checksum and
     /// counts are verified.
     pub(super) fn next(&mut self) -> Result<Option<Line<'_>>, DumpError> {
         if !self.read()? {
@@ -54,10 +54,12 @@ impl<R: BufRead> Lines<R> {
             Line::Session(_) => progress.sessions += 1,
             Line::Queue(_) if format >= FORMAT_OF_QUEUES => progress.queues += 1,
             Line::Table(_) if format >= FORMAT_OF_TABLES => progress.tables += 1,
+            Line::Row(_) if format >= FORMAT_OF_ROWS => progress.rows += 1,
             Line::Log(_) => {}
             Line::Message(_) | Line::Record(_) => progress.messages += 1,
             Line::Queue(_) => return Err(too_old(number, format, "queue", FORMAT_OF_QUEUES)),
             Line::Table(_) => return Err(too_old(number, format, "table", FORMAT_OF_TABLES)),
+            Line::Row(_) => return Err(too_old(number, format, "row", FORMAT_OF_ROWS)),
             Line::PrimerDump(_) | Line::End(_) => {
                 let says = "a second first line".to_owned();
                 let expected = "a session, a queue, a table, a message, or the end: one dump after another is no dump";
@@ -129,11 +131,12 @@ impl<R: BufRead> Lines<R> {
     fn end(&mut self) -> Result<(), DumpError> {
         let end = self.last()?;
         self.left_out = end.left_out;
-        let Progress { sessions, queues, tables, messages, .. } = self.progress;
+        let Progress { sessions, queues, tables, rows, messages, .. } = self.progress;
         let counts = [
             ("sessions", sessions, Some(end.sessions), FORMAT),
             ("queues", queues, end.queues, FORMAT_OF_QUEUES),
             ("tables", tables, end.tables, FORMAT_OF_TABLES),
+            ("rows", rows, end.rows, FORMAT_OF_ROWS),
             ("messages", messages, Some(end.messages), FORMAT),
         ];
         for (what, found, says, since) in counts {

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, HashSet};
 
 use primer::{
-    journal::{OpenError, Reading},
+    face::FoundRows,
+    journal::{OpenError, Reading, StoreState},
     log::FoundBatches,
 };
 
@@ -13,6 +14,7 @@ use super::{
     deadlines::Deadlines,
     format::{Destination, Message},
     inward::Inward,
+    keyed,
     outward::{self, Gathering},
     queue_lines::Queue,
     queue_outward,
@@ -42,9 +44,9 @@ pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Resu
 }
 
 /// Adds the contents of `existing` to the new store. A session of the dump replaces the session with the same client
-/// identifier and all its messages, a table replaces the table with the same name and all its entries, and a retained
-/// message replaces the retained message of the same topic. All delayed messages are kept, and all `queues` with their
-/// messages, which precede those of the dump.
+/// identifier and all its messages, a table replaces the table with the same name and all its entries, a row replaces
+/// the row with the same table and key, and a retained message replaces the retained message of the same topic. All
+/// delayed messages are kept, and all `queues` with their messages, which precede those of the dump.
 pub(super) fn merge(
     existing: &mut Reading,
     queues: &Queues,
@@ -114,6 +116,26 @@ pub(super) fn merge(
     match (failed, visited) {
         (Some(error), _) => Err(error),
         (None, Err(error)) => Err(DumpError::Refused { says: error.to_string() }),
-        (None, Ok(())) => Ok(gathering.of_logs),
+        (None, Ok(())) => keep_rows(gathering.rows, existing.state(), inward, restored).map(|()| gathering.of_logs),
     }
+}
+
+/// Adds the existing rows whose keys the dump does not have.
+fn keep_rows(
+    found: FoundRows,
+    state: &StoreState,
+    inward: &mut Inward,
+    restored: &mut Restored,
+) -> Result<(), DumpError> {
+    let mut written = Ok(());
+    let left_out = keyed::visit(found, state, &mut |row| {
+        if inward.has_row(&row) {
+            restored.rows_replaced += 1;
+        } else if written.is_ok() && inward.row(&row).is_ok() {
+            restored.rows_kept += 1;
+            written = inward.write();
+        }
+    });
+    restored.left_out += left_out;
+    written
 }

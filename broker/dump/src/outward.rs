@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use primer::{
     Start,
+    face::FoundRows,
     journal::{DELAYED, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,
 };
@@ -189,6 +190,7 @@ impl<'a> Properties<'a> {
 #[derive(Default)]
 pub(super) struct Gathering {
     pub(super) of_logs: FoundBatches,
+    pub(super) rows: FoundRows,
     sequence: u64,
     expires_unix_ms: Option<u64>,
     content: Vec<u8>,
@@ -200,7 +202,7 @@ pub(super) struct Gathering {
 impl Gathering {
     /// Adds a destination. If a new record begins, passes the previous record to `whole`.
     pub(super) fn take(&mut self, state: &StoreState, stored: &Stored<'_>, whole: &mut dyn FnMut(Message<'_>)) {
-        if self.of_logs.take(state, stored) {
+        if self.of_logs.take(state, stored) || self.rows.take(state, stored) {
             return;
         }
         if stored.sequence != self.sequence {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use primer::{
+    face::FoundRows,
     journal::{Building, Disk, Folder, OpenError, Options, Probe, Reading},
     log::{FoundBatches, offline::LogImport},
 };
@@ -17,6 +18,7 @@ use super::{
     DumpError, Progress,
     format::{Header, Line},
     inward::{Inward, Wrong},
+    keyed,
     lines::Lines,
     logs,
     merge::{self, Queues},
@@ -85,6 +87,10 @@ pub struct Restored {
     pub tables_kept: u64,
     /// Number of existing tables replaced by those of the dump.
     pub tables_replaced: u64,
+    /// Number of existing rows of keyed tables without a counterpart in the dump.
+    pub rows_kept: u64,
+    /// Number of existing rows replaced by those of the dump.
+    pub rows_replaced: u64,
     /// Number of existing messages that were kept.
     pub messages_kept: u64,
 }
@@ -189,11 +195,13 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
         says_something |= queue.says_something() || nonsense > 0;
     }
     let tables = tables::tables(existing.state()).count() as u64;
-    let visited = existing.visit(&mut |_, _| {});
+    let (mut found, mut records, mut rows) = (FoundRows::default(), 0, 0);
+    let visited = existing.visit(&mut |state, stored| records += u64::from(found.take(state, &stored)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    let messages = existing.report().messages;
-    if sessions > 0 || says_something || tables > 0 || messages > 0 {
-        return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, messages });
+    let invalid = keyed::visit(found, existing.state(), &mut |_| rows += 1);
+    let (rows, messages) = (rows + invalid, existing.report().messages.saturating_sub(records));
+    if sessions > 0 || says_something || tables > 0 || rows > 0 || messages > 0 {
+        return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, rows, messages });
     }
     Ok(())
 }
@@ -224,6 +232,7 @@ fn take(
             checked
         }
         Line::Message(message) => inward.message(&message),
+        Line::Row(row) => inward.row(&row),
         Line::Log(log) => logs::begin(import, log),
         Line::Record(record) => logs::add(import, &record),
         Line::PrimerDump(_) | Line::End(_) => Ok(()),

@@ -3,13 +3,14 @@
 use std::{collections::HashMap, path::Path};
 
 use primer::{
+    face::FoundRows,
     journal::{DELAYED, FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
     log::FoundBatches,
 };
 use primer_broker::schema;
 use serde::Serialize;
 
-use super::{DumpError, format::Destination, outward, queue_outward, tables};
+use super::{DumpError, format::Destination, keyed, outward, queue_outward, tables};
 
 /// Figures of a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -46,6 +47,8 @@ pub struct Survey {
     pub in_named_tables: u64,
     /// Bytes of all keys and values in tables.
     pub table_bytes: u64,
+    /// Number of rows in keyed tables.
+    pub rows: u64,
     /// Number of records in logs.
     pub in_logs: u64,
     /// Number of retained messages.
@@ -58,6 +61,8 @@ pub struct Survey {
     pub queues: Vec<Queue>,
     /// The largest tables, up to the requested number.
     pub tables: Vec<Table>,
+    /// The largest keyed tables, up to the requested number. Their entries are the rows.
+    pub keyed_tables: Vec<Table>,
     /// Number of files that did not open.
     pub files_damaged: u64,
     /// Number of records that are damaged or invalid.
@@ -133,9 +138,11 @@ pub fn survey(
     survey.take_sessions(reading.state());
     let mut queues = survey.take_queues(reading.state());
     survey.take_tables(reading.state(), queues_max, by_messages);
-    let mut batches = FoundBatches::default();
+    let (mut batches, mut rows, mut row_records) = (FoundBatches::default(), FoundRows::default(), 0);
     let visited = reading.visit(&mut |state, stored| {
-        if batches.take(state, &stored) {
+        let is_row = rows.take(state, &stored);
+        row_records += u64::from(is_row);
+        if is_row || batches.take(state, &stored) {
             return;
         }
         let name = || name_of(state, stored.queue);
@@ -158,7 +165,8 @@ pub fn survey(
         }
     });
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    survey.take_report(reading);
+    survey.take_report(reading, row_records);
+    survey.take_rows(rows, reading.state(), queues_max, by_messages);
     for (id, queue) in &queues {
         match reading.state().queue(*id).map(|state| &*state.name) {
             Some(RETAINED) => survey.retained += queue.messages,
@@ -188,6 +196,13 @@ fn name_of(state: &StoreState, id: QueueId) -> String {
         [queues::QUEUE, ..] => format!("queue {}", queue_outward::name(queue).unwrap_or("?")),
         _ => format!("session {}", outward::client_id(queue).unwrap_or("?")),
     }
+}
+
+fn largest_tables(mut all: Vec<Table>, tables_max: usize, by_entries: bool) -> Vec<Table> {
+    let size = |table: &Table| if by_entries { table.entries } else { table.bytes };
+    all.sort_unstable_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
+    all.truncate(tables_max);
+    all
 }
 
 impl Survey {
@@ -226,17 +241,28 @@ impl Survey {
             self.table_bytes += bytes;
             all.push(Table { name, entries, bytes });
         }
-        let size = |table: &Table| if by_entries { table.entries } else { table.bytes };
-        all.sort_unstable_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
-        all.truncate(tables_max);
-        self.tables = all;
+        self.tables = largest_tables(all, tables_max, by_entries);
     }
 
-    fn take_report(&mut self, reading: &Reading) {
+    fn take_rows(&mut self, found: FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
+        let mut all: Vec<Table> = Vec::new();
+        self.records_damaged += keyed::visit(found, state, &mut |row| {
+            let known = all.pop_if(|table| table.name == row.table);
+            let mut table = known.unwrap_or_else(|| Table { name: row.table.to_string(), ..Table::default() });
+            table.entries += 1;
+            table.bytes += (row.key.len() + row.value.0.len()) as u64;
+            all.push(table);
+        });
+        self.rows = all.iter().map(|table| table.entries).sum();
+        self.keyed_tables = largest_tables(all, tables_max, by_entries);
+    }
+
+    /// Copies the figures of the store, which counts the records of keyed tables as messages.
+    fn take_report(&mut self, reading: &Reading, row_records: u64) {
         let report = reading.report();
         self.incarnation = report.incarnation;
         self.was_closed = !report.was_unclean;
-        self.messages = report.messages;
+        self.messages = report.messages.saturating_sub(row_records);
         self.files_damaged = report.files_damaged();
         self.records_damaged += report.damaged;
         for FileFigures { name, bytes, live_bytes, live_records, .. } in reading.files() {

@@ -1,10 +1,13 @@
-//! Bans of clients, users and addresses. Bans are entries of a shared table, so all nodes of a cluster know them.
+//! Bans of clients, users and networks. Bans are entries of a shared table, so all nodes of a cluster know them.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 use primer::{Node, error::TableError};
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
-use crate::{access::Identity, heavy, hub::Hub, session::SharedSession};
+use crate::{access::Identity, heavy, hub::Hub, options::quota::network, session::SharedSession};
 
 const TABLE: &str = "bans";
 
@@ -22,6 +25,24 @@ pub enum BanKind {
     Username,
     /// IP address.
     PeerHost,
+    /// Network, such as `10.1.0.0/16`.
+    #[serde(rename = "peerhost_net")]
+    Network,
+}
+
+impl BanKind {
+    /// Returns the form in which a ban has a name, an address or a network.
+    ///
+    /// # Errors
+    /// `who` is not of this kind. Returns what `who` has to be.
+    pub fn canonical(self, who: &str) -> Result<String, &'static str> {
+        match self {
+            Self::PeerHost => who.parse().map(|ip: IpAddr| ip.to_canonical().to_string()).or(Err("an IP address")),
+            Self::Network => network(who).map(|network| network.to_string()).ok_or("a network such as 10.1.0.0/16"),
+            _ if who.is_empty() => Err("a name that is not empty"),
+            _ => Ok(who.to_owned()),
+        }
+    }
 }
 
 /// Ban. The broker answers the CONNECT of a banned client with 0x8A, except at a socket for operators.
@@ -46,6 +67,7 @@ fn key(kind: BanKind, who: &str) -> String {
         BanKind::ClientId => 'c',
         BanKind::Username => 'u',
         BanKind::PeerHost => 'a',
+        BanKind::Network => 'n',
     };
     format!("{letter}/{}", &who[..who.floor_char_boundary(WHO_BYTES_MAX)])
 }
@@ -74,11 +96,14 @@ pub fn all(node: &Node) -> Vec<Ban> {
 
 pub(crate) fn is_banned(node: &Node, identity: &Identity) -> bool {
     let is = |kind, who: &str| get(node, kind, who).is_some();
+    let ip = identity.peer.ip().to_canonical();
+    let mut networks = std::iter::successors(Some(IpNet::from(ip)), IpNet::supernet);
     !identity.is_operator
         && node.find_shared_table(TABLE).is_some()
         && (is(BanKind::ClientId, &identity.client_id)
             || identity.username.as_ref().is_some_and(|name| is(BanKind::Username, name))
-            || is(BanKind::PeerHost, &identity.peer.ip().to_string()))
+            || is(BanKind::PeerHost, &ip.to_string())
+            || networks.any(|network| is(BanKind::Network, &network.to_string())))
 }
 
 /// Sets or lifts a ban, and removes the ended bans.

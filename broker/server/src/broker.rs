@@ -12,7 +12,7 @@ use primer::{
     Node,
     cluster::Arrived,
     error::QueueError,
-    face::{Along, Face, FoundQueues, Journal, Sent},
+    face::{Along, Face, FoundQueues, Journal, Sent, read_keyed_name},
     journal::{Folder, FolderError, OpenError, Probe, Report},
 };
 use primer_core::{commit::Refused, message::Message};
@@ -475,14 +475,16 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     };
     let disk = Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }))?;
     let clock = &hub.plane.clock;
-    let (mut found, mut queues) = (Found::default(), FoundQueues::default());
+    let (mut found, mut queues, mut rows) = (Found::default(), FoundQueues::default(), 0);
     let opened = Journal::open(disk, store.clone(), clock, &mut |state, stored| {
+        rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
         if !queues.take(clock, state, &stored) {
             found.take(clock, state, &stored);
         }
     });
     let failed = |source| StartError::Store { directory: directory.clone(), source };
-    let (journal, state, report) = opened.map_err(failed)?;
+    let (journal, state, mut report) = opened.map_err(failed)?;
+    report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
     hub.plane.keep_in(journal);
     hub.set_report(report);
     let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };

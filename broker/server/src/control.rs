@@ -84,7 +84,8 @@ const READING: [&str; 10] = ["dryRun", "get", "list", "stat", "browse", "history
 fn note_change(hub: &Hub, identity: &Identity, answer: &Value) {
     let Some(command) = answer["command"].as_str().filter(|_| answer.get("error").is_none()) else { return };
     if !READING.iter().any(|word| command.starts_with(word)) {
-        let detail = format!("{command} {}", answer["data"]["name"].as_str().unwrap_or_default());
+        let object = ["name", "id", "key", "who"].iter().find_map(|field| answer["data"][field].as_str());
+        let detail = format!("{command} {}", object.unwrap_or_default());
         hub.note_change(identity, command, detail.trim_end());
     }
 }

@@ -74,6 +74,7 @@ async fn run(hub: Arc<Hub>) {
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
             bans::follow_cluster(&hub, &mut ban_changes);
+            hub.quotas.tidy(batch.now_ms);
             hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;
             dropped.tell(&hub, now);

@@ -28,6 +28,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::{
     access::{self, Authenticator, Decider, Identity},
     cluster::{replication::Replication, retained_notes::RetainedNotes},
+    device_port::DevicePort,
     inspect::{
         incidents::{Event, Incidents},
         model::{Kind, cut},
@@ -38,6 +39,7 @@ use crate::{
     options::Options,
     outlet::Outlets,
     publish::uncommitted::Uncommitted,
+    quotas::Quotas,
     session::{
         Subscription,
         keep_alive::{KeepAliveCheck, KeepAlives},
@@ -68,7 +70,7 @@ impl Later {
     /// Returns true if the publisher still has the right to publish the message.
     pub(crate) fn is_allowed(&self, hub: &Hub) -> bool {
         self.by.as_ref().is_none_or(|by| {
-            hub.authenticator.may_stay(by) && hub.decider.may_publish(by, self.message.topic(), self.qos, self.retain)
+            hub.may_stay(by) && hub.decider.may_publish(by, self.message.topic(), self.qos, self.retain)
         })
     }
 }
@@ -106,6 +108,8 @@ pub(crate) struct Hub {
     /// State of the replicated sessions.
     pub(crate) replication: Replication,
     pub(crate) outlets: Outlets,
+    pub(crate) devices: DevicePort,
+    pub(crate) quotas: Quotas,
     pub(crate) loops: Arc<Loops>,
     /// Users and addresses that share the budgets.
     pub(crate) parties: Parties,
@@ -164,6 +168,8 @@ impl Hub {
             uncommitted: Uncommitted::default(),
             retained_notes: RetainedNotes::default(),
             outlets: Outlets::default(),
+            devices: DevicePort::default(),
+            quotas: Quotas::default(),
             parties: Parties::default(),
             timers_changed: Notify::new(),
             authenticator,
@@ -251,6 +257,17 @@ impl Hub {
     /// Returns the number of delayed messages, with those of the cluster.
     pub(crate) fn delayed(&self) -> usize {
         self.plane.delayed.len() + self.plane.node.find_queue(name::DELAYED).map_or(0, |queue| queue.info().messages)
+    }
+
+    /// Returns true if neither the authenticator nor the registry has anything against an admitted client.
+    pub(crate) fn may_stay(&self, identity: &Identity) -> bool {
+        self.authenticator.may_stay(identity) && self.devices.service().is_none_or(|service| service.may_stay(identity))
+    }
+
+    /// Returns true if `newcomer` may have the session of `owner`. A registered device may always have its own.
+    pub(crate) fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
+        newcomer.grant.as_ref().is_some_and(|grant| grant.revision.is_some())
+            || self.authenticator.may_take_over(owner, newcomer)
     }
 
     /// Returns the number of access changes so far.

@@ -15,6 +15,7 @@
 //! - `inspect`: overview, incidents, traces, and the way of a message to a client;
 //! - `console`: reading and changing the broker from another face, such as HTTP;
 //! - `bridging`: the interface for bridges, with `outlet` and the protection against `loops`;
+//! - `devices`: the interface for the device registry, with `device_port`;
 //! - `sys`: counters, events and the `$SYS` tree.
 //!
 //! The `hub` holds the shared state. `docs/ARCHITECTURE.md` follows one publish.
@@ -29,6 +30,8 @@ pub mod cluster;
 mod connection;
 pub mod console;
 mod control;
+mod device_port;
+pub mod devices;
 mod front;
 mod heavy;
 mod host;
@@ -40,6 +43,7 @@ mod loops;
 pub mod options;
 mod outlet;
 mod publish;
+mod quotas;
 mod restore;
 pub mod schema;
 mod session;

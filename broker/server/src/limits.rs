@@ -292,3 +292,7 @@ pub(crate) const POSITIONS_MS: u64 = 1_000;
 
 /// Time after which a QoS 0 message in the outbox of a bridge is written, in milliseconds. A healthy link is faster.
 pub(crate) const UNWRITTEN_MS: u64 = 2_000;
+
+/// Maximum size of a packet from a device without credentials, in bytes. A certificate request with a key of 8,192 bits
+/// fits.
+pub(crate) const PROVISION_BYTES_MAX: u32 = 8 << 10;

@@ -46,6 +46,7 @@ pub static SECTIONS: &[Section] = &[
         doc: "HTTP service that judges logins, see docs/guides/access.md.",
         keys: super::login::HOOK,
     },
+    Section { name: "devices", doc: "Device registry, see docs/guides/devices.md.", keys: super::devices::KEYS },
     Section { name: "sys", doc: "Statistics below $SYS.", keys: SYS },
 ];
 

@@ -3,6 +3,7 @@
 //! The table determines everything else: the values accepted, the options of `primer serve`, the names of variables,
 //! `primer config explain`, and config/primer.toml.
 
+mod devices;
 mod http;
 mod key;
 mod keys;

@@ -151,7 +151,12 @@ fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems
     let names_by_certificate = |it: &(Transport, String)| {
         of(it, "use_identity_as_username") == Some(true) || of(it, "use_subject_as_username") == Some(true)
     };
-    for it in enabled.iter().filter(|it| !knows_users && !lets_anonymous(it) && !names_by_certificate(it)) {
+    // An operator can add devices, which then have their secrets.
+    let has_devices = effective.boolean("devices.registry") == Some(true)
+        && enabled.iter().any(|it| of(it, "operators") == Some(true));
+    for it in
+        enabled.iter().filter(|it| !knows_users && !has_devices && !lets_anonymous(it) && !names_by_certificate(it))
+    {
         let own = format!("{}.allow_anonymous", table_of(it.0, &it.1));
         let key = if of(it, "allow_anonymous").is_some() { own.as_str() } else { "access.allow_anonymous" };
         let says = "nobody could connect: there are no users; set access.password_file or access.users";

@@ -1,6 +1,7 @@
 //! Builds the options of the crates from the effective configuration.
 
 mod checks;
+pub(crate) mod devices;
 pub(crate) mod http;
 mod listeners;
 mod login;
@@ -76,6 +77,8 @@ pub struct Settings {
     pub access: Access,
     /// Names and definitions of the bridges, sorted by name.
     pub bridges: Vec<(String, BridgeDefinition)>,
+    /// Options of the device registry; `None` if the registry is off.
+    pub devices: Option<devices::Devices>,
     /// Folder of the mapping rules.
     pub rules: Option<PathBuf>,
     /// Maximum duration of a graceful stop.
@@ -112,6 +115,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     checks::run(&effective, machine, &mut problems);
     http::check(&effective, &mut problems);
     login::check(&effective, &mut problems);
+    devices::check(&effective, &mut problems);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
@@ -119,6 +123,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         broker: broker(&effective, machine),
         access: access(&effective),
         bridges: effective.bridges.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
+        devices: devices::options(&effective),
         rules: effective.path("rules.directory"),
         drain_timeout: effective.time("node.drain_timeout").unwrap_or_default(),
         log: Log {
@@ -286,6 +291,8 @@ fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
         connect_timeout: effective.time("mqtt.connect_timeout").unwrap_or_default(),
         publish_rate_max: to_u32(number("mqtt.max_publish_rate")),
         byte_rate_max: to_u32(number("mqtt.max_byte_rate")),
+        connection_quotas: devices::quotas(effective, "devices.connection_quotas"),
+        publish_quotas: devices::quotas(effective, "devices.publish_quotas"),
         outbox_bytes_max: to_usize(number("sessions.max_outbox")),
         disconnect_slow_consumers: is("sessions.disconnect_slow_consumers"),
         queue_qos0: is("sessions.queue_qos0"),

@@ -37,6 +37,8 @@ pub const DELAYED: &str = "$delayed/";
 pub const SHARE: &str = "$share/";
 /// Prefix of the topics that the node itself publishes to.
 pub const SYS: &str = "$SYS/";
+/// Prefix of the topics with the presence of devices.
+pub const DEVICE: &str = "$device/";
 
 /// Destination that a topic name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

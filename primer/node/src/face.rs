@@ -29,6 +29,11 @@ pub use crate::{
     fields::Fields,
     ingress::{Admission, Arriving, Ingress, Product, Undo},
     journal::{Journal, Room},
+    keyed::{
+        KeyedTable, Saving,
+        content::FoundRows,
+        row::{KeyedRow, keyed_name, read_keyed_name},
+    },
     message::QUEUE_PROPERTIES,
     plane::{NodeOptions, Plane},
     publish::Face,
@@ -117,6 +122,8 @@ impl Node {
         self.inner.tables.restore(state);
         if let Some(journal) = self.inner.journal() {
             log::restore(self, std::mem::take(&mut found.of_logs), state);
+            self.inner.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
+            std::mem::take(&mut found.rows).restore(&self.inner.keyed, &self.inner.budget, journal, state);
             found.restore(&self.inner, journal, state);
         }
     }

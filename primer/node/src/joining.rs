@@ -27,6 +27,7 @@ use crate::{
     common_values::CommonValues,
     drops::Reason,
     inner::Inner,
+    keyed::content::ROWS as KEYED_ROWS,
     log,
     node::Node,
     queue::cluster::replicator,
@@ -68,6 +69,7 @@ impl Node {
         let all = self.inner.commons.all();
         all.into_iter().for_each(|(table, values)| self.announce(cluster, table, &*values));
         self.announce_tables();
+        self.announce_keyed_tables();
         self.run_replication(cluster);
         let node = self.clone();
         cluster.run(async move {
@@ -148,6 +150,9 @@ impl Node {
                 self.follow_deletion(key); // a queue without a definition of its own has no other row
             }
             return;
+        }
+        if let Some((name, key)) = key.split_once('\0').filter(|_| table == KEYED_ROWS) {
+            return self.keyed_table(name).take_row(cluster, key);
         }
         let commons = &self.inner.commons;
         let _in_order = commons.changing();

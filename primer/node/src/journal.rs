@@ -25,7 +25,7 @@ pub use primer_storage::{
 };
 
 pub use crate::clock::Stamp;
-pub use crate::table::{TABLE_STAMP, read_table_name, table_name};
+pub use crate::table_name::{TABLE_STAMP, read_table_name, table_name};
 use crate::{budget::Budget, clock::Clock};
 
 /// Internal queue of the node, for its retained or its delayed messages.

@@ -20,6 +20,7 @@ mod ingress;
 mod inner;
 mod joining;
 pub mod journal;
+mod keyed;
 pub mod limits;
 pub mod log;
 mod log_port;
@@ -34,6 +35,7 @@ mod room;
 mod routes;
 mod subscription;
 mod table;
+mod table_name;
 mod transaction;
 
 #[doc(inline)]

@@ -14,6 +14,7 @@ use crate::{
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::Node,
+    table_name::{TABLE_STAMP, read_table_name, table_name},
 };
 
 /// Maximum number of bytes of a table's name.
@@ -25,24 +26,8 @@ pub const TABLE_VALUE_BYTES_MAX: usize = 1 << 19;
 /// Maximum number of bytes of all keys and values of a table.
 pub const TABLE_BYTES_MAX: usize = 8 << 20;
 
-/// First byte of a table's name in the store.
-const TABLE: u8 = b't';
-/// First byte of the key of a stamp in the store. No key of UTF-8 begins so.
-pub const TABLE_STAMP: u8 = 0xFF;
 /// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
 pub(crate) const ROWS: &str = "tables";
-
-/// Returns the name of a table in the store.
-#[must_use]
-pub fn table_name(name: &str) -> Box<[u8]> {
-    [&[TABLE], name.as_bytes()].concat().into()
-}
-
-/// Decodes a name made by [`table_name`]. Returns `None` for any other name.
-#[must_use]
-pub fn read_table_name(name: &[u8]) -> Option<&str> {
-    std::str::from_utf8(name.strip_prefix(&[TABLE])?).ok()
-}
 
 /// A named map of small values in a node. Cheap to clone; all clones refer to the same table.
 ///

@@ -1,4 +1,5 @@
-//! Third-party clients for the interop tests: mosquitto, paho-mqtt and gmqtt (Python), and MQTT.js (Node).
+//! Third-party clients for the interop tests: mosquitto; paho-mqtt, gmqtt and the device SDKs of AWS and ThingsBoard
+//! (Python); and MQTT.js (Node).
 //!
 //! `.ci/run` installs the clients, into `target/interop` if they are not system packages. A test whose client is
 //! missing prints a notice and passes. In CI (`CI` is set) a missing client fails the test.
@@ -53,6 +54,23 @@ pub fn python_with(module: &str) -> Option<Command> {
             status.is_ok_and(|status| status.success())
         });
     present(module, found.map(Command::new))
+}
+
+/// Returns a Python interpreter with ThingsBoard's client from `target/interop/thingsboard`. The client has a folder of
+/// its own, because it brings a fork of paho-mqtt under the same module name.
+///
+/// # Panics
+/// Panics in CI if the client is not installed.
+#[must_use]
+#[track_caller]
+pub fn python_with_thingsboard() -> Option<Command> {
+    let folder = interop_dir().join("thingsboard");
+    let command = folder.join("tb_device_mqtt.py").is_file().then(|| {
+        let mut command = Command::new(interop_dir().join("venv/bin/python"));
+        command.env("PYTHONPATH", &folder);
+        command
+    });
+    present("tb-mqtt-client", command)
 }
 
 /// Returns Node with MQTT.js from `target/interop/node_modules`; scripts can call `require("mqtt")`. Returns `None` on

@@ -43,6 +43,19 @@ impl Raw {
         Self::over(stream)
     }
 
+    /// Connects from the address `127.0.0.HOST`.
+    ///
+    /// # Panics
+    /// Panics if the connection is not accepted within [`TIMEOUT`].
+    #[must_use]
+    #[track_caller]
+    pub fn connect_from(host: u8, addr: SocketAddr) -> Self {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+        socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into()).expect("an address of the loopback");
+        socket.connect_timeout(&addr.into(), TIMEOUT).expect("a connection");
+        Self::over(socket.into())
+    }
+
     /// Uses an existing connection, for example one that a test has accepted.
     ///
     /// # Panics

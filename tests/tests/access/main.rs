@@ -3,6 +3,7 @@
 
 mod acl;
 mod denied;
+mod devices;
 mod hook;
 mod login;
 mod owners;

@@ -4,6 +4,7 @@ mod bridges;
 mod clients;
 mod commands;
 mod definitions;
+mod devices;
 mod faults;
 mod fixture;
 mod groups;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use primer_harness::{Client, ScratchDir};
 
-use crate::fixture::{content, files, primer, primer_with, serve, small_store, stop};
+use crate::fixture::{content, files, primer, primer_with, rows, serve, small_store, stop};
 
 /// Creates a store and returns its dump.
 fn dumped(place: &ScratchDir) -> Vec<u8> {
@@ -43,7 +43,7 @@ fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
     refused(&place, b"", &["no dump of Primer"]);
     // Cuts between whole lines.
     let lines: Vec<&[u8]> = dump.split_inclusive(|byte| *byte == b'\n').collect();
-    refused(&place, &lines[..lines.len() - 1].concat(), &["cut off", "after line 24"]);
+    refused(&place, &lines[..lines.len() - 1].concat(), &["cut off", &format!("after line {}", 24 + rows(&dump))]);
     refused(&place, &[&lines[..3], &lines[4..]].concat().concat(), &["altered", "checksum"]);
     primer_with(&["restore", "--data", &place.arg("target"), "-"], &dump[..end]).good();
 }

@@ -122,6 +122,11 @@ pub(crate) fn content(dump: &[u8]) -> Vec<String> {
     lines
 }
 
+/// Returns the number of rows in a dump. The registry has rows about the clients that were connected.
+pub(crate) fn rows(dump: &[u8]) -> usize {
+    lines(dump).iter().filter(|line| line.get("row").is_some()).count()
+}
+
 /// Returns all files below a directory with their content, except for the lock.
 pub(crate) fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();

@@ -8,5 +8,6 @@ mod large;
 mod merge;
 mod queue_lines;
 mod queues;
+mod rows;
 mod store;
 mod tables;

@@ -4,7 +4,7 @@ use std::fs;
 
 use primer_harness::{Client, Launch, ScratchDir};
 
-use crate::fixture::{content, durable, files, primer, serve, small_store, stop};
+use crate::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
 
 #[test]
 fn a_flipped_bit_is_found_in_its_file() {
@@ -31,7 +31,7 @@ fn a_flipped_bit_is_found_in_its_file() {
     let dump = primer(&["dump", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
     assert!(dump.stderr.contains("damaged"), "{}", dump.stderr);
-    let found = content(&dump.stdout).len();
+    let found = content(&dump.stdout).len() - rows(&dump.stdout);
     assert!((52..=53).contains(&found), "one session and all messages, but for the damaged one: {found}");
     // A truncated file that is no longer a valid store.
     fs::write(&file, &bytes[..bytes.len() / 2]).expect("the segment");
@@ -126,7 +126,7 @@ fn what_was_killed_is_looked_at_and_compacted_as_well() {
     broker.kill9();
     let before = files(&place.file("data"));
     let dump = primer(&["dump", "--data", &data]).good();
-    assert_eq!(content(&dump.stdout).len(), 101);
+    assert_eq!(content(&dump.stdout).len() - rows(&dump.stdout), 101);
     primer(&["store", "check", "--data", &data]).good();
     assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).good().json()["was_closed"], false);
     assert!(before == files(&place.file("data")), "looking changes nothing, recovery or not");

@@ -9,7 +9,7 @@ use primer_harness::{
     ran::against,
 };
 
-use crate::fixture::{apply, bridge_to_nowhere, configured, fill, start};
+use crate::fixture::{apply, bridge_to_nowhere, configured, fill, start, start_with_twin};
 
 const USERS: &str =
     "[access]\nallow_anonymous = true\nusers = ['alice:a', 'device:d']\n[http]\noperators = ['alice']\n";
@@ -22,12 +22,14 @@ fn login(name: &str, password: &str) -> String {
 fn rank(method: &str, path: &str) -> usize {
     let has = |words: &str| words.split(' ').any(|word| path.contains(word));
     match method {
+        _ if has("}/shadow") => 2,
         _ if !has("/api/") || has("/login /status /prometheus") => 0,
         "get" if has("/config /users /keys") => 3,
         "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records") => 2,
         "get" => 1,
         _ if has("/logout") => 1,
         _ if has("/clients /publish /retainer /pause /resume /move /purge /trim /retry /sync }/test") => 2,
+        _ if has("/approve /rebirth /banned") => 2,
         _ => 3,
     }
 }
@@ -62,7 +64,7 @@ fn every_route_is_tried_with_every_role() {
 
 #[test]
 fn no_answer_shows_a_payload_to_a_viewer() {
-    let (broker, http) = start();
+    let (broker, http) = start_with_twin();
     bridge_to_nowhere(&http);
     let (viewer, mut client) = (Http::as_role(&broker, "viewer"), fill(&broker, &http));
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { throw msg.text; });"#);
@@ -82,7 +84,8 @@ fn no_answer_shows_a_payload_to_a_viewer() {
         let path: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
         let reply = viewer.send(&format!("GET {}?client=x&topic=x&like_topic=x&watch=", path.join("/")));
         assert!((200..500).contains(&reply.status), "{reply:?}");
-        assert!(!reply.body.contains("secret") && !reply.body.contains("c2VjcmV0"), "{path:?}: {reply:?}");
+        let body = reply.body.replace("has_secret", "");
+        assert!(!body.contains("secret") && !body.contains("c2VjcmV0"), "{path:?}: {reply:?}");
     }
 }
 

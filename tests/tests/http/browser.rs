@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use primer_harness::{certificates::write, peers, ran::against};
 
-use crate::fixture::{bridge_to_nowhere, fill, start, succeed};
+use crate::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
 
 /// Each of these tests fills a core or two.
 static ALONE: Mutex<()> = Mutex::new(());
@@ -35,6 +35,11 @@ fn a_bridge_is_watched_and_steered() {
 }
 
 #[test]
+fn a_device_is_managed_from_its_registration_to_its_removal() {
+    play("devices");
+}
+
+#[test]
 fn the_pages_use_the_types_of_the_document() {
     let Some((mut generator, mut checker)) = peers::tool("openapi-typescript").zip(peers::tool("tsc")) else { return };
     let (broker, http) = start();
@@ -51,10 +56,11 @@ fn the_pages_use_the_types_of_the_document() {
 fn schemathesis_gets_only_documented_answers() {
     let (examples, _alone) = (std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "10".to_owned()), ALONE.lock());
     let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
-    let existing = "[parameters]\nname = 'x'\nid = 'x'\nclientid = 'x'\nclient = 'x'\ntopic = 'x'\nnode = 'primer'";
+    let existing =
+        "[parameters]\nname = 'x'\nid = 'x'\nclientid = 'x'\nclient = 'x'\ntopic = 'x'\nthing = 'x'\nnode = 'primer'";
     for (role, config) in [("viewer", ""), ("operator", ""), ("administrator", ""), ("administrator", existing)] {
         let Some(mut tool) = peers::tool("schemathesis") else { return };
-        let (broker, http) = start();
+        let (broker, http) = start_with_twin();
         bridge_to_nowhere(&http);
         let _client = fill(&broker, &http);
         let key = against(&broker, &format!("key add fuzzer --role {role}"));

@@ -5,10 +5,23 @@ use std::process::Command;
 use primer_harness::{Broker, Client, certificates::write, http::Http};
 use serde_json::json;
 
+/// Configuration that turns twins on.
+pub(crate) const TWINS: &str = "[devices]\ntwin = true";
+
 /// Starts a broker with a data directory, and returns an administrator.
 pub(crate) fn start() -> (Broker, Http) {
     let broker = Broker::with_args(&["--data", "data", "--sys-interval", "1"]);
     let http = Http::as_role(&broker, "administrator");
+    (broker, http)
+}
+
+/// Starts a broker as [`start`] does, with twins. The device `x` has a twin with a payload.
+pub(crate) fn start_with_twin() -> (Broker, Http) {
+    let broker = configured(&format!("[storage]\ndirectory = 'data'\n{TWINS}"), &[]);
+    let http = Http::as_role(&broker, "administrator");
+    for query in ["", "?name=x"] {
+        http.expect(&format!(r#"POST /things/x/shadow{query} {{"state":{{"desired":{{"a":"secret"}}}}}}"#), 200, &[]);
+    }
     (broker, http)
 }
 

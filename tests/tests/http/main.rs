@@ -4,6 +4,7 @@ mod access;
 mod bridges;
 mod browser;
 mod clients;
+mod devices;
 mod fixture;
 mod greedy;
 mod messages;

@@ -4,6 +4,7 @@
 //! in CI (see `primer_harness::peers`). The scripts for Python and Node are in `tests/interop`.
 
 mod bridges;
+mod devices;
 mod gmqtt;
 mod home;
 mod limits;

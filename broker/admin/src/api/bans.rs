@@ -1,7 +1,5 @@
 //! Bans.
 
-use std::net::IpAddr;
-
 use axum::{
     Extension, Json,
     extract::{Path, Query},
@@ -26,7 +24,7 @@ use crate::{
 
 pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(list_bans)]);
-    all.add(Role::Administrator, [routes!(create_ban), routes!(delete_ban)]);
+    all.add(Role::Operator, [routes!(create_ban), routes!(delete_ban)]);
 }
 
 #[derive(Serialize, ToSchema)]
@@ -70,15 +68,13 @@ struct NewBan {
     until: Option<Until>,
 }
 
-fn canonical(kind: BanKind, who: String) -> Result<String, ApiError> {
-    match kind {
-        BanKind::PeerHost => who
-            .parse::<IpAddr>()
-            .map(|ip| ip.to_canonical().to_string())
-            .map_err(|_| ApiError::bad("`who` is to be an IP address")),
-        _ if who.is_empty() => Err(ApiError::bad("`who` is empty")),
-        _ => Ok(who),
-    }
+fn canonical(kind: BanKind, who: &str) -> Result<String, ApiError> {
+    kind.canonical(who).map_err(|wanted| ApiError::bad(format!("`who` is to be {wanted}")))
+}
+
+/// Operators ban single clients. The ban of a user or an address can shut out many, and needs an administrator.
+fn check_role(caller: &Caller, kind: BanKind) -> Result<(), ApiError> {
+    caller.require(if matches!(kind, BanKind::ClientId) { Role::Operator } else { Role::Administrator })
 }
 
 async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
@@ -94,14 +90,15 @@ async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>>
     app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
 }
 
-/// Bans and disconnects a client, a user or an address, at all nodes.
+/// Bans and disconnects a client, a user or an address, at all nodes. Operators may only ban a `clientid`.
 #[utoipa::path(post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned)))]
 async fn create_ban(
     app: AppState,
     caller: Extension<Caller>,
     Json(new): Json<NewBan>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let (kind, who, at_unix_ms) = (new.r#as, canonical(new.r#as, new.who)?, app.console.node().clock().unix_ms());
+    check_role(&caller, new.r#as)?;
+    let (kind, who, at_unix_ms) = (new.r#as, canonical(new.r#as, &new.who)?, app.console.node().clock().unix_ms());
     let until_unix_ms = match new.until {
         Some(Until::Seconds(seconds)) => Some(seconds.saturating_mul(1_000)),
         Some(Until::Text(text)) if text != "infinity" => Some(read_time("until", &text, 1_000)?),
@@ -125,10 +122,11 @@ async fn create_ban(
     Ok((Extension(Audit::Detail(who)), Json(Banned::from(ban))))
 }
 
-/// Lifts a ban.
+/// Lifts a ban. Operators may only lift the ban of a `clientid`.
 #[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
-async fn delete_ban(app: AppState, Path((kind, who)): Path<(BanKind, String)>) -> Done {
-    let ban = bans::get(app.console.node(), kind, &canonical(kind, who)?)
+async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
+    check_role(&caller, kind)?;
+    let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)
         .ok_or_else(|| ApiError::missing("there is no such ban"))?;
     set(&app, kind, ban.who, None).await
 }

@@ -6,6 +6,7 @@ mod bans;
 mod bridges;
 mod clients;
 mod cluster;
+mod devices;
 mod figures;
 mod health;
 mod inspect;
@@ -18,6 +19,7 @@ mod retained;
 mod routes;
 mod rules;
 mod settings;
+mod shadows;
 mod sign_in;
 mod subscriptions;
 
@@ -34,6 +36,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         bridges::add,
         clients::add,
         cluster::add,
+        devices::add,
         figures::add,
         health::add,
         inspect::add,
@@ -44,6 +47,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         retained::add,
         rules::add,
         settings::add,
+        shadows::add,
         sign_in::add,
         subscriptions::add,
     ] {

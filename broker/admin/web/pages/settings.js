@@ -30,7 +30,8 @@ function Log() {
 function Bans() {
   const lift = ({ as, who }) => action(ADMIN, 'Lift', () => request('delete', '/banned/{as}/{who}', { as, who }));
   const ban = (values) => confirm(`Disconnect and ban ${values.who}?`) && request('post', '/banned', {}, values);
-  const fields = [choice('Kind', 'as', ['clientid', 'username', 'peerhost']), field('Who', 'who', { required: true })];
+  const kinds = ['clientid', 'username', 'peerhost', 'peerhost_net'];
+  const fields = [choice('Kind', 'as', kinds), field('Who', 'who', { required: true })];
   return html`
     <h2>Bans</h2>
     ${table(useGet('/banned', { limit: 1000 }).data?.data, [

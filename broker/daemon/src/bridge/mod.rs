@@ -6,14 +6,13 @@ mod show;
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use primer_bridge::status::{BridgeStatus, LaneStatus, Phase, TrialStep};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::define::Define;
-use crate::control::{self, Channel, Control, Target};
+use crate::control::{self, Channel, Target, read};
 
 const CONTROL: Channel = Channel { name: "bridge", about: "bridges" };
 
@@ -151,14 +150,7 @@ impl Define {
 }
 
 fn ask(target: &Target, command: &str, fields: &Value) -> anyhow::Result<Value> {
-    let mut control = Control::connect(target, &CONTROL)?;
-    let data = control.ask(command, fields)?;
-    control.end()?;
-    Ok(data)
-}
-
-fn read<T: DeserializeOwned>(data: &Value) -> anyhow::Result<T> {
-    T::deserialize(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
+    control::ask(target, &CONTROL, command, fields)
 }
 
 fn print_bridge(target: &Target, data: &Value) -> anyhow::Result<()> {

@@ -18,6 +18,7 @@ use primer_mqtt::{
     ReasonCode,
     codec::properties::{PropertiesBuf, Property},
 };
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::client::Client;
@@ -161,10 +162,20 @@ pub(crate) fn tell(
     fields: &Value,
     people: impl FnOnce(&Value) -> String,
 ) -> anyhow::Result<()> {
+    print(target, &ask(target, channel, command, fields)?, people)
+}
+
+/// Sends one command to the broker and returns the answer.
+pub(crate) fn ask(target: &Target, channel: &Channel, command: &str, fields: &Value) -> anyhow::Result<Value> {
     let mut control = Control::connect(target, channel)?;
     let data = control.ask(command, fields)?;
     control.end()?;
-    print(target, &data, people)
+    Ok(data)
+}
+
+/// Reads an answer into its type.
+pub(crate) fn read<T: DeserializeOwned>(data: &Value) -> anyhow::Result<T> {
+    T::deserialize(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
 }
 
 /// Turns the error of a closed standard output into success.

@@ -7,13 +7,20 @@ use primer_broker::{
     SCRAM_ITERATIONS,
     access::{AccessOptions, Authority, Guard},
 };
-use primer_config::Access;
+use primer_config::{Access, Settings};
+use primer_fleet::CertificateAuthority;
 use primer_login::{Hook, HookMemory, Tokens};
 use primer_mqtt::auth::scram::{Credentials, SALT_BYTES};
 
 /// Loads the password file, the ACL file, the users and the authorities of the configuration.
 pub(crate) fn guard(access: &Access, memory: &HookMemory) -> anyhow::Result<Guard> {
     Guard::load(options(access, memory)?).map_err(anyhow::Error::from)
+}
+
+/// Loads the certificate authority for claims, if the configuration has one.
+pub(crate) fn authority(settings: &Settings) -> anyhow::Result<Option<CertificateAuthority>> {
+    let files = settings.devices.as_ref().and_then(|devices| devices.authority.as_ref());
+    Ok(files.map(|(certfile, keyfile)| CertificateAuthority::load(certfile, keyfile)).transpose()?)
 }
 
 pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<AccessOptions> {

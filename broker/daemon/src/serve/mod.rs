@@ -20,6 +20,7 @@ use clap::Args;
 use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard, bridging::Bridging};
 use primer_config::{Flags, Settings};
+use primer_fleet::Fleet;
 use primer_login::HookMemory;
 use primer_mapping::{Host, Mapping};
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,7 +28,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::{log::Output, reload::Running};
 use crate::{config, machine, probe, systemd};
 
-pub(crate) use self::{access::guard, flags::Said};
+pub(crate) use self::{
+    access::{authority, guard},
+    flags::Said,
+};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -76,15 +80,17 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
     let memory = &HookMemory::default();
     let guard = guard(&settings.access, memory).context("the broker did not start")?;
+    let authority = authority(&settings).context("the broker did not start")?;
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
         node.set_commands("logging", Arc::new(log.level.clone()));
         let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes
-        parts = Some((bridges, Mapping::start(node, Host::new(), settings.rules.clone())));
+        let fleet = settings.devices.as_ref().map(|devices| Fleet::start(bridging, &devices.options, authority));
+        parts = Some((bridges, Mapping::start(node, Host::new(), settings.rules.clone()), fleet));
     };
     let broker = start(&settings, &guard, prepare)?;
-    let (bridges, mapping) = parts.context("the broker did not start")?;
+    let (bridges, mapping, fleet) = parts.context("the broker did not start")?;
     tell::tell(&settings, &broker, begun);
     let admin = match http::start(&broker, &settings) {
         Ok(admin) => admin,
@@ -118,14 +124,24 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
             }
         }
     }
-    let drain = settings.drain_timeout;
-    systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
-    tracing::info!("Stopping: clients have up to {} s to receive pending messages", drain.as_secs());
-    let cut = broker.shutdown_with(drain, bridges.stop(drain)).await;
+    let cut = stop(broker, fleet, bridges, settings.drain_timeout).await;
     drop(mapping);
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
     removed.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
+}
+
+/// Stops the broker. Returns the number of connections that were cut.
+async fn stop(broker: Broker, fleet: Option<Fleet>, bridges: Bridges, drain: Duration) -> u64 {
+    systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
+    tracing::info!("Stopping: clients have up to {} s to receive pending messages", drain.as_secs());
+    let last = async {
+        if let Some(fleet) = &fleet {
+            fleet.stop().await;
+        }
+        bridges.stop(drain).await;
+    };
+    broker.shutdown_with(drain, last).await
 }
 
 fn start(settings: &Settings, guard: &Guard, prepare: impl FnOnce(&Bridging)) -> anyhow::Result<Broker> {

@@ -53,6 +53,12 @@ pub struct Terms {
 }
 
 impl Terms {
+    /// Makes the session a new one that ends with the connection, whatever the client has asked for.
+    pub const fn end_with_connection(&mut self) {
+        self.shortened_expiry |= self.session_expiry_s > 0;
+        (self.clean_start, self.session_expiry_s, self.asked_for_no_expiry) = (true, 0, true);
+    }
+
     /// Derives the terms from a CONNECT.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use primer::Node;
 use primer_core::address::rule_topic;
 use primer_devices::{
-    Acl, AclError, Client, PasswordFileError, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX,
+    Acl, AclError, Client, Issuer, PasswordFileError, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX,
 };
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
@@ -275,7 +275,10 @@ impl Authenticator for Guard {
 
     fn may_stay(&self, identity: &Identity) -> bool {
         let present = self.now();
-        if let Some(grant) = &identity.grant {
+        if let Some(grant) = identity.grant.as_ref().filter(|grant| grant.issuer != Issuer::Groups) {
+            if grant.issuer == Issuer::Registry {
+                return true; // the broker asks the registry as well
+            }
             // The expiry does not count here, so that the session still belongs to its user afterwards.
             return present.options.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
                 && !identity.proven().is_some_and(|user| present.knows(user));
@@ -295,6 +298,11 @@ impl Authenticator for Guard {
         // Without users, no client can prove a name that was proven by a password.
         let is_nobodys = !present.has_users() && !owner.is_certified && owner.grant.is_none();
         present.options.shares_sessions || is_nobodys || is_its(owner, newcomer) || !self.may_stay(owner)
+    }
+
+    fn knows_user(&self, name: &str) -> bool {
+        let present = self.now();
+        present.knows(name) || present.acl.as_ref().is_some_and(|acl| acl.names_user(name))
     }
 
     fn is_slow(&self) -> bool {

@@ -48,6 +48,12 @@ impl Identity {
         self.names_len() + self.grant.as_deref().map_or(0, Grant::bytes)
     }
 
+    /// Returns true for a device without credentials, which may only ask for them.
+    #[must_use]
+    pub fn is_provisioning(&self) -> bool {
+        self.grant.as_deref().is_some_and(Grant::is_to_provision)
+    }
+
     /// Returns true if the grant has ended at this time, in milliseconds since 1970.
     pub(crate) fn is_expired(&self, unix_ms: u64) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.is_expired(unix_ms))
@@ -67,7 +73,8 @@ impl Identity {
     }
 
     /// Returns the user name if it was proven.
-    pub(crate) fn proven(&self) -> Option<&str> {
+    #[must_use]
+    pub fn proven(&self) -> Option<&str> {
         self.username.as_deref().filter(|_| self.standing == Standing::Proven)
     }
 }
@@ -79,6 +86,12 @@ pub enum Standing {
     Proven,
     /// Stated by the client, and not verified.
     Claimed,
+}
+
+/// Returns true if the broker has made up a client identifier.
+#[must_use]
+pub fn is_assigned(client_id: &str) -> bool {
+    client_id.strip_prefix("auto-").is_some_and(|rest| rest.len() == 2 * crate::limits::ASSIGNED_ID_BYTES)
 }
 
 /// Returns true for loopback addresses, including IPv4-mapped ones such as ::ffff:127.0.0.1.
@@ -136,6 +149,11 @@ pub trait Authenticator: Send + Sync + 'static {
     /// equals a user name belongs to that user, so that nobody can block it by connecting first.
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         is_its(owner, newcomer) || !self.may_stay(owner)
+    }
+
+    /// Returns true if a user of this name exists or has rights. A device cannot claim such a name.
+    fn knows_user(&self, _name: &str) -> bool {
+        false
     }
 
     /// Returns true if [`authenticate`](Self::authenticate) computes or waits for a long time. It then runs on a thread
@@ -244,6 +262,10 @@ impl Authenticator for Users {
             return Ok(Standing::Proven);
         }
         Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
+    }
+
+    fn knows_user(&self, name: &str) -> bool {
+        self.users.contains_key(name)
     }
 
     fn is_slow(&self) -> bool {

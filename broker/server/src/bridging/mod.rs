@@ -73,6 +73,12 @@ impl Bridging {
         self.0.broker_name(self.0.plane.clock.now_ms())
     }
 
+    /// Returns true if the broker answers the requests for twins.
+    #[must_use]
+    pub fn has_twins(&self) -> bool {
+        self.0.devices.serves(primer_devices::twin::TOPIC_PREFIX)
+    }
+
     /// Replaces all outlets.
     pub fn set_outlets(&self, outlets: Vec<Arc<Outlet>>) {
         self.0.outlets.set(outlets);
@@ -92,7 +98,11 @@ impl Bridging {
     /// Returns the retained message of a topic.
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
-        self.0.plane.retained.get(topic)
+        let mut found = self.0.plane.retained.get(topic);
+        if found.is_none() && self.0.devices.serves(topic) {
+            self.0.devices.look_up(topic, None, &mut { SWEEP_SLICE }, |one| found.replace(one.clone()).is_none());
+        }
+        found
     }
 
     /// Returns false if certainly no retained message matches a filter.

@@ -92,9 +92,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             std::mem::take(&mut state.outbox)
         };
         self.trace(&last);
-        self.has_let_go = true;
+        (self.has_let_go, self.limiter) = (true, None); // the limiter has the client's place in its quotas
         end::let_go(&self.hub, &self.session, ending.farewell, ending.session_expiry_s, || {
-            events::disconnected(&self.hub, &self.identity, &ending);
+            events::disconnected(&self.hub, &self.session, &self.identity, &ending);
         });
         let speaks = ending.tell.is_some();
         let writing = std::mem::take(&mut self.writing);

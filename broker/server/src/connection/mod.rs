@@ -6,6 +6,7 @@
 
 mod durable;
 pub(crate) mod finish;
+mod limiter;
 mod unconfirmed;
 mod work;
 
@@ -30,17 +31,21 @@ use primer_mqtt::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep_until},
+    time::Sleep,
 };
 
-use self::unconfirmed::Unconfirmed;
+use self::{limiter::Limiter, unconfirmed::Unconfirmed};
 use crate::{
     access::Identity,
-    front::{authentication::Exchange, rate::Bucket},
+    front::authentication::Exchange,
     hub::Hub,
-    limits::{LAST_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX, YIELD_BYTES_MAX},
+    limits::{
+        LAST_BYTES_MAX, PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX,
+        YIELD_BYTES_MAX,
+    },
     loops::BrokerName,
     publish::ack_collector::Acks,
+    quotas::Permit,
     session::{
         SharedSession, buffers, end,
         ending::{Ending, Farewell},
@@ -48,6 +53,7 @@ use crate::{
         party::Membership,
         state::replay,
     },
+    sys::events,
 };
 
 thread_local! {
@@ -58,20 +64,14 @@ thread_local! {
 /// Packet type of PUBLISH, in the upper half of a packet's first byte.
 const PUBLISH: u8 = 3;
 
-#[derive(Debug)]
-struct Limiter {
-    publishes: Bucket,
-    bytes: Bucket,
-    pause: Pin<Box<Sleep>>,
-    is_paused: bool,
-}
-
 /// Session and terms of a client that has been admitted.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     pub(crate) session: Arc<SharedSession>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) terms: Terms,
+    /// Place of the client in its quotas.
+    pub(crate) permit: Option<Permit>,
     /// Bytes received after the CONNECT.
     pub(crate) rest: Vec<u8>,
 }
@@ -130,26 +130,18 @@ pub(crate) struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted) -> Self {
-        let Admitted { session, identity, terms, mut rest } = admitted;
+        let Admitted { session, identity, terms, permit, mut rest } = admitted;
         rest.shrink_to_fit(); // usually empty, and the buffer of the handshake is not kept
-        let now_ms = hub.plane.clock.now_ms();
-        let options = &hub.options;
-        let limiter = (options.publish_rate_max > 0 || options.byte_rate_max > 0).then(|| {
-            Box::new(Limiter {
-                publishes: Bucket::new(options.publish_rate_max, now_ms),
-                bytes: Bucket::new(options.byte_rate_max, now_ms),
-                pause: Box::pin(sleep_until(hub.plane.clock.instant(now_ms).into())),
-                is_paused: false,
-            })
-        });
+        let limiter = Limiter::of(&hub, permit);
         let (silence_ms_max, queue) = {
             let state = session.lock();
             (state.silence_ms_max, state.durable.as_ref().map(|durable| durable.queue))
         };
+        let bytes_max = if identity.is_provisioning() { PROVISION_BYTES_MAX } else { u32::MAX };
         let rules = Rules {
             role: Role::Server,
             version: Some(terms.version),
-            max_packet_size: hub.options.protocol.packet_bytes_max,
+            max_packet_size: hub.options.protocol.packet_bytes_max.min(bytes_max),
         };
         Self {
             bridge: terms.is_bridge.then(|| hub.name_behind(&identity.client_id)),
@@ -515,7 +507,8 @@ impl<S> Drop for Connection<S> {
         self.charge.set(&self.hub.plane.budget, 0);
         self.gathered.set(0);
         if !self.has_let_go {
-            end::let_go(&self.hub, &self.session, Farewell::WithWill, None, || ());
+            let report = || events::departed(&self.hub, &self.session, &self.identity, events::CLOSED);
+            end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
         }
     }
 }

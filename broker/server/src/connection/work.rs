@@ -304,6 +304,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some(limiter) = &mut self.limiter else { return };
         let now_ms = self.hub.plane.clock.now_ms();
         let wait_ms = limiter.publishes.spend(publishes, now_ms).max(limiter.bytes.spend(bytes, now_ms));
+        // A client that only acknowledges or pings does not pay for the others.
+        let shared_ms = limiter.permit.as_ref().filter(|_| publishes > 0).map(|one| one.spend(publishes, now_ms));
+        let wait_ms = wait_ms.max(shared_ms.unwrap_or(0));
         if wait_ms > 0 {
             limiter.is_paused = true;
             limiter.pause.as_mut().reset(self.hub.plane.clock.instant(now_ms + wait_ms).into());

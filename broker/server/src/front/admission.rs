@@ -1,11 +1,13 @@
-//! Check of the user name and password of a CONNECT: by the authorities, or else by the authenticator itself.
+//! Check of the user name and password of a CONNECT: by the device registry, the authorities, or the authenticator.
 
 use std::sync::Arc;
 
+use primer_devices::{registration::looks_like_secret, twin};
 use primer_mqtt::ReasonCode;
 
 use crate::{
     access::{Attempt, Denial, Grant, Ruling, Standing},
+    device_port::DeviceLogin,
     front::{listener::Origin, login_throttle::LoginAttempt},
     hub::Hub,
 };
@@ -20,6 +22,8 @@ pub(super) struct Login {
 
 /// Result of a successful login.
 pub(super) struct Admission {
+    /// Identifier of a registered device, in place of the client's own.
+    pub(super) client_id: Option<Arc<str>>,
     pub(super) username: Option<Arc<str>>,
     pub(super) standing: Standing,
     pub(super) grant: Option<Grant>,
@@ -29,6 +33,12 @@ impl Login {
     /// Admits or refuses the client.
     pub(super) async fn check(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Admission, Denial> {
         let (username, attempt) = (self.username.clone(), self.attempt());
+        let registry = hub.devices.service().filter(|_| !attempt.is_certified);
+        if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
+            let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };
+            let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
+            return Ok(Admission { client_id, username, standing, grant: Some(grant) });
+        }
         let ruling = match hub.authenticator.consult(&hub.plane.node, &attempt) {
             Some(asking) => asking.await,
             None => Ruling::NotMine(None),
@@ -37,11 +47,11 @@ impl Login {
             Ruling::Yes { user, grant } => {
                 let standing = if user.is_some() { Standing::Proven } else { Standing::Claimed };
                 // Rules, events and operators would take an unproven name for the user of that name.
-                Ok(Admission { username: user, standing, grant: Some(grant) })
+                Ok(Admission { client_id: None, username: user, standing, grant: Some(grant) })
             }
             Ruling::No(denial) | Ruling::NotMine(Some(denial)) => Err(denial),
             Ruling::NotMine(None) => match self.authenticate(hub, turn).await {
-                Ok(standing) => Ok(Admission { username, standing, grant: None }),
+                Ok(standing) => Ok(Admission { client_id: None, username, standing, grant: None }),
                 Err(reason) => Err((reason, "check the user name and the password")),
             },
         }
@@ -77,5 +87,19 @@ impl Login {
             allow_anonymous: origin.listener.allow_anonymous(),
             is_operator: origin.is_operator,
         }
+    }
+}
+
+/// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
+pub(super) fn without_secret(name: &str) -> &str {
+    if looks_like_secret(name) { "(secret)" } else { name }
+}
+
+/// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
+/// also without a name.
+pub(super) fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {
+    match username.split_once("?SDK=").filter(|_| hub.devices.serves(twin::TOPIC_PREFIX)) {
+        Some((name, _)) => Some(name).filter(|name| !name.is_empty()),
+        None => Some(username),
     }
 }

@@ -15,13 +15,13 @@ use primer_mqtt::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
-    access::{Denial, Grant, Identity, Standing},
+    access::{Denial, Grant, Identity, Issuer, Standing},
     bans,
     cluster::sessions::connecting,
     connection::Admitted,
     front::{
         Front,
-        admission::{Admission, Login},
+        admission::{Admission, Login, without_metrics, without_secret},
         authentication::{Exchange, Reply},
         linger::drain,
         listener::Origin,
@@ -35,12 +35,15 @@ use crate::{
     },
     limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
     loops::{BrokerName, VIA, is_marked},
+    quotas::Permit,
     session::{
         SharedSession,
         opening::{Entering, NotOpened},
         will::Will,
     },
 };
+
+const NO_IDENTIFIER: &str = "no client identifier can be made up";
 
 /// Reason why a connection gets no session. The client has been informed as far as its protocol allows.
 #[derive(Debug, thiserror::Error)]
@@ -125,8 +128,8 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
     }
-    let identity = match judge(hub, &mut request, origin, admission) {
-        Ok(identity) => Arc::new(identity),
+    let (identity, permit) = match judge(hub, &mut request, origin, admission) {
+        Ok((identity, permit)) => (Arc::new(identity), permit),
         Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
     };
     let opened = open(&front.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
@@ -137,7 +140,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
                 session.lock().access_changed(hub);
             }
             bans::enforce_on(hub, &session);
-            Ok(Admitted { session, identity, terms: request.terms, rest: buffer })
+            Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer })
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, (&request, origin), reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
@@ -153,8 +156,8 @@ fn judge(
     request: &mut Request,
     origin: &Origin,
     (standing, grant): (Standing, Option<Grant>),
-) -> Result<Identity, Denial> {
-    if origin.listener.names_clients_by_user() {
+) -> Result<(Identity, Option<Permit>), Denial> {
+    if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let username = request.username.as_ref().filter(|name| !name.is_empty());
         let why = "clients are named by their user names here, and there is none";
         request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
@@ -166,6 +169,7 @@ fn judge(
     if bans::is_banned(&hub.plane.node, &identity) {
         return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
     }
+    hub.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err((ReasonCode::NOT_AUTHORIZED, "the will's topic"));
     }
@@ -173,7 +177,8 @@ fn judge(
         let why = "the sessions of this user, or of this address, have their share of the memory";
         return Err((ReasonCode::QUOTA_EXCEEDED, why));
     }
-    Ok(identity)
+    let permit = hub.quotas.admit(&hub.options, &identity, hub.plane.clock.now_ms());
+    Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
 }
 
 fn identity(request: &Request, origin: &Origin, standing: Standing) -> Identity {
@@ -223,12 +228,11 @@ async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(
     why: &'static str,
 ) -> Result<Admitted, Refusal> {
     let terms = &request.terms;
-    hub.note(&Event::of(
-        Kind::Refusal,
-        &identity(request, origin, Standing::Claimed),
-        CONNECT_REFUSED,
-        &format!("{reason}: {why}"),
-    ));
+    let mut shown = identity(request, origin, Standing::Claimed);
+    shown.client_id = without_secret(&shown.client_id).into();
+    shown.username = shown.username.as_deref().map(|name| without_secret(name).into());
+    hub.note(&Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &format!("{reason}: {why}")));
+    hub.devices.service().inspect(|service| service.handle_refusal(&request.client_id));
     hub.counters.refused_connects.add(reason.name());
     let mut bytes = Vec::new();
     let why = if terms.problem_information { why } else { "" };
@@ -325,7 +329,7 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         let detail = &format!("{reason}: {why}");
         hub.note(&Event {
             kind: Kind::Refusal,
-            client: connect.client_id,
+            client: without_secret(connect.client_id),
             identity: None,
             topic: "",
             reason: CONNECT_REFUSED,
@@ -347,12 +351,12 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     }
     let terms = Terms::negotiate(&connect, &hub.options.protocol).map_err(|(reason, why)| refused(reason, why))?;
     let client_id = match connect.client_id {
-        "" => assigned_id().map_err(|reason| refused(reason, "no client identifier can be made up"))?,
+        "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
         given => given.into(),
     };
     Ok(Request {
         client_id,
-        username: connect.username.map(Into::into),
+        username: connect.username.and_then(|name| without_metrics(hub, name)).map(Into::into),
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
@@ -412,9 +416,18 @@ async fn admit(
     let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
     let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(hub, turn.as_ref()).await;
-    end_turn(turn, admitted.as_ref().map(drop).map_err(|denial| denial.0), ReasonCode::BAD_USER_NAME_OR_PASSWORD);
-    let Admission { username, standing, grant } = admitted?;
+    let is_stranger = admitted.as_ref().is_ok_and(|one| one.grant.as_ref().is_some_and(Grant::is_to_provision));
+    let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
+    end_turn(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+    let Admission { client_id, username, standing, grant } = admitted?;
     request.username = username;
+    if is_stranger {
+        request.client_id = assigned_id().map_err(|reason| (reason, NO_IDENTIFIER))?;
+        request.terms.end_with_connection();
+        request.will = None;
+    } else if let Some(client_id) = client_id {
+        request.client_id = client_id;
+    }
     Ok((standing, grant))
 }
 

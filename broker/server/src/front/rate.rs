@@ -15,6 +15,11 @@ impl Bucket {
         Self { per_second, milli_tokens: i64::from(per_second) * 1000, filled_at_ms: now_ms }
     }
 
+    /// Forgives the debt that takes longer than `seconds` to pay.
+    pub(crate) fn limit_debt(&mut self, seconds: u32) {
+        self.milli_tokens = self.milli_tokens.max(-i64::from(self.per_second) * 1000 * i64::from(seconds));
+    }
+
     /// Spends tokens and returns the number of milliseconds to wait before the next use.
     pub(crate) fn spend(&mut self, tokens: u64, now_ms: u64) -> u64 {
         if self.per_second == 0 {
@@ -22,7 +27,7 @@ impl Bucket {
         }
         let rate = i64::from(self.per_second);
         let elapsed = i64::try_from(now_ms.saturating_sub(self.filled_at_ms)).unwrap_or(i64::MAX).min(3_600_000);
-        self.filled_at_ms = now_ms;
+        self.filled_at_ms = self.filled_at_ms.max(now_ms); // several threads can share a bucket
         let spent = i64::try_from(tokens).unwrap_or(i64::MAX / 2000).min(i64::MAX / 2000) * 1000;
         self.milli_tokens = (self.milli_tokens + elapsed * rate).min(rate * 1000).saturating_sub(spent);
         if self.milli_tokens >= 0 {

@@ -57,7 +57,8 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
     all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
-    all.extend(of_bridges(hub).await.unwrap_or_default().into_iter().chain(of_rings(hub)));
+    all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
+    all.extend(of_component(hub, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
     let mut recent = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + RECENT_MS);
@@ -135,8 +136,8 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
     Some(resting["rules"].as_array()?.iter().map(alarm).collect())
 }
 
-async fn of_bridges(hub: &Hub) -> Option<Vec<Finding>> {
-    let alarms = hub.plane.node.commands("bridge")?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
+async fn of_component(hub: &Hub, name: &str) -> Option<Vec<Finding>> {
+    let alarms = hub.plane.node.commands(name)?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
     serde_json::from_value(alarms).ok()
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use primer_devices::claim;
 use primer_mqtt::{
     ReasonCode,
     codec::{
@@ -74,13 +75,14 @@ fn of_publish(publish: &Publish<'_>) -> String {
     format!("{line}, {}", payload(publish.topic, publish.payload))
 }
 
-/// Returns the size and the beginning of a payload. Commands and their answers can contain secrets.
+/// Returns the size and the beginning of a payload. Commands, claims and their answers can contain secrets.
 pub(super) fn payload(topic: &str, payload: &[u8]) -> String {
     let (len, head) = (payload.len(), payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload));
     match std::str::from_utf8(head) {
         _ if len == 0
             || payload.starts_with(br#"{"responses":"#)
-            || topic.starts_with(primer_core::address::CONTROL) =>
+            || topic.starts_with(primer_core::address::CONTROL)
+            || [claim::REQUEST_TOPIC, claim::RESPONSE_TOPIC].contains(&topic) =>
         {
             format!("{len} bytes")
         }

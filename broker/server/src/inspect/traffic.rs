@@ -12,7 +12,7 @@ use primer_mqtt::{
     session::{Step, Terms},
 };
 
-use crate::sys::counters::Counters;
+use crate::{device_port::Totals, sys::counters::Counters};
 
 /// Maximum number of marks of a backlog.
 const MARKS_MAX: usize = 8;
@@ -29,6 +29,10 @@ pub(crate) struct Traffic<D = Cell<u32>> {
 impl Traffic {
     pub(super) const fn snapshot(&self) -> Traffic<u32> {
         Traffic { bytes: self.bytes, received: self.received, sent: self.sent, dropped: self.dropped.get() }
+    }
+
+    pub(crate) const fn totals(&self) -> Totals {
+        Totals { messages: self.received, bytes: self.bytes }
     }
 
     pub(crate) const fn add_read(&mut self, bytes: usize, publishes: u64) {

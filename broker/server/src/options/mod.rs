@@ -1,6 +1,7 @@
 //! Options of the broker. The field names contain the units.
 
 mod listener;
+pub(crate) mod quota;
 
 use std::{
     path::{Path, PathBuf},
@@ -16,6 +17,8 @@ pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 
 pub use self::listener::{ANY_PATH, Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions};
 pub use crate::cluster::options::ClusterOptions;
+
+pub use self::quota::{Quota, QuotaScope};
 
 /// Delivery of messages that match several subscriptions of one client (MQTT 5.0, 3.3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,10 @@ pub struct Options {
     pub publish_rate_max: u32,
     /// Bytes per second above which a connection is read more slowly; 0 disables the limit.
     pub byte_rate_max: u32,
+    /// Maximum numbers of connections of users, groups and networks. Further clients are refused (0x97).
+    pub connection_quotas: Vec<Quota>,
+    /// Publishes per second of users, groups and networks, above which their connections are read more slowly.
+    pub publish_quotas: Vec<Quota>,
     /// Maximum number of bytes that wait for a slow connection. Above it, QoS 0 messages are dropped and counted, and
     /// QoS 1 and 2 messages wait in the session's queue.
     pub outbox_bytes_max: usize,
@@ -126,6 +133,8 @@ impl Default for Options {
             connect_timeout: Duration::from_secs(10),
             publish_rate_max: 0,
             byte_rate_max: 0,
+            connection_quotas: Vec::new(),
+            publish_quotas: Vec::new(),
             outbox_bytes_max: 16 * 1024 * 1024,
             disconnect_slow_consumers: false,
             queue: Bounds {

@@ -30,7 +30,7 @@ use crate::{
         ack_collector::{AckCollector, Acks},
         append,
         batch::{Batch, Burst, Publication, expires_at_ms},
-        bridged, enqueue, fanout, ingress, retaining,
+        bridged, enqueue, fanout, ingress, retaining, served,
         targets::{target, undelayed},
     },
     schema,
@@ -134,6 +134,8 @@ pub(crate) fn route(
         {
             push_shown(hub, batch, identity, &publications, &mut collector);
         }
+        // A client that has proven nothing reaches neither the rules nor the delayed store.
+        Ok(_) if identity.is_provisioning() => served::serve(hub, batch, burst, &mut collector, give_to_topic),
         Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
             enqueue::push_delayed(hub, batch, &without_delay(&publications), seconds, &mut collector);
@@ -358,6 +360,10 @@ fn give_to_all(
     }
 }
 
+fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    give_to_all(hub, batch, burst, collector, |_| true);
+}
+
 fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     fanout::route(hub, batch, burst, None, |index, delivered| collector.count(index, delivered));
 }
@@ -403,7 +409,10 @@ fn give_to_other_nodes(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, c
 fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     batch.next_burst();
     match Address::of(burst.first().topic) {
-        Address::Topic => give_to_all(hub, batch, burst, collector, |_| true),
+        Address::Topic if hub.devices.serves(burst.first().topic) => {
+            served::serve(hub, batch, burst, collector, give_to_topic)
+        }
+        Address::Topic => give_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {
             give_to_queues(hub, batch, burst, collector);
             batch.store(hub, burst);

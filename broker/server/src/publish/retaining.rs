@@ -6,7 +6,10 @@ use primer::{
     face::RetainedMessage,
     journal::StoredMessage,
 };
-use primer_core::{address::SYS, commit::Refused};
+use primer_core::{
+    address::{DEVICE, SYS},
+    commit::Refused,
+};
 
 use crate::{
     access,
@@ -30,8 +33,8 @@ pub(crate) fn give_to_retained(
     collector: &mut AckCollector<'_>,
 ) {
     let publication = burst.first();
-    if !publication.retain {
-        return;
+    if !publication.retain || publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
+        return; // the registry has the presence of devices
     }
     let is_sys = access::is_sys(publication.topic);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic)) else {

@@ -6,19 +6,29 @@ use primer_mqtt::{ReasonCode, session::Terms};
 use serde_json::json;
 
 use crate::{
-    access::Identity,
+    access::{Identity, is_assigned},
+    device_port::Departure,
     hub::Hub,
     inspect::{
         incidents::{Event, TAKEN_OVER},
         model::{Kind, cut},
     },
-    limits::ASSIGNED_ID_BYTES,
     publish::{batch::Batch, pipeline},
-    session::ending::{Ending, Farewell},
+    session::{
+        SharedSession,
+        ending::{Ending, Farewell},
+    },
 };
 
+/// Reason for a connection that has ended without a DISCONNECT.
+pub(crate) const CLOSED: &str = "tcp_closed";
+
 /// Reports that a client has its session.
-pub(crate) fn connected(hub: &Hub, identity: &Identity, terms: &Terms) {
+pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
+    if let Some(service) = hub.devices.service() {
+        let totals = session.lock().traffic.totals();
+        service.handle_connect(identity, terms.version.level(), totals);
+    }
     let Identity { client_id, username, peer, .. } = identity;
     hub.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
         let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
@@ -53,21 +63,22 @@ pub(crate) fn connected(hub: &Hub, identity: &Identity, terms: &Terms) {
 }
 
 /// Reports the end of a client's connection.
-pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
+pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &Ending) {
     let Identity { client_id, username, peer, .. } = identity;
     if !hub.arrivals.is_quiet(&**client_id) {
         tracing::info!("Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
     }
     let reason = match &ending.tell {
         None if ending.farewell == Farewell::Clean => "normal",
-        None => "tcp_closed",
+        None => CLOSED,
         Some((ReasonCode::SESSION_TAKEN_OVER, _)) => TAKEN_OVER,
         Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",
         Some((reason, _)) => reason.name(),
     };
     hub.counters.disconnects.add(reason);
+    departed(hub, session, identity, reason);
     // Nobody asks for a client without a name that has said goodbye, as each command does.
-    if reason != "normal" || client_id.strip_prefix("auto-").is_none_or(|rest| rest.len() != 2 * ASSIGNED_ID_BYTES) {
+    if reason != "normal" || !is_assigned(client_id) {
         hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
     }
     let event = json!({
@@ -79,6 +90,21 @@ pub(crate) fn disconnected(hub: &Hub, identity: &Identity, ending: &Ending) {
         "ts": hub.plane.clock.unix_ms(),
     });
     publish(hub, client_id, "disconnected", &event);
+}
+
+/// Tells the device service about the end of a connection.
+pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, reason: &str) {
+    let Some(service) = hub.devices.service() else { return };
+    let (totals, close) = {
+        let state = session.lock();
+        (state.traffic.totals(), state.close)
+    };
+    // A client that moves may close its old socket before the broker does.
+    let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
+    let is_sent_away =
+        [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|one| one.name() == reason);
+    let is_interruption = is_moving || is_sent_away || hub.is_stopping() && reason != "normal";
+    service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
 }
 
 /// Logs a connection that has ended without a session, in mosquitto's format, for which fail2ban searches. A peer that

@@ -40,6 +40,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.routes.members(group).any(|node| self.is_steady(node))
     }
 
+    /// Returns true if a message at QoS 1 to this topic would go to another node.
+    #[must_use]
+    pub fn has_subscribers(&self, topic: &str) -> bool {
+        !self.routes.find(topic, &View::of(self)).is_empty()
+    }
+
     /// Sends a message to a node with members of a share group. Returns `None` if there is no such node, and
     /// `Some(None)` for a message that needs no answer.
     pub fn publish_to_group(

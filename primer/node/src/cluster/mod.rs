@@ -190,6 +190,12 @@ impl Cluster {
         self.0.state.lock().mesh.has_members(group)
     }
 
+    /// Returns true if other nodes have subscribers for a topic, beside replicated sessions.
+    #[must_use]
+    pub fn has_subscribers(&self, topic: &str) -> bool {
+        self.has_routes() && self.0.state.lock().mesh.has_subscribers(topic)
+    }
+
     /// Sends a message to a member of a share group at another node, because no member at this node can take it.
     pub fn publish_to_group(&self, message: &Forwarded, group: &str, wakers: &mut Vec<Waker>) -> Receivers {
         self.0.act(wakers, |state, _| state.publish_to_group(message, group))

@@ -19,6 +19,7 @@ use crate::{
     drops::Reason,
     inner::Inner,
     journal::{Change, Draft, Journal, QueueId, QueueState, StoreState, Stored, Whereabouts, content},
+    keyed::content::FoundRows,
     log::stored::FoundBatches,
 };
 
@@ -37,14 +38,15 @@ pub struct FoundQueues {
     messages: HashMap<QueueId, Vec<Found>>,
     left_out: u64,
     pub(crate) of_logs: FoundBatches,
+    pub(crate) rows: FoundRows,
 }
 
 impl FoundQueues {
-    /// Adds a message. Returns `false` if the message belongs to neither a queue nor a log.
+    /// Adds a message. Returns `false` if the message belongs to no queue, log or keyed table.
     pub fn take(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) -> bool {
         let Some(queue) = state.queue(stored.queue) else { return false };
         if queue.name.first() != Some(&record::QUEUE) {
-            return self.of_logs.take(state, stored);
+            return self.of_logs.take(state, stored) || self.rows.take(state, stored);
         }
         let note = record::read_note(stored.note);
         let (Some(note), Some(_)) = (note, content::parts(stored.content, 0)) else {

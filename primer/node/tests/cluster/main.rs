@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod faults;
+mod keyed;
 mod queues;
 #[path = "../../../../storage/tests/sim/mod.rs"]
 mod sim;

@@ -100,7 +100,15 @@ impl Client {
     /// Returns an error if the code of the CONNACK is not 0 or the connection is closed without a CONNACK.
     #[track_caller]
     pub fn try_open(addr: SocketAddr, connect: &Connect) -> Result<Self, Refused> {
-        let mut raw = Raw::connect(twin::node_for(addr, &connect.id));
+        Self::try_over(Raw::connect(twin::node_for(addr, &connect.id)), connect)
+    }
+
+    /// Sends this CONNECT packet on an open connection.
+    ///
+    /// # Errors
+    /// As for [`Client::try_open`].
+    #[track_caller]
+    pub fn try_over(mut raw: Raw, connect: &Connect) -> Result<Self, Refused> {
         raw.send(&connect.build());
         let Some(bytes) = raw.recv_packet() else { return Err(Refused { code: None, props: Vec::new() }) };
         let (session_present, connack_props) = match wire::parse(&bytes, connect.version.is_v5()) {

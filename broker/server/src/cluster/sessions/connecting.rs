@@ -46,7 +46,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     reconcile::session(&rows, client_id);
     let (row, session) = (row.filter(|row| row.is_persistent)?, hub.registry.get(client_id)?);
     let mut state = session.lock();
-    let may_move = state.reader().is_none_or(|owner| hub.authenticator.may_take_over(owner, identity));
+    let may_move = state.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
     let is_here = row.home == rows.own.0 && claim::is_by(stamp, rows.own) && replica.note.served_ms == stamp.unix_ms;
     if !is_here && replica.moving.is_none() {

@@ -249,10 +249,11 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
         }
     };
     let (identity, terms) = (Arc::clone(&admitted.identity), admitted.terms.clone());
+    let session = Arc::clone(&admitted.session);
     let connection = Connection::new(Arc::clone(hub), stream, admitted);
     hub.counters.connects.add(1);
     hub.counters.connects_anonymous.add(identity.proven().is_none().into());
     hub.counters.packets_sent.add(1);
-    events::connected(hub, &identity, &terms);
+    events::connected(hub, &session, &identity, &terms);
     Some(connection)
 }

@@ -29,11 +29,13 @@ pub(crate) struct Replay {
     qos: QoS,
     id: Option<u32>,
     after: Option<String>,
+    /// True once the retained store is done, and the device service has its turn.
+    is_at_service: bool,
 }
 
 impl Replay {
     pub(crate) fn new(filter: &str, qos: QoS, id: Option<u32>) -> Self {
-        Self { filter: filter.into(), qos, id, after: None }
+        Self { filter: filter.into(), qos, id, after: None, is_at_service: false }
     }
 }
 
@@ -108,15 +110,21 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
         let Some((turn, mut replay)) = session.lock().take_replay() else { return };
         let now_ms = hub.plane.clock.now_ms();
         let after = replay.after.take();
-        let page = hub.plane.retained.look_up(&replay.filter, after.as_deref(), &mut steps, now_ms, |kept| {
+        let take = |kept: &RetainedMessage| {
             let mut state = session.lock();
             // Queued messages go first, and the look-up continues after them.
             state.has_room_for_retained() && state.take_retained(hub, kept, &replay, now_ms)
-        });
-        if let RetainedPage::More(after) = page {
-            replay.after = Some(after);
-            session.lock().replays.put_back(turn, replay);
+        };
+        let page = match replay.is_at_service {
+            true => hub.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
+            false => hub.plane.retained.look_up(&replay.filter, after.as_deref(), &mut steps, now_ms, take),
+        };
+        match page {
+            RetainedPage::More(after) => replay.after = Some(after),
+            RetainedPage::End if !replay.is_at_service && replay.filter.starts_with('$') => replay.is_at_service = true,
+            RetainedPage::End => continue,
         }
+        session.lock().replays.put_back(turn, replay);
     }
 }
 

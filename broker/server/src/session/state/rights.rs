@@ -44,7 +44,7 @@ impl SessionState {
         let Some(owner) = self.reader.as_ref().filter(|_| !self.is_expired(hub.plane.clock.now_ms())) else {
             return false;
         };
-        let is_anothers = !hub.authenticator.may_take_over(owner, newcomer);
+        let is_anothers = !hub.may_take_over(owner, newcomer);
         if is_anothers {
             let name =
                 |identity: &Identity| identity.username.as_deref().unwrap_or_default().escape_debug().to_string();
@@ -62,7 +62,8 @@ impl SessionState {
         let (Some(owner), Some(user)) = (owner.and_then(|owner| owner.proven()), newcomer.proven()) else {
             return false;
         };
-        owner != user && user == &*newcomer.client_id
+        let is_device = newcomer.grant.as_ref().is_some_and(|grant| grant.revision.is_some());
+        owner != user && (is_device || user == &*newcomer.client_id)
     }
 
     /// Checks the subscriptions again. `has_changed` is true if the rights or the user may have changed: queued
@@ -82,7 +83,7 @@ impl SessionState {
     /// publishing of the will that is not permitted any more.
     pub(crate) fn access_changed(&mut self, hub: &Hub) {
         if let Some(identity) = &self.connected
-            && !hub.authenticator.may_stay(identity)
+            && !hub.may_stay(identity)
         {
             tracing::info!(client = &*self.client_id, "is not let in any more, and is disconnected");
             self.close.get_or_insert(ReasonCode::NOT_AUTHORIZED);

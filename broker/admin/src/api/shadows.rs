@@ -1,0 +1,112 @@
+//! Twins under the paths of AWS's device shadow service. Credentials are those of all other routes.
+
+use axum::{
+    Extension, Json,
+    extract::{Path, Query},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use primer_fleet::status::TwinAnswer;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{devices::ask, routes::Routes};
+use crate::{
+    app::{App, AppState},
+    error::ApiError,
+    guard::Audit,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Viewer, [routes!(list_named_shadows)]);
+    all.add(Role::Operator, [routes!(get_shadow), routes!(update_shadow), routes!(delete_shadow)]);
+}
+
+/// Status, headers and document of the shadow service, or a refusal before the service.
+type ShadowAnswer = Result<Response, ApiError>;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ShadowName {
+    /// Name of a named shadow; by default the classic shadow.
+    name: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(rename_all = "camelCase")]
+struct ShadowPaging {
+    /// Value of `nextToken` in the previous page.
+    next_token: Option<String>,
+    /// Names of a page, 1 to 100.
+    page_size: Option<u32>,
+}
+
+async fn answer(app: &App, command: &str, fields: Value) -> ShadowAnswer {
+    let audit = fields["name"].as_str().map(|name| Extension(Audit::Detail(name.to_owned())));
+    let TwinAnswer { status, error_type, body } = ask(app, command, fields).await?.0;
+    let status = StatusCode::from_u16(status).map_err(ApiError::internal)?;
+    Ok((status, audit, error_type.map(|name| [("x-amzn-errortype", name)]), Json(body)).into_response())
+}
+
+/// Returns a shadow, as AWS's `GetThingShadow`.
+#[utoipa::path(
+    get, path = "/things/{thing}/shadow", params(ShadowName),
+    responses(
+        (status = 200, body = BTreeMap<String, Value>),
+        (status = 400, body = BTreeMap<String, Value>),
+        (status = 404, body = BTreeMap<String, Value>),
+        (status = 500, body = BTreeMap<String, Value>)
+    )
+)]
+async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
+    answer(&app, "getTwin", json!({"id": thing, "name": query.name})).await
+}
+
+/// Merges a document into a shadow, as AWS's `UpdateThingShadow`.
+#[utoipa::path(
+    post, path = "/things/{thing}/shadow", params(ShadowName),
+    request_body(content = BTreeMap<String, Value>, example = json!({"state": {"desired": {"on": true}}})),
+    responses(
+        (status = 200, body = BTreeMap<String, Value>),
+        (status = 400, body = BTreeMap<String, Value>),
+        (status = 409, body = BTreeMap<String, Value>),
+        (status = 413, body = BTreeMap<String, Value>),
+        (status = 415, body = BTreeMap<String, Value>),
+        (status = 500, body = BTreeMap<String, Value>)
+    )
+)]
+async fn update_shadow(
+    app: AppState,
+    Path(thing): Path<String>,
+    query: Query<ShadowName>,
+    document: String,
+) -> ShadowAnswer {
+    answer(&app, "updateTwin", json!({"id": thing, "name": query.name, "document": document})).await
+}
+
+/// Deletes a shadow, as AWS's `DeleteThingShadow`.
+#[utoipa::path(
+    delete, path = "/things/{thing}/shadow", params(ShadowName),
+    responses(
+        (status = 200, body = BTreeMap<String, Value>),
+        (status = 400, body = BTreeMap<String, Value>),
+        (status = 404, body = BTreeMap<String, Value>),
+        (status = 500, body = BTreeMap<String, Value>)
+    )
+)]
+async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
+    answer(&app, "deleteTwin", json!({"id": thing, "name": query.name})).await
+}
+
+/// Lists the names of a thing's named shadows, as AWS's `ListNamedShadowsForThing`.
+#[utoipa::path(
+    get, path = "/api/things/shadow/ListNamedShadowsForThing/{thing}", params(ShadowPaging),
+    responses((status = 200, body = BTreeMap<String, Value>), (status = 400, body = BTreeMap<String, Value>))
+)]
+async fn list_named_shadows(app: AppState, Path(thing): Path<String>, query: Query<ShadowPaging>) -> ShadowAnswer {
+    answer(&app, "listTwins", json!({"id": thing, "after": query.next_token, "max": query.page_size})).await
+}

@@ -1,0 +1,88 @@
+//! `primer device ls`.
+
+use std::time::Duration;
+
+use clap::Args;
+use primer_fleet::status::DevicePage;
+use serde_json::json;
+
+use super::{CONTROL, show};
+use crate::{
+    control::{self, Control, Target, read},
+    units,
+};
+
+/// Maximum number of devices in one answer of the broker.
+const PAGE_MAX: usize = 1_000;
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Ls {
+    /// Only identifiers that match, with * for any text.
+    pattern: Option<String>,
+    /// Only devices that are online.
+    #[arg(long)]
+    online: bool,
+    /// Only devices that are not online.
+    #[arg(long, conflicts_with = "online")]
+    offline: bool,
+    /// Only registered devices.
+    #[arg(long)]
+    registered: bool,
+    /// Only devices that wait for approval.
+    #[arg(long)]
+    pending: bool,
+    /// Only members of this group.
+    #[arg(long)]
+    group: Option<String>,
+    /// Only devices with this tag, or with this value of the tag.
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    tag: Option<String>,
+    /// Only devices that were connected within this time, such as 1h.
+    #[arg(long, value_name = "TIME", value_parser = units::time)]
+    since: Option<Duration>,
+    /// Only devices that were not connected within this time.
+    #[arg(long, value_name = "TIME", value_parser = units::time)]
+    silent: Option<Duration>,
+    /// Maximum number of devices.
+    #[arg(long, value_name = "N", default_value = "1000", value_parser = clap::value_parser!(u32).range(1..))]
+    max: u32,
+    /// List all devices, however many.
+    #[arg(long, conflicts_with = "max")]
+    all: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Ls {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let mut fields = json!({
+            "match": self.pattern,
+            "online": (self.online || self.offline).then_some(self.online),
+            "registered": self.registered.then_some(true),
+            "pending": self.pending,
+            "group": self.group,
+            "tag": self.tag,
+            "seen_within_s": self.since.map(|time| time.as_secs()),
+            "silent_for_s": self.silent.map(|time| time.as_secs()),
+        });
+        let (mut control, mut all) = (Control::connect(&self.target, &CONTROL)?, DevicePage::default());
+        let wanted = if self.all { usize::MAX } else { self.max as usize };
+        loop {
+            (fields["after"], fields["max"]) = (json!(all.next), json!(PAGE_MAX.min(wanted - all.devices.len())));
+            let page: DevicePage = read(&control.ask("listDevices", &fields)?)?;
+            all.devices.extend(page.devices);
+            all.next = page.next;
+            if all.next.is_none() || all.devices.len() >= wanted {
+                break;
+            }
+        }
+        control.end()?;
+        let text = if self.target.json { serde_json::to_string(&all)? + "\n" } else { show::list(&all.devices) };
+        control::write(text.as_bytes())?;
+        if all.next.is_some() {
+            eprintln!("primer: these are the first {wanted} devices; --all lists the others too");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! `primer device twin`.
+
+use anyhow::bail;
+use clap::Args;
+use primer_fleet::status::TwinAnswer;
+use serde_json::{Map, Value, json};
+
+use super::{Named, ask};
+use crate::control::{self, read, text};
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Twin {
+    /// Name of a named shadow; by default the classic shadow.
+    #[arg(long)]
+    name: Option<String>,
+    /// Merge this JSON object into the desired state. null removes a key.
+    #[arg(long, value_name = "JSON", value_parser = parse)]
+    desired: Option<Value>,
+    /// Merge this JSON object into the reported state.
+    #[arg(long, value_name = "JSON", value_parser = parse)]
+    reported: Option<Value>,
+    /// Change the twin only if it has this version.
+    #[arg(long, value_name = "N")]
+    if_version: Option<u64>,
+    /// Delete the twin.
+    #[arg(long, conflicts_with_all = ["desired", "reported", "if_version"])]
+    delete: bool,
+    #[command(flatten)]
+    device: Named,
+}
+
+fn parse(text: &str) -> serde_json::Result<Value> {
+    serde_json::from_str(text)
+}
+
+impl Twin {
+    pub(super) fn run(self) -> anyhow::Result<()> {
+        let sections = [("desired", self.desired), ("reported", self.reported)].into_iter();
+        let state: Map<String, Value> = sections.filter_map(|(name, part)| Some((name.to_owned(), part?))).collect();
+        let (Named { id, target }, mut document) = (self.device, json!({"state": state}));
+        self.if_version.into_iter().for_each(|version| document["version"] = json!(version));
+        let (command, document) = match self.delete {
+            true => ("deleteTwin", None),
+            false if state.is_empty() => ("getTwin", None),
+            false => ("updateTwin", Some(document)),
+        };
+        let TwinAnswer { status, body, .. } =
+            read(&ask(&target, command, &json!({"id": id, "name": self.name, "document": document}))?)?;
+        if status != 200 {
+            bail!("{} ({status})", text(&body["message"]));
+        }
+        control::print(&target, &body, |body| format!("{body:#}\n"))
+    }
+}

@@ -1,0 +1,101 @@
+//! Conversion of keyed tables between a store and the lines of a dump, one line for each row. A dump has neither the
+//! deletions nor the stamps of a cluster.
+
+use std::{collections::HashSet, path::Path};
+
+use primer::{
+    face::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
+    journal::StoreState,
+    limits::{TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX},
+};
+
+use super::{
+    DumpError,
+    format::{Base64, Row},
+    inward::{Inward, KeyedTarget, Wrong, wrong},
+};
+
+/// Maximum number of bytes of a value. A node with the smallest disk budget can still write such a row.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+impl Row<'_> {
+    fn check(&self) -> Result<(), Wrong> {
+        let Self { table, key, value } = self;
+        if table.len() > TABLE_NAME_BYTES_MAX {
+            return Err(wrong(format!("a row of a table with a name of {} bytes", table.len()), "255 bytes at most"));
+        }
+        if table.contains('\0') {
+            return Err(wrong(format!("a row of the table {table:?}"), "a name without U+0000"));
+        }
+        if key.len() > TABLE_KEY_BYTES_MAX {
+            return Err(wrong(format!("the table {table:?} has a key of {} bytes", key.len()), "1,024 bytes at most"));
+        }
+        if value.0.len() > VALUE_BYTES_MAX {
+            let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.0.len());
+            return Err(wrong(says, "1,048,576 at most"));
+        }
+        Ok(())
+    }
+}
+
+impl Inward {
+    pub(super) fn has_row(&self, row: &Row<'_>) -> bool {
+        self.keyed_tables.get(&*row.table).is_some_and(|target| target.keys.contains(&*row.key))
+    }
+
+    /// Checks the limits of a row and that its key is unique, and adds the row to the new store.
+    pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), Wrong> {
+        row.check()?;
+        let Row { table, key, value } = row;
+        if self.has_row(row) {
+            let says = format!("the row {key:?} of the table {table:?} was there before");
+            return Err(wrong(says, "a key, once in a table"));
+        }
+        let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
+            ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })
+        });
+        self.record(target.queue, target.keys.len() as u64, KeyedRow::new(key, None, Some(&value.0)).as_bytes());
+        target.keys.insert((**key).into());
+        self.keyed_tables.insert(name, target);
+        Ok(())
+    }
+}
+
+/// Passes the rows of a store to `each`, table by table and in the order of their keys. Returns the number of invalid
+/// records. Rows beyond the limits count as invalid: a dump with such rows could not be restored.
+pub(super) fn visit(mut found: FoundRows, state: &StoreState, each: &mut dyn FnMut(Row<'_>)) -> u64 {
+    let mut left_out = found.left_out;
+    for (queue, table) in state.queues().filter_map(|(id, queue)| Some((id, read_keyed_name(&queue.name)?))) {
+        for stored in found.rows_of(queue) {
+            let Some(value) = stored.value() else { continue };
+            let row = Row { table: table.into(), key: stored.key().into(), value: Base64(value.into()) };
+            match row.check() {
+                Ok(()) => each(row),
+                Err(_) => left_out += 1,
+            }
+        }
+    }
+    left_out
+}
+
+/// Returns the number of live records in a data directory that belong to keyed tables, and so are no messages.
+///
+/// # Errors
+/// Returns an error if the store cannot be read.
+pub fn count_row_records(directory: &Path) -> Result<u64, DumpError> {
+    let (mut reading, mut records) = (super::open(directory, None)?, 0);
+    let is_keyed = |state: &StoreState, id| state.queue(id).is_some_and(|one| read_keyed_name(&one.name).is_some());
+    let visited = reading.visit(&mut |state, stored| records += u64::from(is_keyed(state, stored.queue)));
+    visited.map(|()| records).map_err(|source| DumpError::Open { directory: directory.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The error messages contain the limits as figures.
+    #[test]
+    fn the_limits_are_those_of_the_messages() {
+        assert_eq!([TABLE_NAME_BYTES_MAX, TABLE_KEY_BYTES_MAX, VALUE_BYTES_MAX], [255, 1_024, 1_048_576]);
+    }
+}

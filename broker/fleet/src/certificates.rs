@@ -1,0 +1,80 @@
+//! Certificates for devices that send a certificate signing request (RFC 2986) with their claim.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SubjectPublicKeyInfo, date_time_ymd,
+};
+use x509_parser::{
+    pem::parse_x509_pem,
+    prelude::{FromDer, X509CertificationRequest},
+};
+
+/// Years for which a certificate is valid.
+const YEARS: u64 = 10;
+const YEAR_MS: u64 = 31_556_952_000;
+
+/// Error of a file of the certificate authority.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {why}", path.display())]
+pub struct AuthorityError {
+    /// Path of the file.
+    pub path: PathBuf,
+    /// Fault, and its remedy.
+    pub why: String,
+}
+
+/// Authority that signs the certificates of devices.
+pub struct CertificateAuthority(Issuer<'static, KeyPair>);
+
+impl fmt::Debug for CertificateAuthority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CertificateAuthority").finish_non_exhaustive()
+    }
+}
+
+impl CertificateAuthority {
+    /// Reads a certificate and its private key (PKCS #8), both in PEM.
+    ///
+    /// # Errors
+    /// A file cannot be read or has no such content, or the files do not belong together.
+    pub fn load(certfile: &Path, keyfile: &Path) -> Result<Self, AuthorityError> {
+        let fault =
+            |path: &Path, why: &dyn fmt::Display| AuthorityError { path: path.to_owned(), why: why.to_string() };
+        let read = |path| std::fs::read_to_string(path).map_err(|error| fault(path, &error));
+        let key = KeyPair::from_pem(&read(keyfile)?)
+            .map_err(|_| fault(keyfile, &"no private key in PKCS #8; `openssl pkey -in FILE` converts a key"))?;
+        let (text, no_certificate) = (read(certfile)?, || fault(certfile, &"no certificate in PEM"));
+        let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| no_certificate())?;
+        let certificate = pem.parse_x509().map_err(|_| no_certificate())?;
+        if certificate.public_key().subject_public_key.data != key.der_bytes() {
+            return Err(fault(keyfile, &format_args!("the key does not belong to {}", certfile.display())));
+        }
+        Issuer::from_ca_cert_pem(&text, key).map(Self).map_err(|error| fault(certfile, &error))
+    }
+
+    /// Returns a client certificate in PEM, with `name` as its common name. Only the key comes from the request, and
+    /// is returned too.
+    pub(crate) fn sign(&self, request: &str, name: &str, unix_ms: u64) -> Result<(String, Vec<u8>), &'static str> {
+        const WRONG: &str = "csr is to be a certificate request in PEM: P-256, P-384, Ed25519, or RSA from 2,048 bits";
+        let (_, pem) = parse_x509_pem(request.as_bytes()).or(Err(WRONG))?;
+        let (_, request) = X509CertificationRequest::from_der(&pem.contents).or(Err(WRONG))?;
+        request.verify_signature().or(Err(WRONG))?;
+        let key = SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw).or(Err(WRONG))?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.use_authority_key_identifier_extension = true;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        // The default beginning is in 1975, which suits gateways that start without the time.
+        params.not_after = date_time_ymd((1971 + unix_ms / YEAR_MS + YEARS).min(9_999) as i32, 1, 1);
+        let certificate = params.signed_by(&key, &self.0).or(Err("the broker's authority cannot sign"))?;
+        Ok((certificate.pem(), key.subject_public_key_info()))
+    }
+}

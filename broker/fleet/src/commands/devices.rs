@@ -1,0 +1,145 @@
+//! Commands that add, change and remove devices.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use primer::{Message, face::Fields};
+use primer_broker::access::is_assigned;
+use primer_devices::registration::{Registration, Stage, is_id, looks_like_secret};
+use serde_json::{Value, json};
+
+use super::{list::products, typed, unknown};
+use crate::{
+    limits::PAGE_MAX,
+    registry::{check_disk, renew},
+    service::Service,
+    sparkplug,
+    status::DeviceSecret,
+};
+
+/// Fields of a registration that a command gives.
+struct Changes {
+    /// An empty name removes the user.
+    user: Option<String>,
+    groups: Option<Vec<String>>,
+    /// `None` removes a tag.
+    tags: BTreeMap<String, Option<String>>,
+    /// True for a new secret, false for none.
+    secret: Option<bool>,
+}
+
+impl Changes {
+    fn take(mut fields: Fields) -> Result<Self, String> {
+        let changes = Self {
+            user: fields.text_if_any("user")?,
+            groups: typed(&mut fields, "groups", "a list of texts")?,
+            tags: typed(&mut fields, "tags", "an object with texts")?.unwrap_or_default(),
+            secret: typed(&mut fields, "secret", "true or false: the broker makes the secrets")?,
+        };
+        fields.finish().map(|()| changes)
+    }
+
+    /// Returns the changed registration, and its new secret.
+    fn apply(&self, before: &Registration) -> Result<(Registration, Option<String>), String> {
+        let mut after = before.clone();
+        self.user.iter().for_each(|user| after.user = Some(user.clone()).filter(|user| !user.is_empty()));
+        self.groups.iter().for_each(|groups| after.groups.clone_from(groups));
+        after.secret = after.secret.filter(|_| self.secret.is_none());
+        let is_new_login = after != *before || self.secret == Some(true);
+        for (name, value) in &self.tags {
+            match value {
+                Some(value) => after.tags.insert(name.clone(), value.clone()),
+                None => after.tags.remove(name),
+            };
+        }
+        if self.secret.is_some() {
+            after.stage = Stage::Active; // no claim may replace the credentials that an operator has chosen
+        }
+        after.check()?;
+        let secret = if is_new_login { renew(&mut after, self.secret == Some(true))? } else { None };
+        Ok((after, secret))
+    }
+}
+
+/// Adds all of the devices, or none.
+pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSecret>, String> {
+    let ids: Vec<String> = typed(&mut fields, "ids", "a list of texts")?.unwrap_or_default();
+    let mut changes = Changes::take(fields)?;
+    changes.secret.get_or_insert(true);
+    if !(1..=PAGE_MAX).contains(&ids.len()) {
+        return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers"));
+    }
+    let (mut seen, exists) = (BTreeSet::new(), |id: &str| format!("the device {id:?} exists already"));
+    for id in &ids {
+        if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
+            return Err(format!("{id:.300?} cannot be a device: an identifier has 1 to 256 bytes of plain text"));
+        }
+        if !seen.insert(id) || service.registry.get(id).is_some() {
+            return Err(exists(id));
+        }
+    }
+    service.registry.check_room()?;
+    let fresh = Registration { created_s: service.host.node().clock().unix_ms() / 1_000, ..Registration::default() };
+    let add_one = |id: &String| {
+        let (mut new, secret) = changes.apply(&fresh)?;
+        renew(&mut new, false)?;
+        service.registry.update(id, |known| if known.is_none() { Ok(Some(new)) } else { Err(exists(id)) })?;
+        Ok(DeviceSecret { id: id.clone(), secret })
+    };
+    ids.iter().map(add_one).collect()
+}
+
+pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecret, String> {
+    let (id, changes, mut secret) = (fields.text("id")?, Changes::take(fields)?, None);
+    check_registered(service, &id)?;
+    service.registry.update(&id, |known| {
+        let (after, new) = changes.apply(&known.ok_or_else(|| unknown(&id))?)?;
+        secret = new;
+        Ok::<_, String>(Some(after))
+    })?;
+    Ok(DeviceSecret { id, secret })
+}
+
+pub(super) fn approve(service: &Service, id: &str) -> Result<Value, String> {
+    check_registered(service, id)?;
+    service.registry.update(id, |known| match known.filter(|known| known.stage == Stage::Pending) {
+        Some(known) => Ok(Some(Registration { stage: Stage::Unused, ..known })),
+        None => Err(format!("the device {id:?} does not wait for approval")),
+    })?;
+    Ok(json!({"id": id}))
+}
+
+/// Removes all that the broker knows about a device: registration, session, presence, twins and announcements.
+pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, String> {
+    if !is_id(id) {
+        return Err(unknown(id));
+    }
+    let attached =
+        service.sparkplug.as_ref().map(|_| sparkplug::devices_of(&service.presences, id)).unwrap_or_default();
+    let born = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));
+    let topics: Vec<String> =
+        products(service, id).into_iter().chain(born).flat_map(|product| product.topics).collect();
+    let is_known = service.registry.get(id).is_some() || service.presences.get(id).is_some();
+    let has_twins = service.twins.as_ref().is_some_and(|twins| twins.remove(id));
+    if !is_known && !has_twins && topics.is_empty() {
+        return Err(unknown(id));
+    }
+    service.host.end_session(id).await; // without the will, which could bring a retained message back
+    service.registry.update(id, |_| Ok::<_, String>(None))?;
+    service.host.end_session(id).await; // the device may have been back in between
+    attached.iter().map(String::as_str).chain([id]).for_each(|id| service.presences.remove(id));
+    for topic in &topics {
+        let empty = Message::new([]).topic(topic).qos(1).retain(true);
+        service.host.node().publish(empty).await.map_err(|error| error.to_string())?;
+    }
+    Ok(json!({"id": id, "cleared": topics.len()}))
+}
+
+fn check_registered(service: &Service, id: &str) -> Result<(), String> {
+    match service.registry.get(id) {
+        Some(_) => check_disk(&service.host),
+        None if service.presences.get(id).is_some() => {
+            Err(format!("the device {id:?} is not registered: add it first"))
+        }
+        None => Err(unknown(id)),
+    }
+}

@@ -1,0 +1,78 @@
+//! Device registry of the broker: presence, secrets, claims and twins.
+//!
+#![doc = include_str!("../README.md")]
+//!
+//! # Inside
+//!
+//! The rules are pure functions in `primer-devices`. This crate keeps their rows in keyed tables of the node:
+//!
+//! - `presences`: who is online, and the events that wait for their commit;
+//! - `registry`: secrets, groups and tags; `claims` and `certificates`: devices that register themselves;
+//! - `twins`, `sparkplug`, `home_assistant`: the conventions of others;
+//! - `service` answers the broker, and `commands` the operators;
+//! - `task` is the only writer to the store. The other modules reach it through `saver`.
+
+#![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
+
+mod certificates;
+mod claims;
+mod commands;
+mod home_assistant;
+mod limits;
+mod options;
+mod presences;
+mod registry;
+mod saver;
+mod service;
+mod sparkplug;
+pub mod status;
+mod task;
+mod twins;
+
+use std::sync::Arc;
+
+use primer_broker::{bridging::Bridging, devices::DeviceService};
+use tokio::task::JoinHandle;
+
+pub use self::{
+    certificates::{AuthorityError, CertificateAuthority},
+    options::FleetOptions,
+};
+use self::{commands::DeviceCommands, service::Service};
+
+/// Running registry. Dropping the handle ends the registry without a last save.
+#[derive(Debug)]
+pub struct Fleet {
+    service: Arc<Service>,
+    task: JoinHandle<()>,
+}
+
+impl Fleet {
+    /// Starts the registry of a broker, before the first client connects. `authority` signs the certificate requests of
+    /// claims.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    #[must_use]
+    pub fn start(bridging: &Bridging, options: &FleetOptions, authority: Option<CertificateAuthority>) -> Self {
+        let service = Arc::new(Service::new(bridging.into(), options, authority));
+        let port: Arc<dyn DeviceService> = service.clone();
+        service.host.set_service(Arc::downgrade(&port), service.prefixes());
+        service.host.node().set_commands("device", Arc::new(DeviceCommands(Arc::downgrade(&service))));
+        Self { task: tokio::spawn(task::run(Arc::clone(&service))), service }
+    }
+
+    /// Saves all changes. Call this after the last client has gone.
+    pub async fn stop(&self) {
+        self.service.presences.note_alive();
+        if !self.service.saver.durable().await {
+            tracing::warn!("The disk did not take the last changes of the device registry");
+        }
+    }
+}
+
+impl Drop for Fleet {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

@@ -1,0 +1,109 @@
+//! Presence events between their change and their publish.
+//!
+//! An event takes two commits. The first stores the event, so that no crash can give its number to another change. The
+//! second publishes the event, stores the row of the device, and removes the event. A start publishes the events that
+//! it finds.
+//!
+//! ```text
+//! table "devices/events", of one node
+//!   16 hexadecimal digits   identifier, a zero, the presence row; no row for a removed device
+//!   "~alive"                u64 milliseconds since 1970 at which the node was running (little-endian)
+//! ```
+
+use std::ops::Bound;
+
+use primer::{Message, Node, Transaction, error::PublishError, face::KeyedTable};
+use primer_devices::presence::{self, Presence};
+
+use crate::limits::{EVENTS_MAX, EVENTS_PER_COMMIT_MAX};
+
+/// Queue that gets all events, if it exists.
+pub(super) const QUEUE: &str = "presence";
+const ALIVE: &str = "~alive";
+
+/// Change of a device's presence; `None` if the device was removed.
+pub(super) type Event = (String, Option<Presence>);
+
+/// Events in the order of their changes.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    pub(super) table: KeyedTable,
+    /// Numbers of the oldest event, of the first event that is not durable, and of the next event.
+    first: u64,
+    pub(super) durable: u64,
+    pub(super) next: u64,
+}
+
+impl Outbox {
+    /// Opens the outbox, and returns the events of the last process.
+    pub(super) fn open(node: &Node) -> (Self, Vec<Event>) {
+        let (table, mut numbers, mut events) = (node.keyed_table("devices/events"), Vec::new(), Vec::new());
+        table.scan(Bound::Unbounded, |key, row| {
+            if let Ok(number) = u64::from_str_radix(key, 16) {
+                numbers.push(number);
+                events.extend(decode(row));
+            }
+            true
+        });
+        let next = numbers.last().map_or(0, |last| last.saturating_add(1));
+        (Self { table, first: numbers.first().copied().unwrap_or(0), durable: next, next }, events)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.first == self.next
+    }
+
+    pub(super) fn push(&mut self, id: &str, row: Option<&[u8]>) {
+        if self.table.len() < EVENTS_MAX {
+            self.table.set(&key(self.next), Some([id.as_bytes(), &[0], row.unwrap_or_default()].concat()));
+            self.next += 1;
+        }
+    }
+
+    /// Removes durable events for one commit. Removes none while the same commit could not store all later events: the
+    /// rows of the devices would be ahead of the stored events.
+    pub(super) fn pop(&mut self, node: &Node) -> Vec<Event> {
+        /// Bytes of a draft for each published event, of which eight stored events take half.
+        const EVENT_BYTES: usize = 3_000;
+        let room = node.journal().map_or(usize::MAX, |journal| journal.store().draft_bytes_max());
+        let count = (room / EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
+        let end = if self.next - self.durable > 8 * count { self.first } else { self.durable.min(self.first + count) };
+        let take = |number| {
+            let event = self.table.get(&key(number), decode);
+            self.table.set(&key(number), None);
+            event
+        };
+        (std::mem::replace(&mut self.first, end)..end).filter_map(take).collect()
+    }
+
+    /// Returns the last time at which the node is known to have run.
+    pub(super) fn alive_unix_ms(&self) -> u64 {
+        self.table.get(ALIVE, |row| Some(u64::from_le_bytes(*row.first_chunk()?))).unwrap_or(0)
+    }
+
+    pub(super) fn note_alive(&self, unix_ms: u64) {
+        self.table.set(ALIVE, Some(unix_ms.to_le_bytes().into()));
+    }
+}
+
+/// Publishes an event with the commit of `step`.
+pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Event) {
+    let topic = presence::topic(id);
+    let is_bound = node.queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
+    let message = Message::new(presence.as_ref().map(Presence::payload).unwrap_or_default()).topic(topic).qos(1);
+    let pushed = (!is_bound && node.find_queue(QUEUE).is_some()).then(|| step.push(QUEUE, message.clone()));
+    for result in pushed.into_iter().chain([step.publish(message.retain(true))]) {
+        if let Err(error @ PublishError::Refused { .. }) = result {
+            tracing::debug!("Presence: {error}");
+        }
+    }
+}
+
+fn key(number: u64) -> String {
+    format!("{number:016x}")
+}
+
+fn decode(row: &[u8]) -> Option<Event> {
+    let (id, presence) = row.split_at(row.iter().position(|byte| *byte == 0)?);
+    Some((String::from_utf8(id.to_vec()).ok()?, Presence::decode(presence.get(1..)?)))
+}

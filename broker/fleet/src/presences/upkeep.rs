@@ -1,0 +1,182 @@
+//! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
+
+use primer::cluster::Peer;
+use primer_devices::{
+    presence::{Link, Presence},
+    sparkplug,
+};
+
+use super::{Doubt, Presences, State};
+use crate::{
+    limits::{DISPLACED_MS, EVENTS_PER_COMMIT_MAX, share},
+    registry::Registry,
+};
+
+const RESTART: &str = "broker_restarted";
+const NODE_LOST: &str = "node_lost";
+
+impl Presences {
+    /// Awaits the return of the devices that were connected to the last process.
+    pub(super) fn doubt_own(&self) {
+        let mut state = self.state.lock();
+        let unix_ms = state.outbox.alive_unix_ms();
+        self.for_each_online(|id, presence| {
+            if state.owns(&presence) {
+                self.doubt(&mut state, id, Doubt::Gone { node: presence.link.node, unix_ms, reason: RESTART.into() });
+            }
+        });
+    }
+
+    pub(super) fn doubt(&self, state: &mut State, id: &str, doubt: Doubt) {
+        let wait_ms =
+            if matches!(doubt, Doubt::Gone { .. }) { self.options.grace.as_millis() as u64 } else { DISPLACED_MS };
+        state.doubts.insert(id.into(), (self.host.node().clock().now_ms() + wait_ms, doubt));
+    }
+
+    /// Awaits the return of the devices of nodes that have fallen silent.
+    pub(crate) fn follow_nodes(&self) {
+        let Some(cluster) = self.host.node().cluster() else { return };
+        let mut reachable: Vec<u64> = cluster.peers().into_iter().filter(Peer::is_steady).map(|one| one.id.0).collect();
+        reachable.sort_unstable();
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        if state.reachable == reachable {
+            return;
+        }
+        let (own, unix_ms) = (cluster.node().0, self.unix_ms());
+        let is_back = |node: &u64| *node != own && reachable.contains(node);
+        state.doubts.retain(|_, (_, doubt)| !matches!(doubt, Doubt::Gone { node, .. } if is_back(node)));
+        (state.node, state.reachable) = (own, reachable);
+        let mut from_before = Vec::new();
+        self.for_each_online(|id, Presence { link: Link { node, .. }, .. }| {
+            if node == 0 {
+                from_before.extend(state.is_connected(id).then(|| id.to_owned()));
+            } else if !state.reachable.contains(&node) && !state.doubts.contains_key(id) {
+                self.doubt(state, id, Doubt::Gone { node, unix_ms, reason: NODE_LOST.into() });
+            }
+        });
+        for id in from_before {
+            self.change(state, &id, |row| row.as_mut().map(|presence| presence.link.node = own).map(|()| false));
+        }
+    }
+
+    /// Answers the changes that other nodes have made to rows.
+    pub(crate) fn follow_rows(&self) {
+        let changes = std::mem::take(&mut *self.foreign.lock());
+        for (id, before, after) in changes {
+            let mut state = self.state.lock();
+            match before.filter(|before| state.owns(before)) {
+                Some(own) => self.defend(&mut state, &id, own),
+                None if after.as_ref().is_some_and(|after| !after.is_online) => self.take_back(&mut state, &id),
+                None => {}
+            }
+            match after {
+                Some(Presence { is_online: true, link: Link { node, .. }, .. })
+                    if !state.is_connected(&id) && !state.doubts.contains_key(&id) =>
+                {
+                    // A row of this node comes back after the loss of a disk, or a node has passed on the row.
+                    if node == state.node || node != 0 && !state.reachable.contains(&node) {
+                        let reason = if node == state.node { RESTART } else { NODE_LOST }.into();
+                        self.doubt(&mut state, &id, Doubt::Gone { node, unix_ms: self.unix_ms(), reason });
+                    }
+                }
+                None if !state.is_connected(&id) => drop(state.counters.remove(&id)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Answers the replacement of a row that this node has owned.
+    fn defend(&self, state: &mut State, id: &str, own: Presence) {
+        // The other node did not know the last changes. Subscribers know them, so the number must not go back.
+        self.change(state, id, |row| {
+            row.as_mut().filter(|row| row.number < own.number).map(|row| *row = own.clone()).map(|()| false)
+        });
+        if !state.is_connected(id) {
+            return;
+        }
+        let row = self.get(id);
+        let is_death = row.as_ref().is_none_or(|row| row.is_online || row.reason != NODE_LOST);
+        if id.starts_with(sparkplug::TOPIC_PREFIX) && is_death {
+            state.set_connected(id, false); // any node can get the death certificate, or the next birth
+            return;
+        }
+        self.doubt(state, id, Doubt::Displaced(Box::new(own)));
+        if row.is_some_and(|row| !row.is_online) {
+            self.take_back(state, id);
+        }
+    }
+
+    /// Makes a row say that the device is online at this node, if its displaced connection is still there.
+    fn take_back(&self, state: &mut State, id: &str) {
+        let Some((_, Doubt::Displaced(own))) = state.doubts.get(id) else { return };
+        let (own, unix_ms) = (own.clone(), self.unix_ms());
+        state.doubts.remove(id);
+        if state.is_connected(id) {
+            let link = Link { node: state.node, ..own.link.clone() };
+            self.change(state, id, |row| Some(row.is_none() | row.get_or_insert(*own).connect(unix_ms, link)));
+        }
+    }
+
+    /// Decides doubts whose time has come, as many as a few commits take. Returns false if more are due.
+    pub(crate) fn decide_doubts(&self) -> bool {
+        const DOUBTS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
+        let (mut state, now_ms) = (self.state.lock(), self.host.node().clock().now_ms());
+        let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
+        let due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
+        for id in &due {
+            self.take_back(&mut state, id);
+            let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };
+            if node == 0 || node == state.node || state.reachable.first() == Some(&state.node) {
+                self.go_offline(&mut state, id, node, (unix_ms, &reason));
+            } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
+                self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason }); // in case the first node dies too
+            }
+        }
+        if state.doubts.is_empty() {
+            state.doubts.shrink_to_fit();
+        }
+        due.len() < DOUBTS_MAX
+    }
+
+    /// Returns true if the rows have their share of the memory or the disk.
+    pub(crate) fn is_full(&self) -> bool {
+        self.table.bytes() > share(self.host.options(), 8)
+    }
+
+    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
+    pub(crate) fn forget(&self, registry: &Registry) {
+        let (rows, remembered) = (self.table.len(), self.options.remembered_max);
+        let mut state = self.state.lock();
+        state.rows_kept = state.rows_kept.min(rows);
+        // A search visits all rows, so the next one waits until there are a twentieth more.
+        if rows <= remembered && !self.is_full() || rows <= state.rows_kept + state.rows_kept / 20 {
+            return;
+        }
+        drop(state);
+        let mut offline: Vec<(u64, String)> = Vec::new();
+        self.table.for_each(|id, row| {
+            let presence = Presence::decode(row).unwrap_or_default();
+            offline.extend((!presence.is_online).then(|| (presence.last_seen_ms, id.to_owned())));
+        });
+        offline.retain(|(_, id)| registry.get(id).is_none());
+        offline.sort_unstable();
+        let excess = offline.len().saturating_sub(remembered);
+        let row_bytes = self.table.bytes() / (rows + self.table.deletions());
+        let over_share = rows.saturating_sub(share(self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
+        for (_, id) in offline.iter().take(excess.max(over_share)) {
+            let mut state = self.state.lock();
+            if !state.is_connected(id) {
+                state.counters.remove(&**id);
+                self.change(&mut state, id, |row| row.take_if(|presence| !presence.is_online).map(|_| false));
+            }
+        }
+        self.state.lock().rows_kept = self.table.len();
+    }
+
+    fn for_each_online(&self, mut visit: impl FnMut(&str, Presence)) {
+        self.table.for_each(|id, row| {
+            Presence::decode(row).filter(|presence| presence.is_online).into_iter().for_each(|one| visit(id, one));
+        });
+    }
+}

@@ -1,0 +1,219 @@
+//! Registered devices, and their logins.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use primer::face::KeyedTable;
+use primer_broker::{
+    access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
+    devices::{DeviceHost, DeviceLogin},
+};
+use primer_devices::registration::{Registration, SecretHash, Stage, looks_like_secret, secret_of};
+use ring::rand::{SystemRandom, generate};
+
+use crate::{limits::share, saver::Saver};
+
+const WRONG_SECRET: Denial =
+    (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "check the identifier and the secret of the device");
+
+/// Data derived from the rows. Locked after the table.
+#[derive(Debug, Default)]
+struct Index {
+    /// Identifiers by the beginnings of their secrets' hashes.
+    by_secret: HashMap<u64, Box<str>>,
+    /// Numbers of devices by claim.
+    claimed: HashMap<String, u64>,
+    /// Numbers of devices by user, for users that are not the identifiers of their devices.
+    users: HashMap<String, u64>,
+    /// Devices whose logins have become void, each with true if the device was removed.
+    changed: Vec<(Box<str>, bool)>,
+}
+
+impl Index {
+    fn change(&mut self, id: &str, before: Option<&Registration>, after: Option<&Registration>) {
+        if let Some(before) = before {
+            before.secret.map(|secret| self.by_secret.remove(&secret.prefix()));
+            before.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_insert(1) -= 1);
+            if let Some(user) = before.user.as_ref().filter(|user| *user != id)
+                && let Some(count @ 2..) = self.users.remove(user)
+            {
+                self.users.insert(user.clone(), count - 1);
+            }
+        }
+        if let Some(after) = after {
+            after.secret.map(|secret| self.by_secret.insert(secret.prefix(), id.into()));
+            after.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_default() += 1);
+            after.user.iter().filter(|user| *user != id).for_each(|user| *self.users.entry_ref(user).or_default() += 1);
+        }
+    }
+}
+
+/// Registered devices.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    host: DeviceHost,
+    pub(crate) table: KeyedTable,
+    index: Arc<Mutex<Index>>,
+}
+
+impl Registry {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
+        let (table, index) = (host.node().keyed_table("devices/registry"), Arc::<Mutex<Index>>::default());
+        let (observed, saver) = (Arc::clone(&index), Arc::clone(saver));
+        table.share(move |id, before, after| {
+            let (before, after) = (before.map(Registration::decode), after.map(Registration::decode));
+            let mut index = observed.lock();
+            index.change(id, before.as_ref(), after.as_ref());
+            if before.map(|one| one.revision) != after.as_ref().map(|one| one.revision) {
+                index.changed.push((id.into(), after.is_none()));
+            }
+            saver.hurry();
+        });
+        Self { host: host.clone(), table, index }
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<Registration> {
+        self.table.get(id, |row| Some(Registration::decode(row)))
+    }
+
+    /// Returns the number of devices that have come by a claim.
+    pub(crate) fn claimed(&self, key: &str) -> u64 {
+        self.index.lock().claimed.get(key).copied().unwrap_or(0)
+    }
+
+    /// Returns true if a device has this name as its user.
+    pub(crate) fn knows_user(&self, name: &str) -> bool {
+        self.index.lock().users.contains_key(name)
+    }
+
+    /// Checks that the memory and the disk have room for another device.
+    pub(crate) fn check_room(&self) -> Result<(), String> {
+        if self.table.bytes() >= share(self.host.options(), 4) {
+            return Err("the registry has a quarter of the memory limit or the disk limit: raise the limit".to_owned());
+        }
+        check_disk(&self.host)
+    }
+
+    /// Replaces a registration with the result of `change`. Disconnects a client whose login has become void.
+    pub(crate) fn update<E>(
+        &self,
+        id: &str,
+        change: impl FnOnce(Option<Registration>) -> Result<Option<Registration>, E>,
+    ) -> Result<Option<Registration>, E> {
+        let (mut result, mut revision) = (Ok(None), None);
+        self.table.update(id, |row| {
+            let before = row.map(Registration::decode);
+            revision = before.as_ref().map(|before| before.revision);
+            result = change(before.clone());
+            let after = result.as_ref().ok().filter(|after| **after != before)?;
+            self.index.lock().change(id, before.as_ref(), after.as_ref());
+            Some(after.as_ref().map(Registration::encode))
+        });
+        if result.as_ref().is_ok_and(|after| after.as_ref().map(|after| after.revision) != revision) {
+            self.host.check_again(id);
+        }
+        result
+    }
+
+    /// Disconnects the clients whose logins other nodes have made void.
+    pub(crate) fn follow_cluster(&self) {
+        let changed = std::mem::take(&mut self.index.lock().changed);
+        for (id, is_removed) in changed {
+            if is_removed {
+                let host = self.host.clone();
+                tokio::spawn(async move {
+                    host.end_session(&id).await; // first, because any other end would publish the will
+                    host.check_again(&id);
+                });
+            } else {
+                self.host.check_again(&id);
+            }
+        }
+    }
+
+    /// Judges a login with a secret, which is the password or the user name.
+    pub(crate) fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
+        let token = attempt.username.filter(|name| looks_like_secret(name));
+        let secret = token.map(str::as_bytes).or(attempt.password).unwrap_or_default();
+        if !std::str::from_utf8(secret).is_ok_and(looks_like_secret) {
+            let is_device = self.get(attempt.client_id).is_some_and(|known| known.secret.is_some());
+            return (is_device || looks_like_secret(attempt.client_id)).then_some(Err(WRONG_SECRET));
+        }
+        let hash = SecretHash::of(secret);
+        let id = self.index.lock().by_secret.get(&hash.prefix()).map(|id| Arc::<str>::from(&**id));
+        let found = id.and_then(|id| Some((self.get(&id)?, id)));
+        let Some((known, id)) = found.filter(|(known, _)| known.secret.is_some_and(|own| own.matches(&hash))) else {
+            // A password of the password file may have this shape. Nobody else is to see the secret of a device.
+            let is_of_user = token.is_none() && attempt.username.is_some_and(|name| self.host.knows_user(name));
+            return (!is_of_user).then_some(Err(WRONG_SECRET));
+        };
+        // A secret that was copied to a device with another name must not throw out its owner.
+        if token.is_none() && attempt.client_id != &*id && attempt.username != Some(&id) {
+            return Some(Err(WRONG_SECRET));
+        }
+        let mut grant = Grant::new(Issuer::Registry);
+        (grant.groups, grant.revision) = (known.groups, Some(known.revision));
+        let user = known.user.map_or_else(|| Arc::clone(&id), Arc::from);
+        Some(Ok(DeviceLogin { names: Some((id, user)), grant }))
+    }
+
+    /// Adds the groups of a device that has proven its user name in another way than by its secret.
+    pub(crate) fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
+        let has_revision = identity.grant.as_ref().is_some_and(|grant| grant.revision.is_some());
+        let Some(known) = self.get(&identity.client_id).filter(|_| !has_revision) else { return Ok(()) };
+        if is_device(&known, identity) {
+            let grant = Arc::make_mut(identity.grant.get_or_insert_with(|| Arc::new(Grant::new(Issuer::Groups))));
+            grant.groups.extend(known.groups);
+            grant.revision = Some(known.revision);
+        } else if known.is_protected() {
+            return Err((ReasonCode::NOT_AUTHORIZED, "the client identifier belongs to a registered device"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn may_stay(&self, identity: &Identity) -> bool {
+        match (self.get(&identity.client_id), identity.grant.as_ref().and_then(|grant| grant.revision)) {
+            (known, Some(revision)) => known.is_some_and(|known| known.revision == revision),
+            (Some(known), None) => !known.is_protected() && !is_device(&known, identity),
+            (None, None) => true,
+        }
+    }
+
+    /// Records that a device has used its credentials. Returns true if that was the first time.
+    pub(crate) fn note_use(&self, identity: &Identity) -> bool {
+        let Some(revision) = identity.grant.as_ref().and_then(|grant| grant.revision) else { return false };
+        let activate = |known: Option<Registration>| {
+            let unused = known.filter(|known| (known.revision, known.stage) == (revision, Stage::Unused));
+            unused.map(|known| Some(Registration { stage: Stage::Active, ..known })).ok_or(())
+        };
+        self.update(&identity.client_id, activate).is_ok()
+    }
+}
+
+/// Returns true if a client has proven the user name of a device that has no secret.
+fn is_device(known: &Registration, identity: &Identity) -> bool {
+    known.secret.is_none()
+        && known.stage != Stage::Pending
+        && identity.proven() == Some(known.user.as_deref().unwrap_or(&identity.client_id))
+}
+
+/// Checks that the disk takes changes.
+pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
+    host.node().journal().map_or(Ok(()), |journal| journal.admits().map_err(|why| why.to_string()))
+}
+
+/// Returns random bytes of the system.
+pub(crate) fn random() -> Result<[u8; 32], String> {
+    let bytes = generate(&SystemRandom::new()).map_err(|_| "the system gives no random bytes".to_owned())?;
+    Ok(bytes.expose())
+}
+
+/// Makes all logins of a device void. With `has_secret`, the device gets a new secret, which is returned.
+pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result<Option<String>, String> {
+    let [a, b, c, d, ..] = random()?;
+    registration.revision = u32::from_le_bytes([a, b, c, d]);
+    let secret = has_secret.then(random).transpose()?.map(|bytes| secret_of(&bytes));
+    secret.iter().for_each(|secret| registration.secret = Some(SecretHash::of(secret.as_bytes())));
+    Ok(secret)
+}

@@ -1,0 +1,71 @@
+//! Requests to the task that writes the tables to the store.
+
+use parking_lot::Mutex;
+use primer::Message;
+use primer_core::commit::Refused;
+use tokio::sync::{Notify, oneshot};
+
+use crate::limits::ANSWER_BYTES_MAX;
+
+/// Work that follows a save. The argument is false if the disk has not taken the changes. Returns messages to publish.
+pub(crate) type Continuation = Box<dyn FnOnce(bool) -> Vec<Message> + Send>;
+
+#[derive(Default)]
+struct Requests {
+    is_urgent: bool,
+    continuations: Vec<Continuation>,
+    bytes: usize,
+}
+
+/// Requests for saves, in their order.
+#[derive(Default)]
+pub(crate) struct Saver {
+    requests: Mutex<Requests>,
+    /// Notified when the task has work.
+    pub(crate) work: Notify,
+}
+
+impl std::fmt::Debug for Saver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Saver").finish_non_exhaustive()
+    }
+}
+
+impl Saver {
+    /// Asks for a save now.
+    pub(crate) fn hurry(&self) {
+        self.requests.lock().is_urgent = true;
+        self.work.notify_one();
+    }
+
+    /// Checks that there is room for another request of a client.
+    pub(crate) fn admits(&self) -> Result<(), Refused> {
+        if self.requests.lock().bytes < ANSWER_BYTES_MAX { Ok(()) } else { Err(Refused::Overloaded) }
+    }
+
+    /// Calls `next` once all changes so far are durable, and the other nodes know them. `bytes` is its memory.
+    pub(crate) fn then(&self, bytes: usize, next: impl FnOnce(bool) -> Vec<Message> + Send + 'static) {
+        const OVERHEAD_BYTES: usize = 256;
+        let mut requests = self.requests.lock();
+        requests.continuations.push(Box::new(next));
+        requests.bytes += bytes + OVERHEAD_BYTES;
+        drop(requests);
+        self.hurry();
+    }
+
+    /// Waits until all changes so far are durable. Returns false if the disk has not taken them.
+    pub(crate) async fn durable(&self) -> bool {
+        let (sender, receiver) = oneshot::channel();
+        self.then(0, move |is_durable| {
+            let _the_caller_may_be_gone = sender.send(is_durable);
+            Vec::new()
+        });
+        receiver.await.unwrap_or(false)
+    }
+
+    /// Returns the waiting work if a save is wanted now.
+    pub(crate) fn take(&self) -> Option<Vec<Continuation>> {
+        let Requests { is_urgent, continuations, .. } = std::mem::take(&mut *self.requests.lock());
+        is_urgent.then_some(continuations)
+    }
+}

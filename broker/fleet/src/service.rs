@@ -1,0 +1,175 @@
+//! The parts of the registry, and their answers to the broker.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use primer::{cluster::Confirmation, face::RetainedPage};
+use primer_broker::{
+    access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},
+    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, Handling, Take, Totals},
+};
+use primer_core::{address::DEVICE, commit::Refused};
+use primer_devices::{
+    claim::{self, ClaimError, REQUEST_TOPIC, RESPONSE_TOPIC},
+    flapping::Flapping,
+    presence::Link,
+    registration::is_id,
+    sparkplug, twin,
+};
+
+use crate::{
+    certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::FleetOptions,
+    presences::Presences, registry::Registry, saver::Saver, sparkplug::Sparkplug, twins::Twins,
+};
+
+/// Maximum number of bytes of a user name in a presence row.
+const USER_BYTES_MAX: usize = 128;
+
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) host: DeviceHost,
+    pub(crate) saver: Arc<Saver>,
+    pub(crate) registry: Registry,
+    pub(crate) presences: Presences,
+    pub(crate) claims: Claims,
+    pub(crate) flapping: Mutex<Flapping>,
+    pub(crate) twins: Option<Twins>,
+    pub(crate) sparkplug: Option<Sparkplug>,
+}
+
+impl Service {
+    pub(crate) fn new(host: DeviceHost, options: &FleetOptions, authority: Option<CertificateAuthority>) -> Self {
+        let saver = Arc::default();
+        Self {
+            registry: Registry::new(&host, &saver),
+            presences: Presences::new(&host, &saver, options),
+            claims: Claims::new(&host, &saver, authority),
+            flapping: Mutex::default(),
+            twins: options.twin_bytes_max.map(|bytes_max| Twins::new(&host, &saver, bytes_max)),
+            sparkplug: options.is_sparkplug_aware.then(|| Sparkplug::new(&host, &saver)),
+            host,
+            saver,
+        }
+    }
+
+    /// Returns the beginnings of the topics that the service handles.
+    pub(crate) fn prefixes(&self) -> Vec<&'static str> {
+        let of_sparkplug = self.sparkplug.iter().flat_map(|_| [sparkplug::TOPIC_PREFIX, sparkplug::CERTIFICATE_PREFIX]);
+        let of_twins = self.twins.iter().map(|_| twin::TOPIC_PREFIX);
+        [DEVICE, REQUEST_TOPIC, RESPONSE_TOPIC].into_iter().chain(of_twins).chain(of_sparkplug).collect()
+    }
+
+    /// Answers a request for credentials, once the registration is durable.
+    fn provision(&self, identity: &Identity, payload: &[u8]) -> Handling {
+        if let Err(why) = self.saver.admits() {
+            return Handling::Refused(why);
+        }
+        let result = self.claims.redeem((&self.registry, &self.presences), identity.peer.ip(), payload);
+        match &result {
+            Ok((name, _)) => tracing::info!("The device {name:?} at {} has got credentials by a claim", identity.peer),
+            Err(error) => self.host.note_refusal(identity, &format_args!("claim: {error}")),
+        }
+        let (host, client_id, confirmation) = (self.host.clone(), Arc::clone(&identity.client_id), Confirmation::of(1));
+        let (confirmed, has_changed) = (Arc::clone(&confirmation), result.is_ok());
+        let answer = move |is_durable: bool| {
+            let failure = || Err(ClaimError::Failed("the broker's disk takes no writes: ask again later".to_owned()));
+            let result = if is_durable { result } else { failure() };
+            let response = claim::response(result.as_ref().map(|(name, credentials)| (&**name, &**credentials)));
+            host.send_to(&client_id, RESPONSE_TOPIC, &response);
+            confirmed.confirm(Ok(()));
+            Vec::new()
+        };
+        // Strangers must not cause commits.
+        if has_changed {
+            self.saver.then(payload.len(), answer)
+        } else {
+            drop(answer(true))
+        }
+        Handling::Taken(confirmation)
+    }
+
+    /// Returns true if the registry keeps the presence of a client.
+    fn remembers(&self, client_id: &str) -> bool {
+        let is_edge_node = self.sparkplug.is_some() && client_id.starts_with(sparkplug::TOPIC_PREFIX);
+        is_id(client_id) && !is_assigned(client_id) && !is_edge_node
+    }
+}
+
+fn link(identity: &Identity, level: u8) -> Link {
+    let user = identity.username.as_deref().map(|name| name[..name.floor_char_boundary(USER_BYTES_MAX)].to_owned());
+    Link { node: 0, address: Some((identity.peer.ip().to_canonical(), identity.peer.port()).into()), level, user }
+}
+
+impl DeviceService for Service {
+    fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
+        let is_stranger = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
+        if is_stranger && self.claims.is_any_open() {
+            let grant = Grant::to_provision(self.host.node().clock().unix_ms() / 1_000 + PROVISION_S);
+            return Some(Ok(DeviceLogin { names: None, grant }));
+        }
+        self.registry.log_in(attempt)
+    }
+
+    fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
+        self.registry.admit(identity)?;
+        let Link { address, user, .. } = link(identity, 0);
+        // A client of another user cannot take the session, and must not use up the takeovers of the device.
+        let holder = self.presences.holder(&identity.client_id).filter(|(_, holder)| *holder == user);
+        let Some(((holder, _), address)) = holder.zip(address) else { return Ok(()) };
+        match self.flapping.lock().allows(self.host.node().clock().now_ms(), &identity.client_id, holder, address.ip())
+        {
+            true => Ok(()),
+            false => Err((ReasonCode::CONNECTION_RATE_EXCEEDED, "another device has this client identifier")),
+        }
+    }
+
+    fn may_stay(&self, identity: &Identity) -> bool {
+        self.registry.may_stay(identity)
+    }
+
+    fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals) {
+        if self.registry.note_use(identity) {
+            self.saver.hurry();
+        }
+        if self.remembers(&identity.client_id) {
+            self.presences.connect(&identity.client_id, link(identity, protocol_level), totals);
+        }
+    }
+
+    fn handle_disconnect(&self, identity: &Identity, departure: Departure<'_>) {
+        if self.remembers(&identity.client_id) {
+            self.presences.disconnect(&identity.client_id, departure);
+        }
+    }
+
+    fn handle_refusal(&self, client_id: &str) {
+        if self.presences.get(client_id).is_some() || self.registry.get(client_id).is_some() {
+            self.presences.refuse(client_id);
+        }
+    }
+
+    fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> Handling {
+        let stranger = by.filter(|by| by.is_provisioning());
+        match (stranger, &self.twins, &self.sparkplug) {
+            (Some(stranger), ..) if topic == REQUEST_TOPIC => self.provision(stranger, payload),
+            (Some(_), ..) => Handling::Refused(Refused::NotAuthorized),
+            (_, Some(twins), _) if topic.starts_with(twin::TOPIC_PREFIX) => twins.handle_publish(topic, payload),
+            (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
+                aware.handle_publish(&self.presences, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
+            }
+            // Without claims, these are ordinary topics, which a bridge may take to a ThingsBoard.
+            _ if topic.starts_with('/') && (topic != RESPONSE_TOPIC || self.claims.table.is_empty()) => {
+                Handling::Pass(None)
+            }
+            _ => Handling::Refused(Refused::NotAuthorized),
+        }
+    }
+
+    fn look_up(&self, filter: &str, after: Option<&str>, steps: &mut usize, take: &mut Take<'_>) -> RetainedPage {
+        match &self.twins {
+            _ if filter.starts_with(DEVICE) => self.presences.look_up(filter, after, steps, take),
+            Some(twins) if filter.starts_with("$aws/") => twins.look_up(filter, after, steps, take),
+            _ => RetainedPage::End,
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Sparkplug Aware MQTT Server (Eclipse Sparkplug 3.0, section 10.1.4).
+//!
+//! Edge nodes and their devices are in the registry as `spBv1.0/GROUP/NODE` and `spBv1.0/GROUP/NODE/DEVICE`.
+
+use std::{ops::Bound, sync::Arc};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use primer::Message;
+use primer_broker::devices::{DeviceHost, Handling, Totals};
+use primer_devices::{
+    presence::Link,
+    registration::is_id,
+    sparkplug::{self, Lifecycle, SparkplugFacts, SparkplugTopic, TOPIC_PREFIX},
+};
+
+use crate::{presences::Presences, saver::Saver, status::Product};
+
+/// Births and deaths of edge nodes and devices.
+#[derive(Debug)]
+pub(crate) struct Sparkplug {
+    host: DeviceHost,
+    saver: Arc<Saver>,
+    /// `bdSeq` of the births whose certificates are not retained yet.
+    born: Arc<Mutex<HashMap<String, Option<u64>>>>,
+}
+
+impl Sparkplug {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
+        Self { host: host.clone(), saver: Arc::clone(saver), born: Arc::default() }
+    }
+
+    /// Takes a publish below `spBv1.0/`. `link` is the connection of the publisher.
+    pub(crate) fn handle_publish(&self, presences: &Presences, link: Link, topic: &str, payload: &[u8]) -> Handling {
+        let Some(parsed) = SparkplugTopic::parse(topic) else { return Handling::Pass(None) };
+        let levels = [parsed.group, parsed.node].into_iter().chain(parsed.device);
+        let id = format!("{TOPIC_PREFIX}{}", levels.collect::<Vec<_>>().join("/"));
+        let bd_seq = SparkplugFacts::read(payload).and_then(|facts| facts.bd_seq);
+        if parsed.lifecycle == Lifecycle::Birth {
+            if let Err(why) = self.saver.admits() {
+                return Handling::Refused(why);
+            }
+            if is_id(&id) && (!presences.is_full() || presences.get(&id).is_some()) {
+                presences.connect(&id, link, Totals::default());
+            }
+            self.retain(id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
+            return Handling::Pass(None);
+        }
+        if parsed.device.is_some() {
+            presences.end(&id, "DDEATH");
+            return Handling::Pass(None);
+        }
+        // The will of an earlier connection may come after the next birth.
+        let pending = self.born.lock().get(&id).copied();
+        let born = pending.unwrap_or_else(|| self.facts(&id)?.bd_seq);
+        if born.zip(bd_seq).is_none_or(|(born, dead)| born == dead) {
+            devices_of(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
+        }
+        Handling::Pass(sparkplug::with_timestamp(payload, self.host.node().clock().unix_ms()))
+    }
+
+    /// Returns the product in the last birth of an edge node or a device.
+    pub(crate) fn product(&self, id: &str) -> Option<Product> {
+        let (SparkplugFacts { manufacturer, model, firmware, .. }, topic) = (self.facts(id)?, certificate_topic(id)?);
+        Some(Product { name: None, manufacturer, model, firmware, topics: vec![topic] })
+    }
+
+    /// Returns the command that makes an edge node repeat its births.
+    pub(crate) fn rebirth(&self, id: &str) -> Option<Message> {
+        let mut levels = id.strip_prefix(TOPIC_PREFIX).unwrap_or(id).split('/');
+        let command = sparkplug::rebirth_command(levels.next()?, levels.next()?, self.host.node().clock().unix_ms());
+        command.map(|(topic, payload)| Message::new(payload).topic(topic).qos(0))
+    }
+
+    fn retain(&self, id: String, bd_seq: Option<u64>, certificate: Message) {
+        self.born.lock().insert(id.clone(), bd_seq);
+        let (born, saver) = (Arc::clone(&self.born), Arc::clone(&self.saver));
+        self.saver.then(certificate.len(), move |_| {
+            // By the end of the next save, the certificate is retained.
+            saver.then(0, move |_| {
+                let mut born = born.lock();
+                if born.get(&id) == Some(&bd_seq) {
+                    born.remove(&id);
+                }
+                Vec::new()
+            });
+            vec![certificate.qos(1).retain(true)]
+        });
+    }
+
+    fn facts(&self, id: &str) -> Option<SparkplugFacts> {
+        let mut facts = None;
+        self.host.visit_retained(&certificate_topic(id)?, |one| facts = SparkplugFacts::read(one.message.payload()));
+        facts
+    }
+}
+
+/// Returns the devices of an edge node; none for any other identifier.
+pub(crate) fn devices_of(presences: &Presences, id: &str) -> Vec<String> {
+    let (prefix, mut all) = (format!("{id}/"), Vec::new());
+    if certificate_topic(id).is_some() {
+        presences.table.scan(Bound::Included(&prefix), |id, _| {
+            all.extend(id.starts_with(&prefix).then(|| id.to_owned()));
+            id.starts_with(&prefix)
+        });
+    }
+    all
+}
+
+fn certificate_topic(id: &str) -> Option<String> {
+    let (group, rest) = id.strip_prefix(TOPIC_PREFIX).filter(|rest| !rest.contains(['+', '#']))?.split_once('/')?;
+    let (node, device) = rest.split_once('/').map_or((rest, None), |(node, device)| (node, Some(device)));
+    Some(SparkplugTopic { group, lifecycle: Lifecycle::Birth, node, device }.certificate_topic())
+}

@@ -1,0 +1,165 @@
+//! The task of the registry: writes the tables to the store, publishes what has become durable, and keeps the time.
+
+use std::{sync::Arc, task::Poll, time::Duration};
+
+use primer::face::{KeyedTable, Saving};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::{
+    limits::{SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
+    registry::check_disk,
+    saver::Continuation,
+    service::Service,
+};
+
+/// Interval of the search for expired twins and deletions, in milliseconds.
+const TIDY_MS: u64 = 3_600_000;
+
+/// Limiter of the saves that nobody waits for.
+#[derive(Debug)]
+struct Pace {
+    /// Saves that may be made at once.
+    credit: u64,
+    credited_ms: u64,
+    saved_ms: u64,
+}
+
+impl Pace {
+    /// Returns true if it is time for a save: of changed rows, or of the sign that the node still runs.
+    fn is_due(&mut self, now_ms: u64, interval_ms: u64, has_changes: bool, has_devices: bool) -> bool {
+        if now_ms >= self.credited_ms + interval_ms {
+            (self.credit, self.credited_ms) = ((self.credit + 1).min(SAVE_BURST), now_ms);
+        }
+        let is_due = self.credit > 0 && (has_changes || has_devices && now_ms >= self.saved_ms + interval_ms);
+        if is_due {
+            (self.credit, self.saved_ms) = (self.credit - 1, now_ms);
+        }
+        is_due
+    }
+}
+
+pub(crate) async fn run(service: Arc<Service>) {
+    let (node, presences) = (service.host.node(), &service.presences);
+    if let Some(cluster) = node.cluster() {
+        cluster.ready().await; // the events of the last process may have subscribers at other nodes
+    }
+    let mut ticks = interval(Duration::from_millis(TICK_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.clock().now_ms() };
+    let (mut tidied_ms, mut ban_changes, mut has_doubts_due) = (0, 0, false);
+    loop {
+        let is_tick = tokio::select! {
+            biased;
+            _ = ticks.tick() => true,
+            () = service.saver.work.notified() => false,
+            () = tokio::task::yield_now(), if has_doubts_due || presences.has_events() => false,
+        };
+        let (now_ms, mut is_due) = (node.clock().now_ms(), false);
+        if is_tick {
+            presences.follow_nodes();
+            presences.forget(&service.registry);
+            service.host.follow_bans(&mut ban_changes);
+            tidy(&service, now_ms, &mut tidied_ms);
+            let is_used = presences.has_readers() || !service.registry.table.is_empty();
+            let interval_ms = if is_used { SAVE_INTERVAL_MS.0 } else { SAVE_INTERVAL_MS.1 };
+            let has_changes = presences.table.has_unsaved() || tables(&service).any(KeyedTable::has_unsaved);
+            is_due = pace.is_due(now_ms, interval_ms, has_changes, presences.has_connected());
+            if is_due {
+                presences.note_alive();
+            }
+        }
+        follow_cluster(&service);
+        if is_tick || has_doubts_due && !presences.has_events() {
+            has_doubts_due = !presences.decide_doubts();
+        }
+        if let Some(waiting) = service.saver.take().or_else(|| (is_due || presences.has_events()).then(Vec::new)) {
+            save(&service, waiting).await;
+        }
+    }
+}
+
+/// Returns the tables whose changes somebody may wait for.
+fn tables(service: &Service) -> impl Iterator<Item = &KeyedTable> {
+    [&service.registry.table, &service.claims.table].into_iter().chain(service.twins.iter().map(|twins| &twins.table))
+}
+
+fn follow_cluster(service: &Service) {
+    service.registry.follow_cluster();
+    service.presences.follow_rows();
+    service.twins.iter().for_each(|twins| twins.follow_cluster());
+}
+
+fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
+    let is_time = now_ms >= *tidied_ms + TIDY_MS;
+    if is_time {
+        *tidied_ms = now_ms;
+        service.twins.iter().for_each(|twins| twins.expire());
+        tables(service).for_each(|table| table.forget_deletions(usize::MAX));
+    }
+    // Clients with random identifiers leave a deletion each.
+    let presences = &service.presences.table;
+    if is_time || presences.deletions() > presences.len() / 2 + 1_000 {
+        presences.forget_deletions(presences.len() / 4);
+    }
+}
+
+/// Writes all changes so far, and then carries out the work that has waited for them.
+async fn save(service: &Service, waiting: Vec<Continuation>) {
+    /// Maximum number of commits for presence rows that keep changing meanwhile.
+    const COMMITS_MAX: usize = 100;
+    let node = service.host.node();
+    let (mut left, mut is_durable): (Vec<&KeyedTable>, _) = (tables(service).collect(), true);
+    for commits in 1.. {
+        let (mut step, mut saving) = (node.transaction(), Saving::default());
+        // A draft that the store refuses would fail the messages of publishers in the same commit.
+        is_durable = check_disk(&service.host).is_ok();
+        let (events, has_all_rows) =
+            service.presences.fill(&mut step, (is_durable && node.journal().is_some()).then_some(&mut saving));
+        left.retain(|table| !is_durable || !saving.add(table, [], &mut step.along().draft));
+        is_durable &= step.commit().await.is_ok();
+        service.presences.stored(events);
+        if is_durable {
+            saving.durable();
+        }
+        if !is_durable || left.is_empty() && (has_all_rows || commits >= COMMITS_MAX) {
+            break;
+        }
+    }
+    if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.subscribe([].into_iter())) {
+        let _rows_are_not_refused = known.wait().await;
+    }
+    for message in waiting.into_iter().flat_map(|next| next(is_durable)) {
+        let mut step = node.transaction();
+        match step.publish(message) {
+            // Runs up to its wait for the disk, so that the messages keep their order.
+            Ok(()) => start(async move { drop(step.commit().await) }).await,
+            Err(error) => tracing::debug!("Devices: {error}"),
+        }
+    }
+}
+
+/// Polls a future once, and lets a task of its own do the rest.
+async fn start(future: impl Future<Output = ()> + Send + 'static) {
+    let mut future = Box::pin(future);
+    if std::future::poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await.is_pending() {
+        tokio::spawn(future);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn saves_in_a_day(interval_ms: u64, has_changes: bool, has_devices: bool) -> usize {
+        let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: 0 };
+        (1..=86_400).filter(|second| pace.is_due(second * 1_000, interval_ms, has_changes, has_devices)).count()
+    }
+
+    #[test]
+    fn clients_that_come_and_go_cannot_wear_out_the_flash() {
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 24);
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, true), 1_440, "one sign of life a minute");
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, false), 0);
+    }
+}

@@ -1,0 +1,222 @@
+//! Twins: the documents of AWS's device shadows in a table, and their messages.
+//!
+//! Keys are `THING` for a classic shadow and `THING/NAME` for a named one. No answer leaves before its document is
+//! durable.
+
+use std::{ops::Bound, sync::Arc};
+
+use parking_lot::Mutex;
+use primer::{
+    Message,
+    cluster::Confirmation,
+    face::{KeyedTable, RetainedPage},
+};
+use primer_broker::devices::{DeviceHost, Handling, Take};
+use primer_core::{commit::Refused, topic};
+use primer_devices::twin::{
+    self, DELTA_SUFFIX, Document, ShadowId, ShadowMessage, ShadowOperation, ShadowOutcome, ShadowRejection, ShadowStamp,
+};
+use tokio::sync::oneshot;
+
+use crate::{
+    limits::{SHADOWS_MAX, share},
+    presences::message,
+    registry::check_disk,
+    saver::Saver,
+};
+
+/// Twins of all devices.
+#[derive(Debug)]
+pub(crate) struct Twins {
+    host: DeviceHost,
+    saver: Arc<Saver>,
+    bytes_max: usize,
+    pub(crate) table: KeyedTable,
+    /// Keys and encoded documents that other nodes have replaced.
+    replaced: Arc<Mutex<Vec<(Box<str>, Vec<u8>)>>>,
+    /// Held during a request, so that the answers have the order of the versions.
+    turn: Mutex<()>,
+}
+
+impl Twins {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, bytes_max: usize) -> Self {
+        let (table, replaced) = (host.node().keyed_table("devices/twins"), Arc::<Mutex<Vec<_>>>::default());
+        let (observed, hurries) = (Arc::clone(&replaced), Arc::clone(saver));
+        table.share(move |key, before, after| {
+            observed.lock().extend(before.filter(|_| after.is_some()).map(|before| (key.into(), before.to_vec())));
+            hurries.hurry();
+        });
+        Self { host: host.clone(), saver: Arc::clone(saver), bytes_max, table, replaced, turn: Mutex::default() }
+    }
+
+    /// Takes a publish below `$aws/things/`.
+    pub(crate) fn handle_publish(&self, topic: &str, payload: &[u8]) -> Handling {
+        let Some((id, operation)) = ShadowId::from_request_topic(topic) else {
+            let is_answer = topic.split('/').nth(3) == Some("shadow");
+            return if is_answer { Handling::Refused(Refused::NotAuthorized) } else { Handling::Pass(None) };
+        };
+        if let Err(why) = self.saver.admits() {
+            return Handling::Refused(why);
+        }
+        let confirmation = Confirmation::of(1);
+        let confirmed = Arc::clone(&confirmation);
+        self.request(id, operation, payload, move |outcome, is_durable| {
+            confirmed.confirm(if is_durable { Ok(()) } else { Err(Refused::DiskFailed) });
+            outcome.messages().cloned().collect()
+        });
+        Handling::Taken(confirmation)
+    }
+
+    /// Carries out a request of an operator.
+    pub(crate) async fn ask(
+        &self,
+        id: ShadowId<'_>,
+        operation: ShadowOperation,
+        payload: &[u8],
+    ) -> Option<ShadowOutcome> {
+        let (sender, receiver) = oneshot::channel();
+        self.request(id, operation, payload, move |outcome, _| {
+            let messages = outcome.messages_after_http().cloned().collect();
+            let _the_caller_may_be_gone = sender.send(outcome);
+            messages
+        });
+        receiver.await.ok()
+    }
+
+    /// Applies a request, and calls `answer` after the commit. Publishes the messages that `answer` returns.
+    fn request(
+        &self,
+        id: ShadowId<'_>,
+        operation: ShadowOperation,
+        payload: &[u8],
+        answer: impl FnOnce(ShadowOutcome, bool) -> Vec<ShadowMessage> + Send + 'static,
+    ) {
+        let (node, _turn) = (self.host.node(), self.turn.lock());
+        let now = ShadowStamp { unix_ms: node.clock().unix_ms(), node: node.cluster().map_or(0, |one| one.node().0) };
+        let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
+        let (key, room) = (id.check().map_or_else(|_| String::new(), |()| key(id)), self.room());
+        let is_new = operation == ShadowOperation::Update && self.table.get(&key, |_| Some(())).is_none();
+        let may_change = check_disk(&self.host).is_ok() && !(is_new && self.rows_of(id.thing).len() >= SHADOWS_MAX);
+        let mut outcome = failure.clone();
+        self.table.update(&key, |row| {
+            // A document of a later version must not be overwritten.
+            let stored = row.map(Document::decode).transpose().ok()?;
+            let applied = twin::apply(id, stored.as_ref(), operation, payload, now, self.bytes_max);
+            let new = applied.document.as_ref().map(Document::encode);
+            if new.as_ref().is_some_and(|new| !may_change || new.len() > row.map_or(0, <[u8]>::len) + room) {
+                return None;
+            }
+            outcome = applied;
+            new.map(Some)
+        });
+        let (base, is_change) = (id.topic(""), outcome.document.is_some());
+        let bytes = outcome.messages().map(|one| base.len() + 2 * one.payload.len()).sum();
+        self.saver.then(bytes, move |is_durable| {
+            let is_fine = is_durable || !is_change;
+            // The change is in effect, and is saved when the disk is back. So the device has to hear of it.
+            let outcome = if is_fine {
+                outcome
+            } else {
+                ShadowOutcome { rejection: failure.rejection, reply: failure.reply, ..outcome }
+            };
+            let messages = answer(outcome, is_fine);
+            messages
+                .into_iter()
+                .map(|one| Message::new(one.payload).topic([&base, one.suffix].concat()).qos(1))
+                .collect()
+        });
+    }
+
+    /// Returns the bytes by which the twins may grow.
+    pub(crate) fn room(&self) -> usize {
+        share(self.host.options(), 4).saturating_sub(self.table.bytes())
+    }
+
+    /// Merges what other nodes have replaced without knowing it.
+    pub(crate) fn follow_cluster(&self) {
+        let replaced = std::mem::take(&mut *self.replaced.lock());
+        for (key, before) in replaced {
+            let (_turn, mut delta) = (self.turn.lock(), None);
+            self.table.update(&key, |row| {
+                let present = Document::decode(row?).ok()?;
+                let merged =
+                    Some(present.merge(&Document::decode(&before).ok()?)).filter(|merged| *merged != present)?;
+                delta = merged.delta_message(self.host.node().clock().unix_ms());
+                Some(Some(merged.encode()))
+            });
+            if let Some(message) = delta.map(|delta| Message::new(delta).topic(id(&key).topic(DELTA_SUFFIX)).qos(1)) {
+                self.saver.then(message.len(), |_| vec![message]);
+            }
+        }
+    }
+
+    /// Passes the present deltas that match a filter to `take`.
+    pub(crate) fn look_up(
+        &self,
+        filter: &str,
+        after: Option<&str>,
+        steps: &mut usize,
+        take: &mut Take<'_>,
+    ) -> RetainedPage {
+        let thing = filter.split('/').nth(2).filter(|level| !["+", "#"].contains(level)).unwrap_or_default();
+        let (mut last, mut is_paused) = (after.unwrap_or_default().to_owned(), false);
+        let start = after.filter(|after| !after.is_empty()).map_or(Bound::Included(thing), Bound::Excluded);
+        self.table.scan(start, |key, row| {
+            if !key.starts_with(thing) {
+                return false;
+            }
+            let (topic, unix_ms) = (id(key).topic(DELTA_SUFFIX), self.host.node().clock().unix_ms());
+            let document = topic::matches(filter, &topic).then(|| Document::decode(row).ok()).flatten();
+            let delta = document.and_then(|document| document.delta_message(unix_ms));
+            is_paused = *steps == 0 || delta.is_some_and(|delta| !take(message(&topic, &delta)));
+            if !is_paused {
+                *steps = steps.saturating_sub(1 + row.len() / 256);
+                key.clone_into(&mut last);
+            }
+            !is_paused
+        });
+        if is_paused { RetainedPage::More(last) } else { RetainedPage::End }
+    }
+
+    /// Returns the names of a thing's shadows in ascending order; an empty name for the classic shadow.
+    pub(crate) fn names(&self, thing: &str) -> Vec<String> {
+        let rows = self.rows_of(thing).into_iter().filter(|(_, is_deleted)| !is_deleted);
+        rows.map(|(key, _)| id(&key).name.unwrap_or_default().to_owned()).collect()
+    }
+
+    /// Removes all shadows of a thing. Returns false if there were none.
+    pub(crate) fn remove(&self, thing: &str) -> bool {
+        self.rows_of(thing).iter().map(|(key, _)| self.table.set(key, None)).count() > 0
+    }
+
+    /// Removes the deleted shadows whose versions need not continue any more.
+    pub(crate) fn expire(&self) {
+        let unix_ms = self.host.node().clock().unix_ms();
+        let is_over =
+            |row: &[u8]| Document::decode(row).is_ok_and(|one| one.expires_unix_ms().is_some_and(|end| end <= unix_ms));
+        let mut keys = Vec::new();
+        self.table.for_each(|key, row| keys.extend(is_over(row).then(|| key.to_owned())));
+        keys.iter().for_each(|key| self.table.update(key, |row| row.is_some_and(is_over).then_some(None)));
+    }
+
+    /// Returns the keys of a thing's shadows, each with true for a deleted shadow.
+    fn rows_of(&self, thing: &str) -> Vec<(String, bool)> {
+        let mut rows = Vec::new();
+        self.table.scan(Bound::Included(thing), |key, row| {
+            if id(key).thing == thing {
+                rows.push((key.to_owned(), Document::decode(row).is_ok_and(|document| document.is_deleted())));
+            }
+            key.starts_with(thing)
+        });
+        rows
+    }
+}
+
+fn key(id: ShadowId<'_>) -> String {
+    id.name.map_or_else(|| id.thing.to_owned(), |name| format!("{}/{name}", id.thing))
+}
+
+fn id(key: &str) -> ShadowId<'_> {
+    key.split_once('/')
+        .map_or(ShadowId { thing: key, name: None }, |(thing, name)| ShadowId { thing, name: Some(name) })
+}

@@ -1,0 +1,154 @@
+//! Interface for the device registry, which the crate `primer-fleet` runs.
+
+use std::{
+    fmt::Display,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use primer::{
+    Node,
+    error::TableError,
+    face::{RetainedMessage, RetainedPage},
+};
+use primer_mqtt::ReasonCode;
+
+pub use crate::device_port::{Departure, DeviceLogin, DeviceService, Handling, Take, Totals};
+use crate::{
+    Options,
+    access::Identity,
+    bans::{self, Ban, BanKind},
+    bridging::Bridging,
+    hub::Hub,
+    inspect::{
+        incidents::{CONNECT_REFUSED, Event},
+        model::Kind,
+    },
+    limits::SWEEP_SLICE,
+    session::{direct::Direct, end},
+};
+
+/// Handle of a broker for its [`DeviceService`]. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct DeviceHost(Arc<Hub>);
+
+impl From<&Bridging> for DeviceHost {
+    fn from(bridging: &Bridging) -> Self {
+        Self(Arc::clone(&bridging.0))
+    }
+}
+
+impl DeviceHost {
+    /// Returns the node.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.0.plane.node
+    }
+
+    /// Returns the options of the broker.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// Sets the service, with the prefixes of the topics that the service handles. Further calls have no effect.
+    pub fn set_service(&self, service: Weak<dyn DeviceService>, prefixes: Vec<&'static str>) {
+        self.0.devices.set(service, prefixes);
+    }
+
+    /// Returns false if a publish to the topic would certainly reach nobody.
+    #[must_use]
+    pub fn has_audience(&self, topic: &str) -> bool {
+        let (hub, node, mut is_routed) = (&self.0, self.node(), false);
+        hub.plane.routes.read().matching(topic, |_| is_routed = true);
+        is_routed
+            || node.has_subscribers()
+            || node.has_bound_logs()
+            || node.queues_of(topic).is_ok_and(|queues| !queues.is_empty())
+            || hub.outlets.is_any() && hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
+            || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
+    }
+
+    /// Returns true if the password file or the ACL file has a user of this name.
+    #[must_use]
+    pub fn knows_user(&self, name: &str) -> bool {
+        self.0.authenticator.knows_user(name)
+    }
+
+    /// Returns the totals of a client that is connected to this node.
+    #[must_use]
+    pub fn totals(&self, client_id: &str) -> Option<Totals> {
+        let session = self.0.registry.get(client_id)?;
+        let state = session.lock();
+        state.connected.is_some().then(|| state.traffic.totals())
+    }
+
+    /// Calls `visit` for each retained message that matches a filter.
+    pub fn visit_retained(&self, filter: &str, mut visit: impl FnMut(&RetainedMessage)) {
+        let (plane, mut after) = (&self.0.plane, None);
+        let mut take = |one: &RetainedMessage| {
+            visit(one);
+            true
+        };
+        while let RetainedPage::More(last) =
+            plane.retained.look_up(filter, after.as_deref(), &mut { SWEEP_SLICE }, plane.clock.now_ms(), &mut take)
+        {
+            after = Some(last);
+        }
+    }
+
+    /// Sends a message at QoS 0 to one connected client, whatever the client has subscribed to.
+    pub fn send_to(&self, client_id: &str, topic: &str, payload: &[u8]) {
+        if let Some(session) = self.0.registry.get(client_id) {
+            Direct::to(&self.0, &session).send(topic, &[], payload);
+        }
+    }
+
+    /// Disconnects a client that [may not stay](DeviceService::may_stay).
+    pub fn check_again(&self, client_id: &str) {
+        self.0.note_access_change();
+        self.0.registry.get(client_id).inspect(|session| session.lock().access_changed(&self.0));
+    }
+
+    /// Disconnects a client without its will, and ends its session with all messages, if the session is at
+    /// this node.
+    pub async fn end_session(&self, client_id: &str) {
+        const PATIENCE: Duration = Duration::from_secs(5);
+        let Some(session) = self.0.registry.get(client_id) else { return };
+        let connection = {
+            let mut state = session.lock();
+            if state.connected.is_none() && state.replica.as_ref().is_some_and(|replica| !replica.is_home) {
+                return;
+            }
+            state.cancel_will(&self.0);
+            if state.connected.is_some() {
+                state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+                state.wake();
+            }
+            state.connection
+        };
+        let is_over = session.until(|state| state.is_free() || state.connection != connection);
+        if tokio::time::timeout(PATIENCE, is_over).await.is_ok() && session.lock().is_free() {
+            let _the_caller_syncs = end::end_session(&self.0, &session);
+        }
+    }
+
+    /// Records a refused request of a client, as an incident and in the log.
+    pub fn note_refusal(&self, identity: &Identity, why: &dyn Display) {
+        self.0.note(&Event::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
+        self.0.denials.tell(self.0.plane.clock.now_ms(), format_args!("request from {}: {why}", identity.peer));
+    }
+
+    /// Sets or lifts a ban, like [`Console::set_ban`](crate::console::Console::set_ban).
+    ///
+    /// # Errors
+    /// The ban is too long, or there are too many bans. Nothing has changed.
+    pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
+        crate::heavy::run(true, || bans::set(&self.0, kind, who, ban))
+    }
+
+    /// Disconnects the clients that other nodes have banned. `known` counts their changes between the calls.
+    pub fn follow_bans(&self, known: &mut u64) {
+        bans::follow_cluster(&self.0, known);
+    }
+}

@@ -1,0 +1,133 @@
+//! Enforcement of the [quotas](Quota) for connections and publishes.
+
+use std::{net::IpAddr, sync::Arc};
+
+use hashbrown::HashMap;
+use ipnet::IpNet;
+use parking_lot::Mutex;
+
+use crate::{
+    access::Identity,
+    front::rate::Bucket,
+    options::{Options, Quota, QuotaScope},
+};
+
+/// Connections that share one quota.
+#[derive(Debug)]
+struct Pool {
+    /// Connections by client identifier. A client has two during a takeover.
+    members: HashMap<Arc<str>, u32>,
+    /// `None` in a pool that limits connections.
+    publishes: Option<Bucket>,
+}
+
+/// Pools by kind of quota (true for publishes), number of the quota, and name of the user, group or address.
+type Pools = HashMap<(bool, usize, String), Arc<Mutex<Pool>>>;
+
+/// Pools that are in use.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas(Mutex<Pools>);
+
+/// Place of a connection in its pools. Dropping the permit releases the place.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    client_id: Arc<str>,
+    pools: Vec<Arc<Mutex<Pool>>>,
+}
+
+impl Quotas {
+    /// Enters a client into its pools. Returns `None` if no quota applies.
+    ///
+    /// # Errors
+    /// A pool has all of its connections. Returns the reason for the client.
+    pub(crate) fn admit(
+        &self,
+        options: &Options,
+        identity: &Identity,
+        now_ms: u64,
+    ) -> Result<Option<Permit>, &'static str> {
+        let mut permit = Permit { client_id: Arc::clone(&identity.client_id), pools: Vec::new() };
+        for (is_rate, quotas) in [(false, &options.connection_quotas), (true, &options.publish_quotas)] {
+            for (number, quota) in quotas.iter().enumerate().filter(|_| !identity.is_operator) {
+                for name in pools_of(quota, quotas, identity) {
+                    let publishes = is_rate.then(|| Bucket::new(quota.max, now_ms));
+                    let new = || Arc::new(Mutex::new(Pool { members: HashMap::new(), publishes }));
+                    let shared = Arc::clone(self.0.lock().entry((is_rate, number, name)).or_insert_with(new));
+                    let mut pool = shared.lock();
+                    let is_full = !is_rate && pool.members.len() >= quota.max as usize;
+                    if is_full && !pool.members.contains_key(&identity.client_id) {
+                        return Err(match quota.scope {
+                            QuotaScope::User(_) => "the user has all the connections of its quota",
+                            QuotaScope::Group(_) => "the group has all the connections of its quota",
+                            QuotaScope::Address(_) => "the address has all the connections of its quota",
+                        });
+                    }
+                    *pool.members.entry(Arc::clone(&identity.client_id)).or_default() += 1;
+                    drop(pool);
+                    permit.pools.push(shared);
+                }
+            }
+        }
+        Ok((!permit.pools.is_empty()).then_some(permit))
+    }
+
+    /// Forgets unused pools. A pool in debt stays, so that a client gains nothing by connecting again.
+    pub(crate) fn tidy(&self, now_ms: u64) {
+        let is_in_debt = |pool: &mut Pool| pool.publishes.as_mut().is_some_and(|bucket| bucket.spend(0, now_ms) > 0);
+        self.0.lock().retain(|_, pool| Arc::strong_count(pool) > 1 || is_in_debt(&mut pool.lock()));
+    }
+}
+
+/// Returns the names of a client's pools for one of `quotas`.
+fn pools_of(quota: &Quota, quotas: &[Quota], identity: &Identity) -> Vec<String> {
+    let is_named = |scope: QuotaScope| quotas.iter().any(|other| other.scope == scope);
+    let choose = |name: &&str, wanted: &Option<String>, scope: fn(Option<String>) -> QuotaScope| match wanted {
+        Some(wanted) => wanted == name,
+        None => !is_named(scope(Some((*name).to_owned()))),
+    };
+    let ip = identity.peer.ip().to_canonical();
+    let contains = |one: &Quota| matches!(one.scope, QuotaScope::Address(Some(network)) if network.contains(&ip));
+    match &quota.scope {
+        QuotaScope::User(wanted) => {
+            let user = identity.username.as_deref().filter(|_| identity.is_provisioning()).or(identity.proven());
+            Vec::from_iter(user.filter(|user| choose(user, wanted, QuotaScope::User)).map(str::to_owned))
+        }
+        QuotaScope::Group(wanted) => {
+            let groups = identity.grant.iter().flat_map(|grant| &grant.groups).map(String::as_str);
+            groups.filter(|group| choose(group, wanted, QuotaScope::Group)).map(str::to_owned).collect()
+        }
+        QuotaScope::Address(Some(_)) => Vec::from_iter(contains(quota).then(String::new)),
+        QuotaScope::Address(None) => {
+            let customer = IpNet::new_assert(ip, if matches!(ip, IpAddr::V4(_)) { 32 } else { 64 }).trunc();
+            Vec::from_iter((!quotas.iter().any(contains)).then(|| customer.to_string()))
+        }
+    }
+}
+
+impl Permit {
+    /// Charges publishes to the pools. Returns the milliseconds for which the connection has to pause.
+    pub(crate) fn spend(&self, publishes: u64, now_ms: u64) -> u64 {
+        /// Longest pause that one member causes for the others, in seconds. The member itself pays in full.
+        const DEBT_S_MAX: u32 = 2;
+        let spend = |pool: &Arc<Mutex<Pool>>| {
+            let mut pool = pool.lock();
+            let bucket = pool.publishes.as_mut()?;
+            let wait_ms = bucket.spend(publishes, now_ms);
+            bucket.limit_debt(DEBT_S_MAX);
+            Some(wait_ms)
+        };
+        self.pools.iter().filter_map(spend).max().unwrap_or(0)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        for pool in &self.pools {
+            let members = &mut pool.lock().members;
+            members.get_mut(&self.client_id).into_iter().for_each(|count| *count -= 1);
+            if members.get(&self.client_id) == Some(&0) {
+                members.remove(&self.client_id);
+            }
+        }
+    }
+}

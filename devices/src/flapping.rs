@@ -1,0 +1,107 @@
+//! Protection against two devices with one client identifier, which would disconnect each other for ever.
+//!
+//! After five takeovers between different addresses in a minute, the connected device stays and the other one waits.
+//! The wait doubles while the contest goes on. A device whose old connection is dead is delayed by one wait at most.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use crate::limits::{CONTESTS_MAX, FLAPPING_TAKEOVERS, FLAPPING_WAIT_MS, FLAPPING_WINDOW_MS};
+
+/// Recent takeovers of one client identifier.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Contest {
+    /// Addresses of the connected device and of the other one.
+    pub addresses: (IpAddr, IpAddr),
+    /// End of the wait; 0 before the first wait.
+    pub until_ms: u64,
+    wait_ms: u64,
+    /// Times of the takeovers since the last wait.
+    takeovers: Vec<u64>,
+    last_ms: u64,
+}
+
+/// Contests by client identifier. Times are in milliseconds of a monotonic clock.
+#[derive(Debug, Default)]
+pub struct Flapping {
+    contests: BTreeMap<Box<str>, Contest>,
+    tidied_ms: u64,
+}
+
+impl Flapping {
+    /// Returns true if a client from `newcomer` may take over the connection from `holder`, and counts the takeover.
+    pub fn allows(&mut self, now_ms: u64, id: &str, holder: IpAddr, newcomer: IpAddr) -> bool {
+        if holder == newcomer {
+            return true;
+        }
+        if now_ms >= self.tidied_ms + FLAPPING_WINDOW_MS {
+            self.tidied_ms = now_ms;
+            self.contests.retain(|_, contest| !contest.is_over(now_ms));
+        }
+        if self.contests.len() >= CONTESTS_MAX && !self.contests.contains_key(id) {
+            return true;
+        }
+        let addresses = (holder, newcomer);
+        let fresh = || Contest { addresses, until_ms: 0, wait_ms: 0, takeovers: Vec::new(), last_ms: now_ms };
+        let contest = self.contests.entry(id.into()).or_insert_with(fresh);
+        if contest.is_over(now_ms) {
+            *contest = fresh();
+        }
+        (contest.addresses, contest.last_ms) = (addresses, now_ms);
+        if now_ms < contest.until_ms {
+            return false;
+        }
+        contest.takeovers.retain(|at_ms| now_ms < at_ms + FLAPPING_WINDOW_MS);
+        // After a wait, the other device gets one turn, in case the holder is dead.
+        if contest.takeovers.len() < if contest.wait_ms == 0 { FLAPPING_TAKEOVERS } else { 1 } {
+            contest.takeovers.push(now_ms);
+            return true;
+        }
+        contest.wait_ms = (2 * contest.wait_ms).clamp(*FLAPPING_WAIT_MS.start(), *FLAPPING_WAIT_MS.end());
+        contest.until_ms = now_ms + contest.wait_ms;
+        contest.takeovers.clear();
+        false
+    }
+
+    /// Returns the contests in which a device has had to wait.
+    pub fn contests(&self, now_ms: u64) -> impl Iterator<Item = (&str, &Contest)> {
+        let all = self.contests.iter().map(|(id, contest)| (&**id, contest));
+        all.filter(move |(_, contest)| contest.wait_ms > 0 && !contest.is_over(now_ms))
+    }
+}
+
+impl Contest {
+    fn is_over(&self, now_ms: u64) -> bool {
+        now_ms >= self.last_ms.max(self.until_ms) + FLAPPING_WINDOW_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two devices that connect again a second after each refusal or takeover.
+    #[test]
+    fn the_wait_of_a_clone_doubles_to_five_minutes_and_is_forgotten_when_the_clone_is_gone() {
+        let mut addresses = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
+        let (mut flapping, mut turns) = (Flapping::default(), Vec::new());
+        for second in 0..1_000 {
+            if flapping.allows(second * 1_000, "pump", addresses[0], addresses[1]) {
+                addresses.reverse();
+                turns.push(second);
+            }
+        }
+        let gaps: Vec<u64> = turns.windows(2).map(|pair| pair[1] - pair[0] - 1).collect();
+        assert_eq!(gaps, [0, 0, 0, 0, 10, 20, 40, 80, 160, 300, 300]);
+        assert_eq!(flapping.contests(1_000_000).map(|(id, _)| id).collect::<Vec<_>>(), ["pump"]);
+        assert_eq!(flapping.contests(1_400_000).count(), 0);
+        assert!((0..5).all(|_| flapping.allows(1_400_000, "pump", addresses[0], addresses[1])));
+    }
+
+    #[test]
+    fn a_device_that_moves_now_and_then_or_stays_at_its_address_never_waits() {
+        let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
+        let mut flapping = Flapping::default();
+        assert!((0..100).all(|turn| flapping.allows(turn * 13_000, "van", a, b)));
+        assert!((0..100).all(|_| flapping.allows(1_300_000, "pump", a, a)));
+    }
+}

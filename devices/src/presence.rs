@@ -1,0 +1,184 @@
+//! Presence of a device: a state with a number, and the row that stores the state.
+//!
+//! The number rises by one with each change between online and offline, and with nothing else. A connection that
+//! replaces another one changes only the details.
+//!
+//! ```text
+//! row   numbers (LEB128): version 1, number, 1 if online, since, first seen, last seen, node, protocol level, port;
+//!       with their lengths in front: IP address (0, 4 or 16 bytes), user, reason. Readers ignore further bytes.
+//! ```
+
+use std::net::{IpAddr, SocketAddr};
+
+use primer_core::address::DEVICE;
+use serde_json::json;
+
+use crate::bytes::{Reader, Writer};
+
+const VERSION: u64 = 1;
+const SUFFIX: &str = "/presence";
+/// Characters that a level of a topic cannot contain, with their escapes.
+const ESCAPES: [(&str, &str); 4] = [("%", "%25"), ("/", "%2F"), ("+", "%2B"), ("#", "%23")];
+
+/// Connection of a device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Link {
+    /// Node of the connection; 0 outside of a cluster.
+    pub node: u64,
+    /// Network address.
+    pub address: Option<SocketAddr>,
+    /// Protocol level of MQTT: 3, 4 or 5.
+    pub level: u8,
+    /// User name.
+    pub user: Option<String>,
+}
+
+/// Presence of a device. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Presence {
+    /// Number of changes so far.
+    pub number: u64,
+    /// True while the device counts as connected.
+    pub is_online: bool,
+    /// Time of the last change.
+    pub since_ms: u64,
+    /// Time of the first connection.
+    pub first_seen_ms: u64,
+    /// End of the last connection, or the beginning of the present one.
+    pub last_seen_ms: u64,
+    /// Present or last connection.
+    pub link: Link,
+    /// Reason for the end of the last connection; empty while the device is online.
+    pub reason: String,
+}
+
+impl Presence {
+    /// Records a new connection. Returns true if the number has changed.
+    pub fn connect(&mut self, unix_ms: u64, link: Link) -> bool {
+        if self.number == 0 {
+            self.first_seen_ms = unix_ms;
+        }
+        (self.link, self.last_seen_ms) = (link, unix_ms);
+        self.reason.clear();
+        self.turn(true, unix_ms)
+    }
+
+    /// Records that the device has been gone since `unix_ms`. Returns true if the number has changed.
+    pub fn disconnect(&mut self, unix_ms: u64, reason: &str) -> bool {
+        if self.is_online {
+            (self.last_seen_ms, self.reason) = (self.last_seen_ms.max(unix_ms), reason.to_owned());
+        }
+        self.turn(false, self.last_seen_ms)
+    }
+
+    fn turn(&mut self, is_online: bool, unix_ms: u64) -> bool {
+        let is_change = self.is_online != is_online;
+        if is_change {
+            (self.is_online, self.since_ms, self.number) = (is_online, unix_ms, self.number.saturating_add(1));
+        }
+        is_change
+    }
+
+    /// Returns the payload of the presence message.
+    #[must_use]
+    pub fn payload(&self) -> Vec<u8> {
+        let address = json!(self.link.address.map(|address| address.to_string()));
+        let reason = json!(if self.is_online { "connected" } else { &self.reason });
+        let Self { is_online, number, since_ms, .. } = self;
+        format!(
+            r#"{{"online":{is_online},"number":{number},"since":{since_ms},"address":{address},"reason":{reason}}}"#
+        )
+        .into_bytes()
+    }
+
+    /// Encodes the row.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let Link { node, address, level, user } = &self.link;
+        let (mut row, port) = (Writer::default(), address.map_or(0, |address| address.port()));
+        row.number(VERSION).number(self.number).number(self.is_online.into()).number(self.since_ms);
+        row.number(self.first_seen_ms).number(self.last_seen_ms).number(*node).number((*level).into());
+        row.number(port.into());
+        match address.map(|address| address.ip()) {
+            Some(IpAddr::V4(ip)) => row.bytes(&ip.octets()),
+            Some(IpAddr::V6(ip)) => row.bytes(&ip.octets()),
+            None => row.bytes(&[]),
+        };
+        row.text(user.as_deref().unwrap_or_default()).text(&self.reason);
+        row.0
+    }
+
+    /// Decodes a row; `None` if the row is invalid.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut row = Reader(bytes);
+        row.number().filter(|version| *version == VERSION)?;
+        let (number, is_online, since_ms) = (row.number()?, row.number()? == 1, row.number()?);
+        let (first_seen_ms, last_seen_ms, node) = (row.number()?, row.number()?, row.number()?);
+        let (level, port, ip) = (row.number()?.try_into().ok()?, row.number()?.try_into().ok()?, row.bytes()?);
+        let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
+        let link = Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.text_if_any()? };
+        Some(Self { number, is_online, since_ms, first_seen_ms, last_seen_ms, link, reason: row.text()?.to_owned() })
+    }
+}
+
+/// Returns the topic of a device's presence. `%`, `/`, `+` and `#` in the identifier are escaped as in a URL.
+#[must_use]
+pub fn topic(id: &str) -> String {
+    if !id.contains(['%', '/', '+', '#']) {
+        return [DEVICE, id, SUFFIX].concat();
+    }
+    let level = ESCAPES.iter().fold(id.to_owned(), |level, (plain, escape)| level.replace(plain, escape));
+    [DEVICE, &level, SUFFIX].concat()
+}
+
+/// Returns the identifier in the second level of a topic or filter; `None` if that level is a wildcard.
+#[must_use]
+pub fn id_in(filter: &str) -> Option<String> {
+    let level = filter.strip_prefix(DEVICE)?.split('/').next().filter(|level| !["+", "#"].contains(level))?;
+    Some(ESCAPES.iter().rev().fold(level.to_owned(), |id, (plain, escape)| id.replace(escape, plain)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn link(address: &str) -> Link {
+        Link { node: 7, address: address.parse().ok(), level: 5, user: Some("u".to_owned()) }
+    }
+
+    #[test]
+    fn only_a_change_between_online_and_offline_gets_a_number() {
+        let mut presence = Presence::default();
+        assert!(presence.connect(10, link("10.0.0.1:1")));
+        assert!(!presence.connect(21, link("[::1]:2")));
+        let online = r#"{"online":true,"number":1,"since":10,"address":"[::1]:2","reason":"connected"}"#;
+        assert_eq!(presence.payload(), online.as_bytes());
+        assert!(presence.disconnect(15, "restart"), "the last heartbeat may be older than the connection");
+        assert!(!presence.disconnect(99, "normal"));
+        let offline = r#"{"online":false,"number":2,"since":21,"address":"[::1]:2","reason":"restart"}"#;
+        assert_eq!((presence.payload(), presence.first_seen_ms), (offline.into(), 10));
+    }
+
+    proptest! {
+        #[test]
+        fn a_row_goes_there_and_back(at: u64, address in "(10.0.0.1:80|\\[::1\\]:9|)", reason in ".{0,20}") {
+            let mut presence = Presence::default();
+            presence.connect(at, link(&address));
+            presence.disconnect(at, &reason);
+            let row = presence.encode();
+            prop_assert!((0..row.len()).all(|len| Presence::decode(&row[..len]).is_none()));
+            prop_assert_eq!(Presence::decode(&row), Some(presence));
+        }
+
+        #[test]
+        fn each_identifier_has_a_topic_of_its_own(id in "[a/+#%2F5B]{1,12}") {
+            let topic = topic(&id);
+            prop_assert!(primer_core::topic::check_topic(&topic).is_ok());
+            prop_assert!(primer_core::topic::matches("$device/+/presence", &topic));
+            prop_assert_eq!(id_in(&topic), Some(id));
+        }
+    }
+}

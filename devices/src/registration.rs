@@ -1,0 +1,189 @@
+//! Registration of a device: its secret, user, groups and tags.
+//!
+//! ```text
+//! row   numbers (LEB128): version 1, revision, time of creation, stage; with their lengths in front: SHA-256 of the
+//!       secret, user, claim (each empty if there is none); number of groups, groups; number of tags, names and values
+//! ```
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use crate::{
+    bytes::{Reader, Writer},
+    limits::{DEVICE_ID_BYTES_MAX, DEVICE_LABELS_MAX, DEVICE_TEXT_BYTES_MAX},
+};
+
+const VERSION: u64 = 1;
+/// Beginning of every secret, by which the broker keeps secrets out of its log.
+const SECRET_PREFIX: &str = "pd_";
+/// Number of characters of 32 bytes in Base64.
+const SECRET_CHARS: usize = 43;
+
+/// SHA-256 of a secret. A fast hash is enough, because the secrets are random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SecretHash(pub [u8; 32]);
+
+impl SecretHash {
+    /// Hashes a secret.
+    #[must_use]
+    pub fn of(secret: &[u8]) -> Self {
+        Self(Sha256::digest(secret).into())
+    }
+
+    /// Compares with another hash in constant time.
+    #[must_use]
+    pub fn matches(&self, other: &Self) -> bool {
+        self.0.ct_eq(&other.0).into()
+    }
+
+    /// Returns the first 8 bytes, as the key of an index.
+    #[must_use]
+    pub fn prefix(&self) -> u64 {
+        self.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+}
+
+/// Returns the secret for 32 random bytes.
+#[must_use]
+pub fn secret_of(random: &[u8; 32]) -> String {
+    [SECRET_PREFIX, &URL_SAFE_NO_PAD.encode(random)].concat()
+}
+
+/// Returns true if a text contains a word with the shape of a secret, also with a character too many or too few.
+#[must_use]
+pub fn looks_like_secret(text: &str) -> bool {
+    let mut words = text.split(|char: char| !char.is_ascii_alphanumeric() && !['-', '_'].contains(&char));
+    words.any(|word| word.strip_prefix(SECRET_PREFIX).is_some_and(|rest| rest.len().abs_diff(SECRET_CHARS) <= 1))
+}
+
+/// Progress of a device that has come by a claim.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// The device has logged in, or an operator has added the device. No claim can get its name.
+    #[default]
+    Active,
+    /// The device has asked, and waits for an operator.
+    Pending,
+    /// The device may have credentials, and has never used them. Its claim may be repeated.
+    Unused,
+}
+
+/// Registration of a device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Registration {
+    /// Random number that changes with the secret, the user and the groups. Logins of other revisions are void.
+    pub revision: u32,
+    /// Time of creation, in seconds since 1970.
+    pub created_s: u64,
+    /// Progress of a claimed device.
+    pub stage: Stage,
+    /// Hash of the secret; `None` for a device that logs in otherwise.
+    pub secret: Option<SecretHash>,
+    /// User name that the device gets with its secret, or has to prove without one. The default is the identifier.
+    pub user: Option<String>,
+    /// Key of the claim by which the device has come.
+    pub claim: Option<String>,
+    /// Groups of the ACL file.
+    pub groups: Vec<String>,
+    /// Notes of operators.
+    pub tags: BTreeMap<String, String>,
+}
+
+impl Registration {
+    /// Returns true if only the device itself may use its client identifier.
+    #[must_use]
+    pub const fn is_protected(&self) -> bool {
+        self.secret.is_some() || self.user.is_some()
+    }
+
+    /// Checks the limits of the user, the groups and the tags.
+    ///
+    /// # Errors
+    /// Returns a sentence that names the limit.
+    pub fn check(&self) -> Result<(), String> {
+        if self.groups.len().max(self.tags.len()) > DEVICE_LABELS_MAX {
+            return Err(format!("a device has at most {DEVICE_LABELS_MAX} groups, and as many tags"));
+        }
+        let mut texts = self.user.iter().chain(&self.groups).chain(self.tags.keys()).chain(self.tags.values());
+        match texts.find(|text| !is_text(text, DEVICE_TEXT_BYTES_MAX)) {
+            Some(text) => Err(format!(
+                "a user, a group and a tag have 1 to {DEVICE_TEXT_BYTES_MAX} bytes without control characters, unlike \
+                 {text:.40?}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Encodes the row.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut row = Writer::default();
+        row.number(VERSION).number(self.revision.into()).number(self.created_s).number(self.stage as u64);
+        row.bytes(self.secret.as_ref().map_or(&[], |hash| &hash.0));
+        row.text(self.user.as_deref().unwrap_or_default()).text(self.claim.as_deref().unwrap_or_default());
+        self.groups.iter().fold(row.number(self.groups.len() as u64), |row, group| row.text(group));
+        self.tags.iter().fold(row.number(self.tags.len() as u64), |row, (name, value)| row.text(name).text(value));
+        row.0
+    }
+
+    /// Decodes a row. An invalid row yields a registration with which no client can log in.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
+        Self::try_decode(bytes).unwrap_or_else(|| Self { secret: Some(SecretHash([0; 32])), ..Self::default() })
+    }
+
+    fn try_decode(bytes: &[u8]) -> Option<Self> {
+        let mut row = Reader(bytes);
+        row.number().filter(|version| *version == VERSION)?;
+        let (revision, created_s, stage) = (row.number()?.try_into().ok()?, row.number()?, row.number()?);
+        let stage = [Stage::Active, Stage::Pending, Stage::Unused].into_iter().find(|one| *one as u64 == stage)?;
+        let secret = match row.bytes()? {
+            [] => None,
+            hash => Some(SecretHash(hash.try_into().ok()?)),
+        };
+        let (user, claim) = (row.text_if_any()?, row.text_if_any()?);
+        let groups = (0..row.number()?).map(|_| row.text().map(str::to_owned)).collect::<Option<_>>()?;
+        let tags = (0..row.number()?).map(|_| Some((row.text()?.to_owned(), row.text()?.to_owned())));
+        Some(Self { revision, created_s, stage, secret, user, claim, groups, tags: tags.collect::<Option<_>>()? })
+    }
+}
+
+/// Returns true if the registry can have a device with this identifier.
+#[must_use]
+pub fn is_id(id: &str) -> bool {
+    is_text(id, DEVICE_ID_BYTES_MAX)
+}
+
+fn is_text(text: &str, bytes_max: usize) -> bool {
+    (1..=bytes_max).contains(&text.len()) && primer_core::text::is_clean(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_goes_there_and_back_and_a_damaged_row_admits_nobody() {
+        let secret = secret_of(&[7; 32]);
+        let registration = Registration {
+            revision: u32::MAX,
+            created_s: 1_800_000_000,
+            stage: Stage::Unused,
+            secret: Some(SecretHash::of(secret.as_bytes())),
+            user: Some("pump".to_owned()),
+            claim: Some("line-1".to_owned()),
+            groups: vec!["a".to_owned(), "b".to_owned()],
+            tags: BTreeMap::from([("hall".to_owned(), "süd".to_owned())]),
+        };
+        let row = registration.encode();
+        assert_eq!(Registration::decode(&row), registration);
+        for len in 0..row.len() {
+            assert_eq!(Registration::decode(&row[..len]).secret, Some(SecretHash([0; 32])), "{len}");
+        }
+        assert!([format!("\"{secret}\""), format!("{secret}?v=1"), secret].iter().all(|one| looks_like_secret(one)));
+        assert!(!looks_like_secret("pd_7") && !looks_like_secret(&format!("hostapd_{:043}", 0)));
+    }
+}

@@ -1,0 +1,125 @@
+//! Tests of merging and of the stored form, over random histories of three nodes.
+
+use proptest::{collection, prelude::*, sample::Index};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::limits::{SHADOW_TOMBSTONE_BYTES_MAX, SHADOW_WRITERS_MAX};
+
+#[derive(Debug, Clone)]
+enum Step {
+    Update(Value),
+    Delete,
+    MergeFrom(usize),
+}
+
+fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, unix_ms: u64, node: u64) -> ShadowOutcome {
+    let (id, payload) = (ShadowId { thing: "t", name: None }, json!({ "state": state }).to_string());
+    apply(id, stored, operation, payload.as_bytes(), ShadowStamp { unix_ms, node }, 1 << 20)
+}
+
+fn desire(stored: Option<&Document>, desired: &Value, unix_ms: u64, node: u64) -> Document {
+    run(stored, ShadowOperation::Update, &json!({ "desired": desired }), unix_ms, node).document.unwrap()
+}
+
+fn states() -> impl Strategy<Value = Value> {
+    fn object(values: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
+        collection::btree_map(prop_oneof![Just("a"), Just("b")], values, 0..3).prop_map(Value::from_iter)
+    }
+    let leaf = prop_oneof![Just(Value::Null), (0..3).prop_map(Value::from), (-1e9..1e9).prop_map(|n: f64| json!([n]))];
+    let section = prop_oneof![1 => Just(Value::Null), 9 => object(leaf.prop_recursive(2, 8, 2, object))];
+    (prop_oneof![Just("desired"), Just("reported")], section).prop_map(|(name, section)| json!({ name: section }))
+}
+
+/// Copies of three nodes after a random history with skewed clocks.
+fn copies() -> impl Strategy<Value = [Document; 3]> {
+    let step = prop_oneof![
+        8 => states().prop_map(Step::Update),
+        1 => Just(Step::Delete),
+        3 => (0..3_usize).prop_map(Step::MergeFrom),
+    ];
+    collection::vec((0..3_usize, 0..30_u64, step), 0..30).prop_map(|steps| {
+        let mut copies = [0, 1, 2].map(|node| desire(None, &json!({}), 0, node));
+        for (node, unix_ms, step) in steps {
+            let own = &copies[node];
+            let run = |operation, state| run(Some(own), operation, state, unix_ms, node as u64).document;
+            let next = match &step {
+                Step::Update(state) => run(ShadowOperation::Update, state),
+                Step::Delete => run(ShadowOperation::Delete, &Value::Null),
+                Step::MergeFrom(other) => Some(own.merge(&copies[*other])),
+            };
+            copies[node] = next.unwrap_or_else(|| own.clone());
+        }
+        copies
+    })
+}
+
+proptest! {
+    #[test]
+    fn merging_is_a_semilattice([a, b, c] in copies()) {
+        let merged = a.merge(&b);
+        prop_assert_eq!(&merged, &b.merge(&a));
+        prop_assert_eq!(&a.merge(&a), &a);
+        prop_assert_eq!(&merged.merge(&b), &merged);
+        prop_assert_eq!(merged.merge(&c), a.merge(&b.merge(&c)));
+        prop_assert!(merged.version() >= a.version().max(b.version()));
+    }
+
+    #[test]
+    fn an_update_wins_over_the_past_of_its_node([a, ..] in copies(), state in states()) {
+        let next = run(Some(&a), ShadowOperation::Update, &state, 0, 0).document.unwrap();
+        prop_assert_eq!(next.version(), a.version() + 1);
+        prop_assert_eq!(a.merge(&next), next);
+    }
+
+    #[test]
+    fn the_stored_form_round_trips_and_survives_damage([a, b, _] in copies(), at: Index, byte: u8) {
+        let merged = a.merge(&b);
+        let mut bytes = merged.encode();
+        prop_assert_eq!(Document::decode(&bytes), Ok(merged));
+        let at = at.index(bytes.len());
+        bytes[at] = byte;
+        for damaged in [&bytes[..], &bytes[..at]].into_iter().flat_map(Document::decode) {
+            run(Some(&damaged), ShadowOperation::Get, &Value::Null, 0, 0);
+            desire(Some(&damaged.merge(&a)), &json!({ "a": 1 }), 0, 0).encode();
+        }
+    }
+}
+
+#[test]
+fn the_last_stamp_wins_for_each_leaf() {
+    let base = desire(None, &json!({ "a": 0, "b": 0, "c": { "x": 0 } }), 1, 1);
+    let left = desire(Some(&base), &json!({ "a": 1, "b": 1, "c": null, "d": 1 }), 5, 1);
+    let right = desire(Some(&base), &json!({ "a": 2, "b": null, "c": { "y": 2 } }), 5, 2);
+    let merged = left.merge(&right);
+    assert_eq!(merged.state(), json!({ "desired": { "a": 2, "c": { "y": 2 }, "d": 1 } }));
+    assert_eq!((left.version(), right.version(), merged.version()), (2, 2, 3));
+}
+
+#[test]
+fn a_delete_erases_only_older_writes() {
+    let base = desire(None, &json!({ "old": 0 }), 1, 1);
+    let deleted = run(Some(&base), ShadowOperation::Delete, &Value::Null, 5, 1).document.unwrap();
+    assert!(deleted.merge(&desire(Some(&base), &json!({ "new": 1 }), 4, 2)).is_deleted());
+    let revived = deleted.merge(&desire(Some(&base), &json!({ "new": 1 }), 6, 2));
+    assert_eq!(revived.state(), json!({ "desired": { "new": 1 } }));
+}
+
+#[test]
+fn tombstones_and_counters_are_bounded() {
+    let churn = |first: u64| {
+        let mut document = desire(None, &json!({ "kept": 1 }), first, first);
+        for number in first..first + 300 {
+            let (new, old) = (format!("key{}", number + 1), format!("key{number}"));
+            let before = document;
+            document = desire(Some(&before), &json!({ new: 1, old: null }), number, number);
+            assert_eq!(document.merge(&before), document, "the newest tombstone stays");
+        }
+        document
+    };
+    let (left, right) = (churn(1_000), churn(1_301));
+    assert_eq!((left.version(), left.updates.len()), (301, SHADOW_WRITERS_MAX));
+    assert!(left.encode().len() < SHADOW_TOMBSTONE_BYTES_MAX + 1_000);
+    let merged = left.merge(&right);
+    assert_eq!((&right.merge(&left), &merged.merge(&merged)), (&merged, &merged));
+}

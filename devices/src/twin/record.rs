@@ -1,0 +1,144 @@
+//! Stored form of a shadow, for the disk and for peers. The enclosing record of the store or link has the checksum.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1 | format version, 1 |
+//! | rest | protobuf message `ShadowRecord` |
+//!
+//! | message | fields |
+//! |---|---|
+//! | `ShadowRecord` | 1 stamps, ascending; 2 updates by node; 3 root register |
+//! | `NodeNumber` | 1 node (fixed64); 2 milliseconds since 1970, or number of updates |
+//! | `RegisterRecord` | 1 key; 2 `assigned`; 3 leaf as JSON; 4 `opened`; 5 children |
+//!
+//! A register refers to a stamp by the position in the list, counted from 1; 0 means no stamp. All leaves of an update
+//! therefore share a single stamp.
+
+use std::collections::BTreeSet;
+
+use prost::Message;
+use serde_json::Value;
+
+use super::{
+    document::Document,
+    json,
+    tree::{Register, ShadowStamp},
+};
+use crate::limits::SHADOW_LEVELS_MAX;
+
+const FORMAT_VERSION: u8 = 1;
+
+/// Reason for refusing the stored form of a shadow. A retry fails again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ShadowRecordError {
+    /// The first byte names an unknown format.
+    #[error("the shadow has the unknown format {0}; use the release of Primer that wrote the shadow")]
+    Format(u8),
+    /// The bytes do not follow the format.
+    #[error("the stored shadow is damaged")]
+    Damaged,
+}
+
+impl Document {
+    /// Decodes the result of [`Self::encode`].
+    ///
+    /// # Errors
+    /// [`ShadowRecordError`] for an unknown format or damaged bytes.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ShadowRecordError> {
+        let (&format, rest) = bytes.split_first().ok_or(ShadowRecordError::Damaged)?;
+        if format != FORMAT_VERSION {
+            return Err(ShadowRecordError::Format(format));
+        }
+        let record = ShadowRecord::decode(rest).map_err(|_| ShadowRecordError::Damaged)?;
+        let root = record.root.and_then(|root| root.into_register(&record.stamps, SHADOW_LEVELS_MAX + 1));
+        let mut root = root.filter(|root| root.assigned.or(root.opened).is_some()).ok_or(ShadowRecordError::Damaged)?;
+        root.settle();
+        Ok(Self { root, updates: record.updates.iter().map(|count| (count.node, count.number)).collect() })
+    }
+
+    /// Encodes the shadow. Equal shadows have equal bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut stamps = BTreeSet::new();
+        collect_stamps(&self.root, &mut stamps);
+        let stamps = Vec::from_iter(stamps);
+        let record = ShadowRecord {
+            stamps: stamps.iter().map(|stamp| NodeNumber { node: stamp.node, number: stamp.unix_ms }).collect(),
+            updates: self.updates.iter().map(|(&node, &number)| NodeNumber { node, number }).collect(),
+            root: Some(RegisterRecord::new("", &self.root, &stamps)),
+        };
+        [&[FORMAT_VERSION][..], &record.encode_to_vec()].concat()
+    }
+}
+
+#[derive(Message)]
+struct ShadowRecord {
+    #[prost(message, repeated, tag = "1")]
+    stamps: Vec<NodeNumber>,
+    #[prost(message, repeated, tag = "2")]
+    updates: Vec<NodeNumber>,
+    #[prost(message, optional, tag = "3")]
+    root: Option<RegisterRecord>,
+}
+
+#[derive(Message)]
+struct NodeNumber {
+    #[prost(fixed64, tag = "1")]
+    node: u64,
+    #[prost(uint64, tag = "2")]
+    number: u64,
+}
+
+#[derive(Message)]
+struct RegisterRecord {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(uint64, tag = "2")]
+    assigned: u64,
+    #[prost(string, optional, tag = "3")]
+    leaf: Option<String>,
+    #[prost(uint64, tag = "4")]
+    opened: u64,
+    #[prost(message, repeated, tag = "5")]
+    children: Vec<RegisterRecord>,
+}
+
+impl RegisterRecord {
+    fn new(key: &str, register: &Register, stamps: &[ShadowStamp]) -> Self {
+        let position = |stamp: Option<ShadowStamp>| stamps.partition_point(|known| Some(*known) <= stamp) as u64;
+        Self {
+            key: key.to_owned(),
+            assigned: position(register.assigned),
+            leaf: register.leaf.as_ref().map(Value::to_string),
+            opened: position(register.opened),
+            children: register.children.iter().map(|(key, child)| Self::new(key, child, stamps)).collect(),
+        }
+    }
+
+    fn into_register(self, stamps: &[NodeNumber], levels_max: usize) -> Option<Register> {
+        let stamp = |position: u64| {
+            let Some(index) = position.checked_sub(1) else { return Some(None) };
+            let stamp = stamps.get(usize::try_from(index).ok()?)?;
+            Some(Some(ShadowStamp { unix_ms: stamp.number, node: stamp.node }))
+        };
+        let leaf = match &self.leaf {
+            Some(text) => Some(json::parse(serde_json::from_str(text).ok()?, levels_max).ok()?),
+            None => None,
+        };
+        if leaf.as_ref().is_some_and(|leaf| leaf.is_null() || leaf.is_object()) {
+            return None;
+        }
+        let child = |mut child: Self| {
+            Some((std::mem::take(&mut child.key), child.into_register(stamps, levels_max.checked_sub(1)?)?))
+        };
+        let children = self.children.into_iter().map(child).collect::<Option<_>>()?;
+        Some(Register { assigned: stamp(self.assigned)?, leaf, opened: stamp(self.opened)?, children })
+    }
+}
+
+fn collect_stamps(register: &Register, stamps: &mut BTreeSet<ShadowStamp>) {
+    stamps.extend(register.assigned.into_iter().chain(register.opened));
+    for child in register.children.values() {
+        collect_stamps(child, stamps);
+    }
+}

@@ -1,0 +1,98 @@
+//! Names of shadows and the topics `$aws/things/THING/shadow[/name/SHADOW]/...`.
+
+use super::rejection::ShadowRejection;
+use crate::limits::{SHADOW_NAME_BYTES_MAX, THING_NAME_BYTES_MAX};
+
+/// Start of all shadow topics.
+pub const TOPIC_PREFIX: &str = "$aws/things/";
+
+/// Suffix of the topic for differences between `desired` and `reported`.
+pub const DELTA_SUFFIX: &str = "update/delta";
+
+/// Request of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShadowOperation {
+    /// Topic `get`, or HTTP GET (`GetThingShadow`).
+    Get,
+    /// Topic `update`, or HTTP POST (`UpdateThingShadow`).
+    Update,
+    /// Topic `delete`, or HTTP DELETE (`DeleteThingShadow`).
+    Delete,
+}
+
+impl ShadowOperation {
+    pub(super) const fn reply_suffix(self, is_accepted: bool) -> &'static str {
+        match (self, is_accepted) {
+            (Self::Get, true) => "get/accepted",
+            (Self::Get, false) => "get/rejected",
+            (Self::Update, true) => "update/accepted",
+            (Self::Update, false) => "update/rejected",
+            (Self::Delete, true) => "delete/accepted",
+            (Self::Delete, false) => "delete/rejected",
+        }
+    }
+}
+
+/// Names of a shadow as a client has sent them. [`ShadowId::check`] tells valid names from others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShadowId<'a> {
+    /// Name of the thing.
+    pub thing: &'a str,
+    /// Name of the shadow; `None` for the classic shadow.
+    pub name: Option<&'a str>,
+}
+
+impl<'a> ShadowId<'a> {
+    /// Parses the topic of a request. Returns `None` for all other topics, including the topics of replies.
+    pub fn from_request_topic(topic: &'a str) -> Option<(Self, ShadowOperation)> {
+        let (id, suffix) = Self::split(topic)?;
+        match suffix {
+            "get" => Some((id, ShadowOperation::Get)),
+            "update" => Some((id, ShadowOperation::Update)),
+            "delete" => Some((id, ShadowOperation::Delete)),
+            _ => None,
+        }
+    }
+
+    /// Parses the delta topic of a single shadow. Returns `None` for filters with wildcards and for invalid names.
+    pub fn from_delta_topic(topic: &'a str) -> Option<Self> {
+        let (id, suffix) = Self::split(topic)?;
+        (suffix == DELTA_SUFFIX && id.check().is_ok()).then_some(id)
+    }
+
+    /// Returns the topic with a suffix such as `update/accepted`.
+    pub fn topic(&self, suffix: &str) -> String {
+        match self.name {
+            Some(name) => format!("{TOPIC_PREFIX}{}/shadow/name/{name}/{suffix}", self.thing),
+            None => format!("{TOPIC_PREFIX}{}/shadow/{suffix}", self.thing),
+        }
+    }
+
+    /// Checks the names against AWS's rules: `[a-zA-Z0-9:_-]{1,128}` for things, `[$a-zA-Z0-9:_-]{1,64}` for shadows.
+    ///
+    /// # Errors
+    /// [`ShadowRejection::ThingName`] or [`ShadowRejection::ShadowName`].
+    pub fn check(&self) -> Result<(), ShadowRejection> {
+        if !is_name(self.thing, THING_NAME_BYTES_MAX, b":_-") {
+            return Err(ShadowRejection::ThingName);
+        }
+        match self.name {
+            Some(name) if !is_name(name, SHADOW_NAME_BYTES_MAX, b"$:_-") => Err(ShadowRejection::ShadowName),
+            _ => Ok(()),
+        }
+    }
+
+    fn split(topic: &'a str) -> Option<(Self, &'a str)> {
+        let (thing, rest) = topic.strip_prefix(TOPIC_PREFIX)?.split_once('/')?;
+        let rest = rest.strip_prefix("shadow/")?;
+        match rest.strip_prefix("name/") {
+            Some(named) => named.split_once('/').map(|(name, suffix)| (Self { thing, name: Some(name) }, suffix)),
+            None => Some((Self { thing, name: None }, rest)),
+        }
+    }
+}
+
+fn is_name(name: &str, bytes_max: usize, signs: &[u8]) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || signs.contains(&byte);
+    (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_allowed)
+}

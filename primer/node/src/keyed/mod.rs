@@ -1,0 +1,281 @@
+//! Keyed tables: large maps whose rows are records of the store.
+//!
+//! A [`Table`](crate::Table) is part of every snapshot of the store's state, and so has to be small. A keyed table
+//! writes only the rows that have changed. Its owner chooses when: changes stay in memory until a [`Saving`] takes
+//! them, so that a row that changes often does not wear out a flash card.
+
+pub(crate) mod content;
+pub(crate) mod row;
+
+use std::{ops::Bound, sync::Arc};
+
+use parking_lot::Mutex;
+
+use self::{
+    content::{Content, ROWS},
+    row::KeyedRow,
+};
+use crate::{
+    cluster::{Cluster, DELETIONS_KEPT_MS, DELETIONS_MAX, Stamp},
+    journal::{Draft, StoredMessage},
+    node::Node,
+    table::TABLE_KEY_BYTES_MAX,
+};
+
+/// A large map in a node, entirely in memory. Cheap to clone; all clones refer to the same table.
+///
+/// The rows are charged to the node's budgets. The owner limits their number and size.
+#[derive(Debug, Clone)]
+pub struct KeyedTable {
+    node: Node,
+    name: Arc<str>,
+    content: Arc<Mutex<Content>>,
+}
+
+impl Node {
+    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
+    #[must_use]
+    pub fn keyed_table(&self, name: &str) -> KeyedTable {
+        let name = Arc::<str>::from(name);
+        let content = Arc::clone(self.inner.keyed.0.lock().entry(Arc::clone(&name)).or_default());
+        KeyedTable { node: self.clone(), name, content }
+    }
+
+    /// Tells the cluster about the rows of all shared keyed tables.
+    pub(crate) fn announce_keyed_tables(&self) {
+        let names: Vec<Arc<str>> = self.inner.keyed.0.lock().keys().cloned().collect();
+        names.iter().for_each(|name| self.keyed_table(name).announce());
+    }
+}
+
+impl KeyedTable {
+    /// Makes the table the same at all nodes of a cluster. The last change of each row counts. `observer` gets the key,
+    /// the previous value and the new value: first of each present row, as if the row were new, and then of each row
+    /// that another node changes. The table is locked meanwhile.
+    pub fn share(&self, observer: impl Fn(&str, Option<&[u8]>, Option<&[u8]>) + Send + Sync + 'static) {
+        let mut content = self.content.lock();
+        let present = content.rows.keys().filter(|row| row.value().is_some());
+        present.for_each(|row| observer(row.key(), None, row.value()));
+        content.observer = Some(Box::new(observer));
+        drop(content);
+        self.announce();
+    }
+
+    /// Returns the result of `read` for the value of a key. `read` must not use the table.
+    pub fn get<T>(&self, key: &str, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        read(self.content.lock().row(key)?.value()?)
+    }
+
+    /// Sets the value of a key, or removes the row if `value` is `None`.
+    ///
+    /// # Panics
+    /// Panics if the key has more than 1,024 bytes.
+    pub fn set(&self, key: &str, value: Option<Vec<u8>>) {
+        self.update(key, |before| (before != value.as_deref()).then_some(value));
+    }
+
+    /// Replaces the value of a key with the result of `change`, as one step. `change` returns `None` to leave the row
+    /// as it is, and must not use the table.
+    ///
+    /// # Panics
+    /// Panics if the key has more than 1,024 bytes.
+    pub fn update(&self, key: &str, change: impl FnOnce(Option<&[u8]>) -> Option<Option<Vec<u8>>>) {
+        assert!(key.len() <= TABLE_KEY_BYTES_MAX, "the owner of a table limits the keys");
+        let mut content = self.content.lock();
+        let Some(value) = change(content.row(key).and_then(KeyedRow::value)) else { return };
+        let cluster = self.node.cluster().filter(|_| content.observer.is_some());
+        // The cluster may not have the row's last change yet, and refuses a second value with the same stamp.
+        let least_ms = content.row(key).and_then(KeyedRow::stamp).map_or(0, |last| last.unix_ms.saturating_add(1));
+        let stamp = cluster.map(Cluster::next_stamp).map(|next| Stamp { unix_ms: next.unix_ms.max(least_ms), ..next });
+        self.replace(&mut content, KeyedRow::new(key, stamp, value.as_deref()));
+        drop(content);
+        if let Some((cluster, stamp)) = cluster.zip(stamp) {
+            self.put(cluster, key, value.as_deref(), stamp);
+        }
+    }
+
+    /// Calls `visit` for the rows from `start` on, in the order of their keys, until `visit` returns false. The table
+    /// is locked meanwhile. Returns true at the end of the table.
+    pub fn scan(&self, start: Bound<&str>, mut visit: impl FnMut(&str, &[u8]) -> bool) -> bool {
+        let content = self.content.lock();
+        let mut rows = content.rows.range::<[u8], _>((start.map(str::as_bytes), Bound::Unbounded));
+        rows.all(|(row, _)| row.value().is_none_or(|value| visit(row.key(), value)))
+    }
+
+    /// Calls `visit` for all rows, in the order of their keys. Unlocks the table after every thousand rows.
+    pub fn for_each(&self, mut visit: impl FnMut(&str, &[u8])) {
+        const SLICE: usize = 1_000;
+        let mut after: Option<String> = None;
+        loop {
+            let (start, mut count) = (after.take(), 0);
+            let is_over = self.scan(start.as_deref().map_or(Bound::Unbounded, Bound::Excluded), |key, value| {
+                visit(key, value);
+                count += 1;
+                after = (count == SLICE).then(|| key.to_owned());
+                after.is_none()
+            });
+            if is_over {
+                return;
+            }
+        }
+    }
+
+    /// Returns the number of rows.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        let content = self.content.lock();
+        content.rows.len() - content.deletions
+    }
+
+    /// Returns true if the table has no rows.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the bytes charged to the budgets.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.content.lock().bytes
+    }
+
+    /// Returns the number of deletions that the table still has.
+    #[must_use]
+    pub fn deletions(&self) -> usize {
+        self.content.lock().deletions
+    }
+
+    /// Returns true if any change waits for a [`Saving`].
+    #[must_use]
+    pub fn has_unsaved(&self) -> bool {
+        !self.content.lock().unsaved.is_empty()
+    }
+
+    /// Forgets the deletions that a cluster does not need any more: those older than 7 days, and the oldest if there
+    /// are more than `count_max`. Do not call this during a [`Saving`].
+    pub fn forget_deletions(&self, count_max: usize) {
+        let mut content = self.content.lock();
+        if content.deletions == 0 {
+            return;
+        }
+        let deletions = content.rows.keys().filter(|row| row.value().is_none());
+        let mut all: Vec<(u64, Box<str>)> =
+            deletions.filter_map(|row| Some((row.stamp()?.unix_ms, row.key().into()))).collect();
+        all.sort_unstable();
+        let oldest_ms = self.node.clock().unix_ms().saturating_sub(DELETIONS_KEPT_MS);
+        let old = all.partition_point(|(unix_ms, _)| *unix_ms < oldest_ms);
+        all.truncate(old.max(all.len().saturating_sub(count_max.min(DELETIONS_MAX))));
+        for (_, key) in all {
+            self.replace(&mut content, KeyedRow::new(&key, None, None));
+        }
+    }
+
+    /// Follows a change of a row in the cluster.
+    pub(crate) fn take_row(&self, cluster: &Cluster, key: &str) {
+        let mut content = self.content.lock();
+        match cluster.value(ROWS, &self.row_key(key)) {
+            Some(value) => self.take_later(&mut content, cluster, key, value),
+            // The other nodes have deleted the row, and have forgotten the deletion while this node was cut off.
+            None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value().is_some()) => {
+                self.replace_observed(&mut content, key, None, None);
+            }
+            None => {}
+        }
+    }
+
+    /// Gives a row to the cluster. The cluster may have a later deletion, and reports no deletion of a key that had no
+    /// value there.
+    fn put(&self, cluster: &Cluster, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        let row_key = self.row_key(key);
+        cluster.put(ROWS, &row_key, value, stamp);
+        let mut content = self.content.lock();
+        if let Some(value) = cluster.value(ROWS, &row_key) {
+            self.take_later(&mut content, cluster, key, value);
+        }
+    }
+
+    /// Takes over the cluster's value of a row, if that is the later one.
+    fn take_later(&self, content: &mut Content, cluster: &Cluster, key: &str, row: (Option<Box<[u8]>>, Stamp)) {
+        let (value, stamp) = row;
+        let own = content.row(key).map(|row| row.stamp().unwrap_or_else(|| cluster.first_stamp()));
+        if own < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX {
+            self.replace_observed(content, key, Some(stamp), value.as_deref());
+        }
+    }
+
+    fn replace_observed(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) {
+        let before = self.replace(content, KeyedRow::new(key, stamp, value));
+        if let Some(observer) = &content.observer {
+            observer(key, before.as_ref().and_then(KeyedRow::value), value);
+        }
+    }
+
+    fn replace(&self, content: &mut Content, row: KeyedRow) -> Option<KeyedRow> {
+        content.replace(&self.node.inner.budget, row, self.node.journal().is_some())
+    }
+
+    fn announce(&self) {
+        let content = self.content.lock();
+        let Some(cluster) = self.node.cluster().filter(|_| content.observer.is_some()) else { return };
+        let rows: Vec<KeyedRow> = content.rows.keys().filter(|row| !row.is_plain_deletion()).cloned().collect();
+        drop(content);
+        for row in rows {
+            let stamp = row.stamp().unwrap_or_else(|| cluster.first_stamp());
+            self.put(cluster, row.key(), row.value(), stamp);
+        }
+    }
+
+    fn row_key(&self, key: &str) -> String {
+        format!("{}\0{key}", self.name)
+    }
+}
+
+/// Changed rows of a node's keyed tables on their way into one commit. A table takes part in one saving at a time.
+///
+/// If the saving is dropped before [`durable`](Self::durable), the rows count as unsaved again. The commit is waited
+/// for even if the store's option is `Sync::Never`.
+#[derive(Debug, Default)]
+pub struct Saving(Vec<(KeyedTable, Box<str>, Option<StoredMessage>)>);
+
+impl Saving {
+    /// Adds the changed rows of a table to `draft`: those with the keys `first`, and others until the draft is half as
+    /// large as the store allows. Returns false if changes are left. Call this once for a table.
+    pub fn add<'k>(&mut self, table: &KeyedTable, first: impl IntoIterator<Item = &'k str>, draft: &mut Draft) -> bool {
+        /// Bytes of a draft from which a commit delays the publishers.
+        const DRAFT_BYTES_MAX: usize = 1 << 20;
+        /// Bytes that the store adds to each record in a file.
+        const RECORD_BYTES: usize = 64;
+        let Some(journal) = table.node.journal() else { return true };
+        let room = DRAFT_BYTES_MAX.min(journal.store().draft_bytes_max() / 2);
+        let (mut content, mut first) = (table.content.lock(), first.into_iter().fuse());
+        loop {
+            let has_room = draft.len() + RECORD_BYTES * self.0.len() < room;
+            let wanted = first.find_map(|key| content.unsaved.take(key));
+            let Some(key) = wanted.or_else(|| has_room.then(|| content.unsaved.pop_first()).flatten()) else {
+                return content.unsaved.is_empty();
+            };
+            let record = content.write((journal, &table.name), &key, draft);
+            self.0.push((table.clone(), key, record));
+        }
+    }
+
+    /// Records that the commit is durable.
+    pub fn durable(mut self) {
+        for (table, key, record) in self.0.drain(..) {
+            table.content.lock().written(&table.node.inner.budget, &key, record);
+        }
+    }
+}
+
+impl Drop for Saving {
+    fn drop(&mut self) {
+        let Some(node) = self.0.first().map(|(table, ..)| table.node.clone()) else { return };
+        let mut draft = Draft::default();
+        for (table, key, record) in self.0.drain(..) {
+            table.content.lock().abandon(&node.inner.budget, key, record, &mut draft);
+        }
+        if let Some(journal) = node.journal() {
+            journal.store().note(draft);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! Keyed tables: their rows on a failing disk, after a crash, and at several nodes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use primer::{
+    Node,
+    face::{KeyedTable, Saving},
+    journal::{BUDGET_BYTES_MIN, Options, Sync},
+};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    Listeners, PATIENCE, join,
+    sim::{Crashes, Error, Fault, Op, Random, SimDisk, What, seed},
+    until, whole,
+};
+
+type Rows = BTreeMap<String, Vec<u8>>;
+
+/// A node with one keyed table, on the smallest disk.
+struct Process {
+    node: Node,
+    table: KeyedTable,
+    disk: SimDisk,
+}
+
+impl Process {
+    async fn on(disk: SimDisk) -> Self {
+        Self::with(disk, Sync::Group).await
+    }
+
+    async fn with(disk: SimDisk, sync: Sync) -> Self {
+        let options = Options { budget_bytes: BUDGET_BYTES_MIN, sync, ..Options::default() };
+        let node = Node::builder().disk(Arc::new(disk.clone())).store(options).start().await.unwrap();
+        Self { table: node.keyed_table("t"), node, disk }
+    }
+
+    fn set(&self, key: &str, value: &str) {
+        self.table.set(key, Some(value.into()));
+    }
+
+    /// Saves all changes. Returns false if a commit has failed.
+    async fn save(&self) -> bool {
+        loop {
+            let (mut step, mut saving) = (self.node.transaction(), Saving::default());
+            let is_all = saving.add(&self.table, [], &mut step.along().draft);
+            if step.commit().await.is_err() {
+                return false;
+            }
+            saving.durable();
+            if is_all {
+                return true;
+            }
+        }
+    }
+
+    /// Repeats a save until the disk takes the rows.
+    async fn insist(&self) {
+        let saved = async {
+            while !self.save().await {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, saved).await.expect("the disk recovers");
+    }
+
+    /// Returns the rows that a start would find if the process were killed now.
+    async fn stored(&self) -> Rows {
+        Self::on(SimDisk::of(self.disk.snapshot())).await.end().await
+    }
+
+    fn fail(&self, what: What, times: u64) {
+        self.disk.set_fault(Some(Fault { what, after: 0, times, error: Error::Eio }));
+    }
+
+    fn rows(&self) -> Rows {
+        let mut rows = Rows::new();
+        self.table.for_each(|key, value| drop(rows.insert(key.into(), value.into())));
+        assert_eq!(rows.len(), self.table.len());
+        rows
+    }
+
+    async fn end(&self) -> Rows {
+        self.node.shutdown(Duration::ZERO).await;
+        self.rows()
+    }
+
+    fn share(&self) {
+        self.table.share(|_, _, _| {});
+    }
+}
+
+fn rows(all: &[(&str, &str)]) -> Rows {
+    all.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect()
+}
+
+#[tokio::test]
+async fn saved_rows_and_deletions_survive_a_restart() {
+    let first = Process::on(SimDisk::new()).await;
+    let long = "x".repeat(100_000);
+    for (key, value) in [("a", "1"), ("b", "2"), ("empty", ""), ("long", &long)] {
+        first.set(key, value);
+    }
+    assert!(first.save().await);
+    first.set("a", "3");
+    first.table.set("b", None);
+    assert!(first.save().await);
+    assert_eq!((first.table.deletions(), first.table.has_unsaved()), (0, false));
+    first.set("unsaved", "4");
+    first.end().await;
+    let second = Process::on(first.disk).await;
+    assert_eq!(second.rows(), rows(&[("a", "3"), ("empty", ""), ("long", &long)]));
+    second.table.set("long", None);
+    second.set("b", "5");
+    assert!(second.save().await);
+    assert_eq!(second.stored().await, rows(&[("a", "3"), ("b", "5"), ("empty", "")]));
+}
+
+/// With `Sync::Each`, the store would give each new row a commit of its own. With `Sync::Never`, a saving would count
+/// as durable at once.
+#[tokio::test]
+async fn a_crash_anywhere_leaves_one_whole_saving() {
+    for sync in [Sync::Never, Sync::Group, Sync::Each] {
+        let (process, mut random) = (Process::with(SimDisk::new().record(), sync).await, Random(seed(1)));
+        let mut states = vec![Rows::new()];
+        for round in 1..=5 {
+            for _ in 0..6 {
+                let value = (round == 1 || random.below(3) > 0).then(|| vec![round; 1 + random.below(5_000) as usize]);
+                process.table.set(&random.below(8).to_string(), value);
+            }
+            states.push(process.rows());
+            process.disk.say(Op::Submitted(round.into()));
+            assert!(process.save().await);
+            process.disk.say(Op::Durable(round.into()));
+        }
+        let mut crashes = Crashes::default();
+        for (at, op) in process.disk.log().iter().enumerate() {
+            crashes.pass(op);
+            if crashes.submitted > 0 {
+                let found = Process::on(SimDisk::of(crashes.cut(random.next()))).await.end().await;
+                assert!(states[crashes.durable..=crashes.submitted].contains(&found), "{sync:?}, operation {at}");
+            }
+        }
+        assert_eq!(crashes.durable, 5);
+    }
+}
+
+/// A commit whose sync has failed is in the file nevertheless. Its records must not outlive a later deletion.
+#[tokio::test]
+async fn a_failed_commit_keeps_the_old_record_and_is_saved_later() {
+    for (what, sync) in [(What::Write, Sync::Group), (What::Write, Sync::Never), (What::Sync, Sync::Group)] {
+        let process = Process::with(SimDisk::new(), sync).await;
+        process.set("a", "old");
+        process.set("b", "old");
+        assert!(process.save().await);
+        process.fail(what, u64::MAX);
+        for key in ["a", "b", "c"] {
+            process.set(key, "new");
+        }
+        assert!(!process.save().await && process.table.has_unsaved());
+        if matches!(what, What::Write) {
+            assert_eq!(process.stored().await, rows(&[("a", "old"), ("b", "old")]));
+        }
+        process.disk.set_fault(None);
+        process.table.set("b", None);
+        process.table.set("c", None);
+        process.insist().await;
+        assert_eq!(process.stored().await, rows(&[("a", "new")]));
+    }
+}
+
+#[tokio::test]
+async fn a_table_whose_first_commit_fails_is_defined_later() {
+    let process = Process::on(SimDisk::new()).await;
+    process.fail(What::Any, u64::MAX);
+    process.set("a", "1");
+    assert!(!process.save().await);
+    process.disk.set_fault(None);
+    process.insist().await;
+    assert_eq!(process.stored().await, rows(&[("a", "1")]));
+}
+
+/// The owner may give up a saving before its commit has ended, or before the draft is submitted.
+#[tokio::test]
+async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
+    for is_submitted in [false, true] {
+        let process = Process::on(SimDisk::new()).await;
+        process.set("a", "old");
+        assert!(process.save().await);
+        for key in ["a", "b", "c"] {
+            process.set(key, "new");
+        }
+        let (mut step, mut saving) = (process.node.transaction(), Saving::default());
+        assert!(saving.add(&process.table, [], &mut step.along().draft));
+        drop(saving);
+        if is_submitted {
+            step.commit().await.unwrap();
+        }
+        process.table.set("a", None);
+        process.table.set("b", None);
+        assert!(process.save().await);
+        assert_eq!(process.stored().await, rows(&[("c", "new")]));
+    }
+}
+
+#[tokio::test]
+async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
+    let process = Process::on(SimDisk::new()).await;
+    process.set("a", "1");
+    process.table.set("a", None);
+    assert_eq!((process.table.bytes(), process.table.deletions(), process.table.has_unsaved()), (0, 0, false));
+}
+
+/// Writes twice the disk budget. Each segment keeps some rows that never change, so the store has to move them.
+#[tokio::test]
+async fn many_rewrites_do_not_grow_the_files() {
+    let (process, mut random) = (Process::on(SimDisk::new()).await, Random(seed(2)));
+    let store = process.node.journal().unwrap().store();
+    for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
+        process.set(&format!("fixed {round}"), "stays");
+        for key in (0..100).filter(|_| random.below(10) > 0) {
+            process.table.set(&key.to_string(), Some(vec![round as u8; 3_950]));
+        }
+        assert!(process.save().await, "round {round}");
+    }
+    assert!(store.figures().file_bytes <= BUDGET_BYTES_MIN);
+    assert!(store.taken_of_room().0 < 600_000, "only the last record of each row is live");
+    assert!(process.stored().await == process.rows());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_converge() {
+    let (listeners, one, two) =
+        (Listeners::default(), Process::on(SimDisk::new()).await, Process::on(SimDisk::new()).await);
+    for (id, process) in (1..).zip([&one, &two]) {
+        process.set(&format!("of {id}"), "before");
+        process.set("both", &format!("of {id}"));
+        process.node.keyed_table("local").set(&id.to_string(), Some(vec![]));
+        process.share();
+        join(&process.node, &listeners, id);
+    }
+    until("the rows from before are at both nodes", || one.table.len() == 3 && two.table.len() == 3).await;
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::scope(|scope| {
+        for (writer, table) in [&one.table, &one.table, &one.table, &two.table].into_iter().enumerate() {
+            let runtime = &runtime;
+            scope.spawn(move || {
+                let _entered = runtime.enter();
+                (0..500).for_each(|key| table.set(&key.to_string(), Some(vec![writer as u8])));
+            });
+        }
+    });
+    two.table.set("of 1", None);
+    until("the nodes agree", || one.table.len() == 502 && two.table.len() == 502 && one.rows() == two.rows()).await;
+    assert_eq!(two.node.keyed_table("local").len(), 1);
+    assert!(one.save().await);
+    assert_eq!(one.stored().await, two.end().await);
+    one.end().await;
+}
+
+/// The deletion also has to survive a restart of its node. A node that connects before it shares the table gets the
+/// deletion of a key that its cluster does not know.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
+    async fn start(listeners: &Listeners, id: u64, disk: SimDisk) -> Process {
+        let process = Process::on(disk).await;
+        join(&process.node, listeners, id);
+        process
+    }
+    for shares_late in [false, true] {
+        let listeners = Listeners::default();
+        let (one, two) = (start(&listeners, 1, SimDisk::new()).await, start(&listeners, 2, SimDisk::new()).await);
+        one.share();
+        two.share();
+        one.set("deleted", "1");
+        until("the row is at both nodes", || two.table.len() == 1).await;
+        assert!(two.save().await);
+        two.end().await;
+        one.table.set("deleted", None);
+        one.set("later", "2");
+        assert!(one.save().await);
+        one.end().await;
+        let one = start(&listeners, 1, one.disk).await;
+        one.share();
+        let two = start(&listeners, 2, two.disk).await;
+        if !shares_late {
+            two.share();
+        }
+        whole(two.node.cluster().unwrap(), 2).await;
+        until("the new row arrives", || two.table.get("later", |_| Some(())).is_some()).await;
+        if shares_late {
+            two.share();
+        }
+        until("the deletion arrives", || two.table.len() == 1).await;
+        assert!(two.save().await);
+        assert_eq!(two.stored().await, rows(&[("later", "2")]));
+        assert_eq!(one.end().await, two.end().await);
+    }
+}

@@ -1,0 +1,163 @@
+//! Devices that register themselves.
+
+use std::time::Duration;
+
+use primer_harness::{
+    Broker, Client, peers,
+    port::free_port,
+    ran,
+    wire::{Connect, Version, Will, connect},
+};
+use serde_json::{Value, json};
+
+use super::{body, device, listed, watch};
+use crate::{
+    login::{NOT_AUTHORIZED, WRONG, code, may_write, start, write},
+    place::Place,
+};
+
+const SECRET: &str = "0123456789abcdefghij";
+const ACL: &str = "topic $CONTROL/#\ntopic /provision/#\ngroup meters\npattern meters/%c\nuser m-admin\ntopic #\n";
+
+fn broker(place: &Place, config: &str, claim: &str) -> Broker {
+    write(place, "acl", ACL);
+    let broker = start(place, &format!("[access]\nacl_file = 'acl'\n{config}"));
+    device(&broker, &format!("claim create --key k --secret {SECRET} --names m-* --group meters {claim}"));
+    broker
+}
+
+/// Connects as the firmware library of ThingsBoard does, with the same identifier on all devices.
+fn stranger(broker: &Broker) -> Client {
+    let mut client = Client::v5_with(broker.addr(), "provision", |connect| connect.user("provision"));
+    assert_eq!(client.subscribe("/provision/response", 0), 0);
+    client
+}
+
+fn ask(client: &mut Client, mut request: Value) -> Value {
+    request["provisionDeviceKey"] = json!("k");
+    request.as_object_mut().expect("an object").entry("provisionDeviceSecret").or_insert(json!(SECRET));
+    assert_eq!(client.publish("/provision/request", request.to_string(), 1), 0);
+    body(&client.recv())
+}
+
+fn with_token(answer: &Value) -> Connect {
+    connect(Version::V5, "").user(answer["credentialsValue"].as_str().unwrap_or_else(|| panic!("{answer}")))
+}
+
+#[track_caller]
+fn assert_refused(answer: &Value, words: &str) {
+    assert!(
+        answer["status"] != "SUCCESS" && answer["errorMsg"].as_str().is_some_and(|text| text.contains(words)),
+        "{answer}"
+    );
+}
+
+#[test]
+fn a_device_gets_a_token_of_its_own_and_may_ask_again_until_it_has_used_it() {
+    let place = Place::new();
+    let mut broker = broker(&place, "", "--count 2");
+    let (mut client, mut other, mut spy) = (stranger(&broker), stranger(&broker), watch(&broker, "/provision/#"));
+    let [lost, answer] = [(); 2].map(|()| ask(&mut client, json!({"deviceName": "m-1"})));
+    other.expect_no_publish_before_ping();
+    spy.expect_no_publish_before_ping();
+    assert_eq!(spy.publish("/provision/response", "forged", 1), NOT_AUTHORIZED);
+    broker.restart();
+    assert_eq!(code(&broker, &with_token(&lost)), WRONG);
+    assert_eq!(may_write(&mut Client::open(broker.addr(), &with_token(&answer)), ["meters/m-1", "x"]), [true, false]);
+    let mut client = stranger(&broker);
+    assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "taken");
+    let unnamed = ask(&mut client, json!({}));
+    assert_eq!(listed(&broker, "--registered --group meters").len(), 2);
+    assert_eq!(device(&broker, &format!("show {}", unnamed["deviceName"].as_str().expect("a name")))["claim"], "k");
+    assert_refused(&ask(&mut client, json!({"deviceName": "m-3"})), "its number of devices");
+    assert_eq!(device(&broker, "claim ls")["claims"][0]["used"], 2);
+    assert!(!broker.stderr().contains("pd_"));
+}
+
+#[test]
+fn a_stranger_gets_nothing_but_what_the_claim_allows() {
+    let place = Place::new();
+    let broker = broker(&place, "users = ['u:u']\nallow_anonymous = true", "--count 9");
+    let mut known = Client::v5(broker.addr(), "m-known");
+    let taking = connect(Version::V5, "m-known").user("provision").clean(false).session_expiry(999);
+    let mut client = Client::open(broker.addr(), &taking);
+    known.ping();
+    assert_eq!(may_write(&mut client, ["meters/m-known", "$CONTROL/device/v1"]), [false, false]);
+    assert_eq!(client.subscribe("meters/#", 0), NOT_AUTHORIZED);
+    assert_eq!(client.publish_retained("$delayed/0//provision/request", "litter", 1), NOT_AUTHORIZED);
+    Client::open(broker.addr(), &taking.clone().will(Will::new("/provision/request", b"litter").retain())).abort();
+    watch(&broker, "/provision/#").expect_no_publish(Duration::from_millis(200));
+    device(&broker, "add van --user m-van");
+    assert_eq!(ask(&mut client, json!({"provisionDeviceSecret": "guess"}))["status"], "NOT_FOUND");
+    for (request, words) in [
+        (json!({"deviceName": "pump"}), "has to match m-*"),
+        (json!({"deviceName": "m-/#"}), "has to match"),
+        (json!({"deviceName": "m-admin"}), "taken"),
+        (json!({"deviceName": "m-known"}), "taken"),
+        (json!({"deviceName": "m-van"}), "taken"),
+        (json!({"credentialsType": "ACCESS_TOKEN", "token": "1234"}), "makes the credentials"),
+        (json!({"csr": "x"}), "signs no certificates"),
+        (json!({"deviceName": 7}), "is to be JSON"),
+    ] {
+        assert_refused(&ask(&mut client, request), words);
+    }
+    assert_eq!(listed(&broker, ""), ["m-known", "van"]);
+    device(&broker, "ban --user provision");
+    assert_eq!((client.expect_closed(), code(&broker, &taking)), (Some(0x98), 0x8A));
+    device(&broker, "claim rm k");
+    assert_eq!(code(&broker, &taking), WRONG);
+}
+
+#[test]
+fn with_manual_approval_a_device_waits_for_the_operator() {
+    let place = Place::new();
+    let broker = broker(&place, "", "--count 9 --approve manual");
+    let mut client = stranger(&broker);
+    for _ in 0..2 {
+        assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "waits for approval");
+    }
+    assert_refused(&ask(&mut client, json!({})), "needs a deviceName");
+    assert_eq!(listed(&broker, "--pending --tag claim_address=127.0.0.1"), ["m-1"]);
+    device(&broker, "approve m-1");
+    assert_eq!(code(&broker, &with_token(&ask(&mut client, json!({"deviceName": "m-1"})))), 0);
+    ran::against(&broker, "device approve m-1").failed(1, &["does not wait"]);
+}
+
+#[test]
+fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
+    let Some(_) = peers::openssl() else { return };
+    let (place, port) = (Place::new(), free_port());
+    let request = |name: &str, key: &str, words: &str| {
+        let words = format!("req -nodes -newkey {key} -keyout {name}.key -out {name}.pem {words}");
+        let output = peers::openssl().expect("openssl").current_dir(&place.0).args(words.split(' ')).output();
+        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+    };
+    let curve = "ec -pkeyopt ec_paramgen_curve:P-256";
+    request("ca", curve, "-x509 -subj /CN=devices");
+    let server = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    request("server", curve, &format!("-x509 -subj /CN=server -CA ca.pem -CAkey ca.key {server}"));
+    let config = format!(
+        "[devices]\nca_certfile = 'ca.pem'\nca_keyfile = 'ca.key'\n[listeners.tcp.default]\n[listeners.ssl.devices]\n\
+         bind = '127.0.0.1:{port}'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\ncafile = 'ca.pem'\n\
+         require_certificate = true\nuse_identity_as_username = true"
+    );
+    let broker = broker(&place, &config, "--count 9");
+    for (name, key) in [("m-1", curve), ("m-2", "rsa:2048"), ("m-3", "ed25519")] {
+        request(name, key, "-subj /CN=m-admin -addext basicConstraints=CA:TRUE");
+        let answer =
+            ask(&mut stranger(&broker), json!({"deviceName": name, "csr": place.read(&format!("{name}.pem"))}));
+        assert_eq!(answer["credentialsType"], "X509_CERTIFICATE", "{answer}");
+        // Regression: a second request got a token, while the holder of the certificate could still become the device.
+        assert_refused(&ask(&mut stranger(&broker), json!({"deviceName": name})), "taken");
+        write(&place, "own.crt", answer["credentialsValue"].as_str().expect("a certificate"));
+        let [ca, crt, key] = ["ca.pem", "own.crt", &format!("{name}.key")].map(|file| place.path(file));
+        let publish = |topic: &str| {
+            let words = format!(
+                "pub -h 127.0.0.1 -p {port} --cafile {ca} --cert {crt} --key {key} -V 5 -q 1 -n -i {name} -t {topic}"
+            );
+            ran::run(&words.split(' ').collect::<Vec<_>>(), b"").stderr
+        };
+        assert_eq!(publish(&format!("meters/{name}")), "");
+        assert!(publish("vault").to_lowercase().contains("not authorized"));
+    }
+}

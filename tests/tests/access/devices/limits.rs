@@ -1,0 +1,104 @@
+//! Quotas, clones and bans.
+
+use std::time::{Duration, Instant};
+
+use primer_harness::{
+    Broker, Client, eventually, ran,
+    wire::{Version, connect, publish},
+};
+
+use super::{add, device, from};
+use crate::{
+    login::{login, start},
+    place::Place,
+};
+
+const QUOTA: Option<u8> = Some(0x97);
+const BANNED: Option<u8> = Some(0x8A);
+
+#[test]
+fn connections_are_limited_by_user_group_and_network() {
+    let place = Place::new();
+    let quotas = "['user *=1', 'user two=2', 'group pumps=1', 'address 127.0.0.8/30=1', 'address *=6']";
+    let users = "[access]\nallow_anonymous = true\nusers = ['one:1', 'two:2']";
+    let broker = start(&place, &format!("{users}\n[devices]\nconnection_quotas = {quotas}"));
+    let pumps = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
+    let plain = |id| connect(Version::V5, id);
+    let admitted = [(2, login("a", "one", "1")), (2, login("b", "two", "2")), (3, login("c", "two", "2"))];
+    let admitted = admitted.into_iter().chain([(2, pumps[0].clone()), (8, plain("d"))]);
+    let mut held: Vec<Client> = admitted.map(|(host, way)| from(host, &broker, &way).expect("room")).collect();
+    for (host, way) in
+        [(4, login("e", "one", "1")), (4, login("e", "two", "2")), (4, pumps[1].clone()), (9, plain("e"))]
+    {
+        assert_eq!(from(host, &broker, &way).err(), QUOTA);
+    }
+    held.extend(["f", "g", "h"].map(|id| from(2, &broker, &plain(id)).expect("room")));
+    assert_eq!(from(2, &broker, &plain("i")).err(), QUOTA);
+    let again = from(2, &broker, &login("a", "one", "1")).expect("a takeover needs no further place");
+    again.disconnect();
+    eventually("the place is free", || from(4, &broker, &login("e", "one", "1")).is_ok());
+}
+
+#[test]
+fn the_members_of_a_group_share_its_publish_rate_and_lose_nothing() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\npublish_quotas = ['group pumps=50']");
+    let ways = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
+    let (mut pumps, begun) = (ways.map(|way| Client::open(broker.addr(), &way)), Instant::now());
+    for _ in 0..50 {
+        pumps.iter_mut().for_each(|pump| assert!(pump.publish("t", "", 1) < 0x80));
+    }
+    // A lower bound, which a busy machine cannot break. Each member alone is within the first second's allowance.
+    assert!(begun.elapsed() > Duration::from_millis(800), "{:?}", begun.elapsed());
+}
+
+/// Regression: the first read of a connection was free, and its whole debt fell on the other members.
+#[test]
+fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\npublish_quotas = ['address *=10']");
+    let mut watcher = from(2, &broker, &connect(Version::V5, "")).expect("no limit");
+    watcher.subscribe("last", 0);
+    let flood = [publish(Version::V5, "t", b"").build().repeat(2_000), publish(Version::V5, "last", b"").build()];
+    let (mut flooder, begun) = (Client::v5(broker.addr(), ""), Instant::now());
+    flooder.send(&flood.concat());
+    watcher.recv();
+    Client::v5(broker.addr(), "").ping();
+    assert!(begun.elapsed() > Duration::from_secs(1), "{:?}", begun.elapsed());
+}
+
+#[test]
+fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
+    let (broker, pump) = (Broker::start(), connect(Version::V5, "pump"));
+    let turns = [2, 3, 2, 3, 2, 3].map(|host| from(host, &broker, &pump).expect("five takeovers are allowed"));
+    let [.., mut stays] = turns;
+    assert_eq!(from(2, &broker, &pump).err(), Some(0x9F));
+    stays.ping();
+    let overview = ran::against(&broker, "top --once --json").stdout;
+    assert!(overview.contains("the one at 127.0.0.3 stays, the one at 127.0.0.2 waits"), "{overview}");
+    stays.disconnect();
+    eventually("the identifier is free", || from(2, &broker, &pump).is_ok());
+}
+
+#[test]
+fn bans_act_at_once_outlive_a_crash_and_end() {
+    let place = Place::new();
+    let mut broker = start(&place, "[access]\nallow_anonymous = true\nusers = ['eve:eve']");
+    let ways = [(2, connect(Version::V5, "a")), (2, login("b", "eve", "eve")), (9, connect(Version::V5, "c"))];
+    let bans = ["a", "--user eve", "--address 127.0.0.9/30"];
+    for ((host, way), ban) in ways.iter().zip(bans) {
+        let mut client = from(*host, &broker, way).expect("no ban yet");
+        assert!(device(&broker, &format!("ban {ban}"))["until_unix_ms"].is_u64());
+        assert_eq!(client.expect_closed(), Some(0x98));
+    }
+    broker.restart();
+    ran::against(&broker, "device bans").printed(0, &["127.0.0.8/30", "eve"]);
+    assert_eq!(device(&broker, "show a")["banned"], true);
+    for ((host, way), ban) in ways.iter().zip(bans) {
+        assert_eq!(from(*host, &broker, way).err(), BANNED);
+        device(&broker, &format!("unban {ban}"));
+        assert_eq!(from(*host, &broker, way).err(), None);
+    }
+    device(&broker, "ban a --for 1s");
+    eventually("the ban has ended", || from(2, &broker, &ways[0].1).is_ok());
+}

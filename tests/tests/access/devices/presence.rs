@@ -1,0 +1,173 @@
+//! Presence: numbers, takeovers, restarts and crashes.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+use primer_harness::{
+    Broker, Client, eventually, ran,
+    wire::{Version, Will, connect},
+};
+use serde_json::json;
+
+use super::{body, device, listed, watch};
+use crate::{
+    login::{NOT_AUTHORIZED, code, start, stop},
+    place::Place,
+};
+
+/// Returns the identifier, `online`, the number and the reason of the next message.
+#[track_caller]
+fn next(watcher: &mut Client) -> String {
+    let message = watcher.recv();
+    let (id, state) = (message.topic.split('/').nth(1).expect("a level"), body(&message));
+    format!("{id} {} {} {}", state["online"], state["number"], state["reason"].as_str().expect("a reason"))
+}
+
+#[test]
+fn each_change_has_a_number_and_a_takeover_is_no_change() {
+    let broker = Broker::start();
+    let mut watcher = watch(&broker, "$device/+/presence");
+    let mut connection = Client::v311(broker.addr(), "hall/pump");
+    assert_eq!(next(&mut watcher), "hall%2Fpump true 1 connected");
+    for _ in 0..20 {
+        let earlier = std::mem::replace(&mut connection, Client::v5(broker.addr(), "hall/pump"));
+        earlier.abort();
+    }
+    connection.abort();
+    assert_eq!(next(&mut watcher), "hall%2Fpump false 2 tcp_closed");
+    Client::v5(broker.addr(), "").disconnect();
+    Client::v5(broker.addr(), "hall/pump").disconnect();
+    assert_eq!(
+        [next(&mut watcher), next(&mut watcher)],
+        ["hall%2Fpump true 3 connected", "hall%2Fpump false 4 normal"]
+    );
+
+    let retained = watch(&broker, "$device/hall%2Fpump/presence").recv();
+    assert_eq!((retained.retain, &body(&retained)["number"]), (true, &json!(4)));
+    assert!(body(&retained)["address"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")));
+    assert_eq!(listed(&broker, ""), ["hall/pump"], "clients without an identifier are not remembered");
+    assert_eq!(device(&broker, "show hall/pump")["connects"], 22);
+}
+
+#[test]
+fn no_client_can_forge_presence() {
+    let broker = Broker::start();
+    let (mut watcher, topic) = (watch(&broker, "$device/pump/#"), "$device/pump/presence");
+    let mut forger = Client::v5_with(broker.addr(), "", |connect| connect.will(Will::new(topic, b"will").retain()));
+    assert_eq!(forger.publish_retained(topic, "forged", 1), NOT_AUTHORIZED);
+    forger.publish(&format!("$delayed/0/{topic}"), "delayed", 1);
+    forger.abort();
+    watcher.expect_no_publish(Duration::from_millis(300));
+    let _pump = Client::v5(broker.addr(), "pump");
+    assert_eq!(next(&mut watcher), "pump true 1 connected");
+}
+
+#[test]
+fn a_new_subscriber_gets_all_devices_through_a_small_window() {
+    let broker = Broker::start();
+    (0..300).for_each(|number| Client::v5(broker.addr(), &format!("d{number:03}")).disconnect());
+    let small = [primer_harness::wire::prop::receive_maximum(2)];
+    eventually("all have left", || listed(&broker, "--online").is_empty());
+    let mut watcher = Client::v5_with(broker.addr(), "", |connect| connect.props(&small));
+    watcher.subscribe("$device/#", 1);
+    for number in 0..300 {
+        assert_eq!(next(&mut watcher), format!("d{number:03} false 2 normal"));
+    }
+    watcher.expect_no_publish_before_ping();
+}
+
+#[test]
+fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
+    for is_crash in [true, false] {
+        let place = Place::new();
+        let mut broker = start(&place, "[devices]\ngrace = '3s'");
+        let mut watcher = watch(&broker, "$device/#");
+        let connections = ["away", "back"].map(|id| Client::v5(broker.addr(), id));
+        assert_eq!([next(&mut watcher), next(&mut watcher)], ["away true 1 connected", "back true 1 connected"]);
+        if is_crash {
+            broker.kill9()
+        } else {
+            stop(&mut broker)
+        }
+        drop(connections);
+        broker.start_again();
+        let (_back, mut watcher) = (Client::v5(broker.addr(), "back"), watch(&broker, "$device/#"));
+        // The crash may have come between the publish of a change and its commit.
+        let mut changes = std::iter::repeat_with(|| next(&mut watcher)).take(5);
+        assert_eq!(
+            changes.find(|one| !one.ends_with("true 1 connected")).as_deref(),
+            Some("away false 2 broker_restarted")
+        );
+        watcher.expect_no_publish(Duration::from_millis(300));
+        assert_eq!(listed(&broker, "--online"), ["back"]);
+    }
+}
+
+/// Four devices come and go as fast as they can, while the broker is killed again and again.
+#[test]
+fn the_queue_gets_each_number_once_over_crashes() {
+    let place = Place::new();
+    let mut broker = start(&place, "[devices]\ngrace = '1s'\n[log]\nlevel = 'warn'");
+    ran::against(&broker, "queue create presence").printed(0, &[]);
+    let (addr, is_over) = (broker.addr(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        for id in ["a", "b", "c", "d"] {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                for _ in (0..10_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    let _the_broker_may_be_dead = TcpStream::connect(addr).and_then(|mut stream| {
+                        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+                        stream.write_all(&connect(Version::V311, id).build())?;
+                        stream.read_exact(&mut [0; 4])
+                    });
+                    thread::sleep(Duration::from_millis(4));
+                }
+            });
+        }
+        for round in 0..8 {
+            thread::sleep(Duration::from_millis(150 + 13 * round));
+            broker.restart();
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    eventually("all are offline", || listed(&broker, "--online").is_empty());
+    let last =
+        ["a", "b", "c", "d"].map(|id| device(&broker, &format!("show {id}"))["number"].as_u64().expect("a number"));
+    let (mut consumer, mut numbers) = (watch(&broker, "$queue/presence"), [0; 4]);
+    for _ in 0..last.iter().sum() {
+        let message = consumer.recv();
+        let number = &mut numbers[usize::from(message.topic.as_bytes()["$device/".len()] - b'a')];
+        *number += 1;
+        assert_eq!((&body(&message)["number"], &body(&message)["online"]), (&json!(number), &json!(*number % 2 == 1)));
+    }
+    consumer.expect_no_publish(Duration::from_millis(200));
+    assert!(numbers == last && last.iter().all(|number| *number >= 2), "{numbers:?} {last:?}");
+    println!("8 kills, {} numbers, each once", last.iter().sum::<u64>());
+}
+
+#[test]
+fn the_unregistered_clients_seen_last_are_remembered() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\nremember = 3");
+    device(&broker, "add old --no-secret");
+    let _online = Client::v5(broker.addr(), "first");
+    for id in ["old", "z1", "y2", "x3", "w4", "v5"] {
+        assert_eq!(code(&broker, &connect(Version::V5, id)), 0);
+        thread::sleep(Duration::from_millis(3)); // the times have milliseconds
+    }
+    eventually("two are forgotten", || listed(&broker, "") == ["first", "old", "v5", "w4", "x3"]);
+}
+
+#[test]
+fn without_the_registry_its_topics_are_ordinary() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\nregistry = false");
+    Client::v5(broker.addr(), "pump").publish_retained("$device/pump/presence", "own", 1);
+    assert_eq!(watch(&broker, "$device/#").recv().text(), "own");
+    ran::against(&broker, "device ls").failed(1, &["runs without devices"]);
+}

@@ -1,0 +1,130 @@
+//! Devices that an operator adds: secrets, groups, lists, removal.
+
+use primer_harness::{
+    Client, eventually, ran,
+    wire::{Version, Will, connect},
+};
+use serde_json::json;
+
+use super::{add, device, listed, watch};
+use crate::{
+    login::{NOT_AUTHORIZED, WRONG, code, login, may_write, start, write},
+    place::Place,
+};
+
+const ACL: &str =
+    "topic $CONTROL/#\ntopic read #\ntopic read $device/#\ngroup pumps\npattern pumps/%c\nuser line\ntopic line\n";
+const CONFIG: &str = "[access]\nallow_anonymous = true\nacl_file = 'acl'\nusers = ['van:van', 'eve:eve']\n";
+
+fn place() -> Place {
+    let place = Place::new();
+    write(&place, "acl", ACL);
+    place
+}
+
+#[test]
+fn a_secret_gives_the_name_and_the_groups_of_its_device_and_outlives_a_crash() {
+    let place = place();
+    let mut broker = start(&place, &format!("{CONFIG}[log]\nlevel = 'trace'"));
+    let (one, two) = (add(&broker, "p1 --group pumps"), add(&broker, "p2 --user line"));
+    broker.restart();
+    let by_token = |id| connect(Version::V5, id).user(&one);
+    for way in [login("p1", "any", &one), login("other", "p1", &one), by_token(""), by_token(&one)] {
+        let mut pump = Client::open(broker.addr(), &way);
+        assert_eq!(may_write(&mut pump, ["pumps/p1", "pumps/other", "line"]), [true, false, false]);
+        assert_eq!(listed(&broker, "--online"), ["p1"]);
+    }
+    assert_eq!(
+        may_write(&mut Client::open(broker.addr(), &login("p2", "", &two)), ["pumps/p2", "line"]),
+        [false, true]
+    );
+    let mistyped = &one[..one.len() - 1];
+    for way in [login("p1", "p1", &two), login("p1", "eve", "eve"), connect(Version::V5, "p1")] {
+        assert_eq!(code(&broker, &way), WRONG);
+    }
+    assert_eq!(code(&broker, &connect(Version::V5, mistyped).user(mistyped)), WRONG);
+    assert_eq!(device(&broker, "show p1")["refusals"], 3);
+    let incidents = ran::against(&broker, "top --once --json").stdout;
+    assert!(incidents.contains("(secret)"), "{incidents}");
+    assert!(!(broker.stderr() + &incidents).contains(mistyped));
+}
+
+#[test]
+fn a_new_secret_or_group_disconnects_the_device_and_a_tag_does_not() {
+    let place = place();
+    let broker = start(&place, CONFIG);
+    let mut squatter = Client::open(broker.addr(), &login("p1", "eve", "eve").clean(false).session_expiry(99));
+    let old = add(&broker, "p1 --group pumps");
+    assert_eq!(squatter.expect_closed(), Some(NOT_AUTHORIZED));
+    let mut pump = Client::open(broker.addr(), &login("p1", "p1", &old).clean(false));
+    assert!(!pump.session_present(), "the session of another user is not passed on");
+    device(&broker, "update p1 --tag hall=north");
+    pump.ping();
+    let new = device(&broker, "update p1 --new-secret")["secret"].as_str().expect("a secret").to_owned();
+    assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
+    assert_eq!(code(&broker, &login("p1", "p1", &old)), WRONG);
+    let mut pump = Client::open(broker.addr(), &login("p1", "p1", &new));
+    device(&broker, "update p1 --group others");
+    assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
+    assert_eq!(may_write(&mut Client::open(broker.addr(), &login("p1", "p1", &new)), ["pumps/p1"]), [false]);
+}
+
+#[test]
+fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
+    let place = place();
+    let broker = start(&place, CONFIG);
+    device(&broker, "add v1 --no-secret --user van --group pumps");
+    device(&broker, "add eve --no-secret --group pumps");
+    assert_eq!(may_write(&mut Client::open(broker.addr(), &login("v1", "van", "van")), ["pumps/v1"]), [true]);
+    assert_eq!(code(&broker, &login("v1", "eve", "eve")), NOT_AUTHORIZED);
+    assert_eq!(may_write(&mut Client::v5(broker.addr(), "eve"), ["pumps/eve"]), [false]);
+    assert_eq!(may_write(&mut Client::open(broker.addr(), &login("eve", "eve", "eve")), ["pumps/eve"]), [true]);
+}
+
+#[test]
+fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
+    let place = place();
+    let mut broker = start(&place, CONFIG);
+    let secret = add(&broker, "p1 --group pumps");
+    let resume = |secret: &str| login("p1", "p1", secret).clean(false).session_expiry(999);
+    let mut pump = Client::open(broker.addr(), &resume(&secret).will(Will::new("pumps/p1", b"dead").retain()));
+    let mut watcher = watch(&broker, "$device/#");
+    device(&broker, "rm p1");
+    pump.expect_closed();
+    assert!(std::iter::repeat_with(|| watcher.recv()).take(4).any(|message| message.payload.is_empty()));
+    broker.restart();
+    watch(&broker, "#").expect_no_publish_before_ping();
+    assert_eq!((listed(&broker, ""), code(&broker, &resume(&secret))), (vec![], WRONG));
+    assert!(!Client::open(broker.addr(), &resume(&add(&broker, "p1"))).session_present());
+    ran::against(&broker, "device rm p9").failed(1, &["there is no device \"p9\""]);
+    ran::against(&broker, "device add p2 p1").failed(1, &["\"p1\" exists already"]);
+    assert_eq!(listed(&broker, ""), ["p1"]);
+}
+
+#[test]
+fn lists_select_and_page_over_registered_and_seen_devices() {
+    let place = Place::new();
+    let mut broker = start(&place, "");
+    let ids: Vec<String> = (0..2_500).map(|number| format!("m{number:04}")).collect();
+    write(&place, "ids", &ids.join("\n"));
+    device(&broker, &format!("add --no-secret --file {}", place.path("ids")));
+    device(&broker, "update m2400 --group late --tag hall=north");
+    broker.restart();
+    let mut online = Client::v311(broker.addr(), "m1000x");
+    online.publish("t", "12345", 1);
+    Client::v5(broker.addr(), "m2400").disconnect();
+    eventually("one has left", || listed(&broker, "--online") == ["m1000x"]);
+    assert_eq!(listed(&broker, "--all"), [&ids[..1_001], &["m1000x".to_owned()], &ids[1_001..]].concat());
+    assert_eq!(listed(&broker, "--all --registered"), ids);
+    ran::against(&broker, "device ls").said(0, &["the first 1000 devices"]);
+    for words in ["--offline --group late --since 1h", "--tag hall", "--tag hall=north", "*24*00"] {
+        assert_eq!(listed(&broker, words), ["m2400"], "{words}");
+    }
+    assert_eq!(listed(&broker, "m240* --silent 1h"), ids[2_401..2_410]);
+    let shown = device(&broker, "show m1000x");
+    assert_eq!(
+        [&shown["version"], &shown["messages"], &shown["enrolment"]],
+        [&json!("3.1.1"), &json!(1), &json!("seen")]
+    );
+    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connects"]);
+}

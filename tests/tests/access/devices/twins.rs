@@ -1,0 +1,107 @@
+//! Twins over MQTT and by command. `primer-devices` tests the documents, and `interop` the clients of AWS.
+
+use primer_harness::{
+    Broker, Client, Launch, eventually, ran,
+    wire::{Version, connect},
+};
+use serde_json::json;
+
+use super::{body, device, watch};
+use crate::{
+    login::{NOT_AUTHORIZED, start, write},
+    place::Place,
+};
+
+const SHADOW: &str = "$aws/things/pump/shadow";
+const TWINS: &str = "[devices]\ntwin = true\nmax_twin_size = 100\n";
+
+#[test]
+fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
+    let place = Place::new();
+    let mut broker = start(&place, TWINS);
+    let mut app = watch(&broker, &format!("{SHADOW}/#"));
+    assert_eq!(
+        app.publish(&format!("{SHADOW}/update"), r#"{"state":{"desired":{"speed":7}},"clientToken":"t"}"#, 1),
+        0
+    );
+    let answers = app.recv_publishes(3);
+    let topics: Vec<&str> = answers.iter().map(|one| &one.topic[SHADOW.len()..]).collect();
+    assert_eq!(topics, ["/update/accepted", "/update/delta", "/update/documents"]);
+    assert_eq!(body(&answers[0])["clientToken"], "t");
+    assert_eq!(app.publish(&format!("{SHADOW}/name/door/update"), r#"{"state":{"desired":{"open":true}}}"#, 1), 0);
+    broker.restart();
+
+    let mut pump = watch(&broker, "$aws/things/+/shadow/#");
+    let deltas = pump.recv_publishes(2);
+    assert_eq!(
+        deltas.iter().map(|one| body(one)["state"].clone()).collect::<Vec<_>>(),
+        [json!({"speed": 7}), json!({"open": true})]
+    );
+    assert_eq!(device(&broker, r#"twin pump --reported {"speed":7} --if-version 1"#)["version"], 2);
+    assert_eq!(pump.recv().topic, format!("{SHADOW}/update/accepted"));
+    watch(&broker, &format!("{SHADOW}/update/delta")).expect_no_publish_before_ping();
+    ran::against(&broker, r#"device twin pump --desired {"speed":8} --if-version 1"#)
+        .failed(1, &["Version conflict (409)"]);
+    ran::against(&broker, &format!(r#"device twin pump --desired {{"a":"{:0100}"}}"#, 1)).failed(1, &["(413)"]);
+    assert_eq!(pump.publish(&format!("{SHADOW}/update/delta"), "{}", 1), NOT_AUTHORIZED);
+    assert_eq!(device(&broker, "show pump")["twins"], json!(["", "door"]));
+    device(&broker, "rm pump");
+    ran::against(&broker, "device twin pump --name door").failed(1, &["(404)"]);
+}
+
+/// Regression: each request cost a commit, and one thing could have any number of shadows.
+#[test]
+fn reading_writes_nothing_and_a_thing_has_a_hundred_shadows_at_most() {
+    let place = Place::new();
+    let broker = start(&place, TWINS);
+    let mut pump = watch(&broker, &format!("{SHADOW}/name/+/update/rejected"));
+    for name in 0..=100 {
+        assert_eq!(pump.publish(&format!("{SHADOW}/name/{name}/update"), r#"{"state":{"reported":{"a":1}}}"#, 1), 0);
+    }
+    assert_eq!(pump.recv().topic, format!("{SHADOW}/name/100/update/rejected"));
+    let files = || {
+        let entries =
+            std::fs::read_dir(place.path("data")).expect("the folder").map(|one| one.expect("an entry").path());
+        entries
+            .filter(|path| path.extension().is_some_and(|end| end == "redb"))
+            .map(|path| std::fs::read(path).ok())
+            .collect::<Vec<_>>()
+    };
+    let _named = Client::v5(broker.addr(), "pump");
+    eventually("twenty reads have left the store as it was", || {
+        let before = files();
+        (0..20).for_each(|_| assert_eq!(pump.publish(&format!("{SHADOW}/name/0/get"), "", 1), 0));
+        !before.is_empty() && before == files()
+    });
+}
+
+#[test]
+fn the_acl_says_whose_twin_a_client_may_use() {
+    let place = Place::new();
+    write(&place, "acl", "pattern $aws/things/%c/shadow/#\ntopic $CONTROL/#\n");
+    let broker = start(&place, &format!("{TWINS}[access]\nacl_file = 'acl'"));
+    device(&broker, r#"twin pump --desired {"code":1234}"#);
+    let mut other = Client::open(broker.addr(), &connect(Version::V5, "other").user("?SDK=Python"));
+    assert_eq!(other.publish(&format!("{SHADOW}/get"), "", 1), NOT_AUTHORIZED);
+    other.subscribe("$aws/things/+/shadow/#", 1);
+    assert_eq!(other.publish("$aws/things/other/shadow/get", "", 1), 0);
+    assert_eq!(body(&other.recv())["code"], 404);
+}
+
+#[test]
+fn twins_are_off_by_default_and_exclude_a_bridge_that_takes_their_requests() {
+    let broker = Broker::start();
+    let mut cloud = watch(&broker, "$aws/#");
+    Client::v5(broker.addr(), "").publish(&format!("{SHADOW}/get"), "{}", 1);
+    assert_eq!(cloud.recv().topic, format!("{SHADOW}/get"));
+    ran::against(&broker, "device twin pump").failed(1, &["set devices.twin = true"]);
+
+    let place = Place::new();
+    let bridge = "[bridges.cloud]\naddress = 'mqtt://127.0.0.1:1'\n[[bridges.cloud.out]]\ntopic = '$aws/#'\n";
+    write(&place, "both.toml", &format!("{TWINS}{bridge}"));
+    let story = Launch::new().args(&["--config", &place.path("both.toml")]).try_start().expect_err("a conflict");
+    assert!(story.contains("bridges.cloud.out") && story.contains("answers them itself"), "{story}");
+    let broker = start(&place, &format!("{TWINS}{bridge}except = ['$aws/things/+/shadow/#']"));
+    ran::against(&broker, "bridge create second mqtt://127.0.0.1:1 --out $aws/things/pump/#")
+        .failed(1, &["answers them"]);
+}

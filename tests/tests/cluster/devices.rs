@@ -1,0 +1,104 @@
+//! One registry, one presence and one twin in a cluster.
+
+use std::time::Duration;
+
+use primer_harness::{
+    Broker, Client, ScratchDir,
+    wire::{Version, Will, connect},
+};
+use serde_json::{Value, json};
+
+use crate::fixture::{Cluster, Pair, eventually, json, pair, resume};
+
+/// Returns a folder with the configuration `devices.toml`.
+fn configured(lines: &str) -> ScratchDir {
+    let folder = ScratchDir::new("devices");
+    std::fs::write(folder.file("devices.toml"), format!("[devices]\n{lines}")).expect("a file");
+    folder
+}
+
+fn watch(node: &Broker, filter: &str) -> Client {
+    let mut client = Client::v5(node.addr(), "");
+    client.subscribe(filter, 1);
+    client
+}
+
+#[track_caller]
+fn next(watcher: &mut Client) -> Value {
+    let message = watcher.recv();
+    let state: Value = serde_json::from_slice(&message.payload).expect("JSON");
+    json!([message.topic.split('/').nth(1), state["online"], state["number"], state["reason"]])
+}
+
+fn presence(node: &Broker, id: &str) -> Value {
+    let device = json(node, &["device", "show", id]);
+    json!([device["online"], device["number"], device["node"]])
+}
+
+#[test]
+fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
+    let folder = configured("grace = '4s'");
+    let mut cluster = Cluster::start_with(3, &["--data", "data", "--config", &folder.arg("devices.toml")]);
+    let mut watcher = watch(&cluster.nodes[2], "$device/#");
+    let mut held = vec![cluster.client(0, "away"), cluster.client(0, "clean"), resume(&cluster.nodes[0], "lasting")];
+    for id in ["away", "clean", "lasting"] {
+        assert_eq!(next(&mut watcher), json!([id, true, 1, "connected"]));
+    }
+    for node in [1, 2, 0, 2, 1, 0] {
+        held.extend([cluster.client(node, "clean"), resume(&cluster.nodes[node], "lasting")]);
+    }
+    eventually("the rows have arrived", || presence(&cluster.nodes[1], "lasting") == json!([true, 1, "node0"]));
+    cluster.nodes[0].kill9();
+    held.extend([cluster.client(1, "clean"), resume(&cluster.nodes[2], "lasting")]);
+    let lost = watcher.recv_publish(Duration::from_secs(60)).expect("a change");
+    assert!(lost.topic == "$device/away/presence" && lost.text().contains(r#""online":false,"number":2"#), "{lost:?}");
+    assert!(lost.text().contains("node_lost"));
+    cluster.nodes[0].start_again();
+    eventually("the node has caught up", || presence(&cluster.nodes[0], "clean") == json!([true, 1, "node1"]));
+    watcher.expect_no_publish(Duration::from_secs(5)); // longer than the grace of the new process
+    held.pop().expect("a client").disconnect();
+    assert_eq!(next(&mut watcher), json!(["lasting", false, 2, "normal"]));
+}
+
+#[test]
+fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data"]);
+    let added = json(&cluster.nodes[0], &["device", "add", "p1", "p2"]);
+    let way = |at: usize| connect(Version::V5, "").user(added["devices"][at]["secret"].as_str().expect("a secret"));
+    let mut pump = Client::open(cluster.nodes[1].addr(), &way(0).will(Will::new("ghost", b"x").retain()));
+    json(&cluster.nodes[0], &["device", "rm", "p1"]);
+    pump.expect_closed();
+    watch(&cluster.nodes[1], "ghost").expect_no_publish(Duration::from_millis(200));
+    cluster.nodes[1].kill9();
+    json(&cluster.nodes[0], &["device", "rm", "p2"]);
+    cluster.nodes[0].restart();
+    cluster.nodes[1].start_again();
+    for node in &cluster.nodes {
+        eventually("both are gone", || json(node, &["device", "ls"])["devices"] == json!([]));
+        assert_eq!(Client::try_open(node.addr(), &way(1)).err().and_then(|refused| refused.code), Some(0x86));
+    }
+}
+
+#[test]
+fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_again() {
+    let folder = configured("grace = '1s'\ntwin = true");
+    let Pair { nodes, relays } = pair(&["--config", &folder.arg("devices.toml")]);
+    let desire = |node: usize, state: &str| json(&nodes[node], &["device", "twin", "pump", "--desired", state]);
+    let desired = |node: usize| json(&nodes[node], &["device", "twin", "pump"])["state"]["desired"].clone();
+    let (mut watcher, mut pump) = (watch(&nodes[1], "$device/#"), Client::v5(nodes[0].addr(), "pump"));
+    assert_eq!(next(&mut watcher), json!(["pump", true, 1, "connected"]));
+    pump.subscribe("$aws/things/pump/shadow/update/delta", 1);
+    desire(1, r#"{"gone":0,"both":0}"#);
+    assert!(pump.recv().text().contains(r#""gone":0"#));
+
+    relays.iter().for_each(|relay| relay.cut());
+    assert_eq!(next(&mut watcher), json!(["pump", false, 2, "node_lost"]));
+    desire(0, r#"{"left":1,"both":1,"gone":null}"#);
+    desire(1, r#"{"right":2,"both":2}"#);
+    relays.iter().for_each(|relay| relay.heal());
+    let merged = json!({"left": 1, "right": 2, "both": 2});
+    eventually("the twins are merged", || desired(0) == merged && desired(1) == merged);
+    assert!(std::iter::repeat_with(|| pump.recv()).take(4).any(|delta| delta.text().contains(&merged.to_string())));
+    assert_eq!(next(&mut watcher), json!(["pump", true, 3, "connected"]));
+    eventually("both agree", || nodes.iter().all(|node| presence(node, "pump") == json!([true, 3, "node0"])));
+}

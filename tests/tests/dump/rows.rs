@@ -1,0 +1,109 @@
+//! Tests of keyed tables, which hold the devices of the registry.
+
+use primer_harness::wire::{Version, connect};
+use primer_harness::{Broker, Client, ScratchDir};
+use serde_json::{Value, json};
+
+use crate::faults::refused;
+use crate::fixture::{content, lines, primer, primer_with, rows, serve, stop};
+use crate::queue_lines::made_up;
+
+fn row(table: &str, key: &str, value: &str) -> String {
+    json!({ "row": { "table": table, "key": key, "value": value } }).to_string()
+}
+
+/// Returns a dump that has only these rows.
+fn dump_of(rows: &[String]) -> Vec<u8> {
+    let end = format!(r#""sessions":0,"queues":0,"tables":0,"rows":{},"messages":0"#, rows.len());
+    made_up(6, &rows.iter().map(String::as_str).collect::<Vec<_>>(), &end)
+}
+
+fn device(broker: &Broker, command: &str, id: &str) -> Value {
+    primer(&["device", command, id, "--json", "-p", &broker.port().to_string()]).good().json()
+}
+
+fn log_in(broker: &Broker, secret: &str) -> Option<Client> {
+    Client::try_open(broker.addr(), &connect(Version::V5, "pump-7").user("pump-7").password(secret.as_bytes())).ok()
+}
+
+/// Connects and disconnects the device. Returns its presence numbers: the first one, if any, and one for each change.
+fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
+    let mut watcher = Client::v5(broker.addr(), "watcher");
+    watcher.subscribe("$device/pump-7/presence", 1);
+    let mut messages = watcher.recv_publishes(is_known.into());
+    let device = log_in(broker, secret).expect("the secret is right");
+    messages.push(watcher.recv());
+    device.disconnect();
+    messages.push(watcher.recv());
+    let number = |text: String| serde_json::from_str::<Value>(&text).expect("JSON")["number"].clone();
+    messages.iter().map(|message| number(message.text())).collect()
+}
+
+#[test]
+fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
+    let place = ScratchDir::new("dump");
+    let (first, second) = (place.arg("first"), place.arg("second"));
+    let broker = serve(&first);
+    let added = device(&broker, "add", "pump-7");
+    let secret = added["devices"][0]["secret"].as_str().expect("a secret");
+    device(&broker, "add", "removed");
+    device(&broker, "rm", "removed");
+    assert_eq!(visit(&broker, secret, false), [1, 2]);
+    stop(broker);
+    let dump = primer(&["dump", "--data", &first]).good().stdout;
+    let all = lines(&dump);
+    let registered = all.iter().filter(|line| line["row"]["table"] == "devices/registry");
+    assert_eq!(registered.map(|line| &line["row"]["key"]).collect::<Vec<_>>(), ["pump-7"]);
+    let end = &all.last().expect("a last line")["end"];
+    assert_eq!([&end["rows"], &end["messages"], &end["left_out"]], [rows(&dump), 0, 0], "{end}");
+    primer_with(&["restore", "--data", &second, "-"], &dump).good();
+    assert_eq!(primer(&["store", "check", "--json", "--data", &second]).good().json()["messages"], 0);
+    assert_eq!(primer(&["store", "compact", "--json", "--data", &second]).good().json()["messages"], 0);
+    assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
+    let broker = serve(&second);
+    assert_eq!(visit(&broker, secret, true), [2, 3, 4]);
+    assert!(log_in(&broker, "wrong").is_none(), "the device is still registered");
+    stop(broker);
+}
+
+#[test]
+fn a_merge_replaces_rows_one_by_one() {
+    let place = ScratchDir::new("dump");
+    let data = place.arg("data");
+    let (kept, other) = (row("t", "kept", "AAAA"), row("u", "both", ""));
+    let there = dump_of(&[row("t", "both", "b2xk"), kept.clone(), other.clone()]);
+    primer_with(&["restore", "--data", &data, "-"], &there).good();
+    let (replacing, added) = (row("t", "both", "bmV3"), row("t", "added", ""));
+    let dump = dump_of(&[replacing.clone(), added.clone()]);
+    primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 rows", "0 messages", "--merge"]);
+    primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).good();
+    let merged = dump_of(&[replacing, added, kept, other]);
+    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&merged));
+    let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
+    assert_eq!([&stats["rows"], &stats["messages"], &stats["records_damaged"]], [4, 0, 0], "{stats}");
+    let tables = json!([{ "name": "t", "entries": 3, "bytes": 19 }, { "name": "u", "entries": 1, "bytes": 4 }]);
+    assert_eq!(stats["keyed_tables"], tables);
+    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
+    assert!(text.contains("  keyed table t\n"), "{text}");
+}
+
+#[test]
+fn what_is_wrong_with_a_row_is_told_with_its_line() {
+    let place = ScratchDir::new("dump");
+    let (good, longest) = (row("t", "k", "dg=="), "A".repeat(1_398_100));
+    for (lines, texts) in [
+        (vec![good.clone(), good.clone()], ["line 3", "the row \"k\" of the table \"t\"", "once in a table"]),
+        (vec![row(&"t".repeat(256), "k", "")], ["line 2", "256 bytes", "255 bytes at most"]),
+        (vec![row("t\0", "k", "")], ["line 2", "the table \"t\\0\"", "without U+0000"]),
+        (vec![row("t", &"k".repeat(1_025), "")], ["line 2", "a key of 1025 bytes", "1,024 bytes at most"]),
+        (vec![row("t", "k", &format!("{longest}AAA="))], ["line 2", "has 1048577 bytes", "1,048,576 at most"]),
+    ] {
+        refused(&place, &dump_of(&lines), &texts);
+    }
+    let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
+    refused(&place, &made_up(6, &[&good], none), &["line 3", "missing field `rows`"]);
+    refused(&place, &made_up(6, &[&good], &format!(r#"{none},"rows":2"#)), &["altered", "1 rows", "says 2"]);
+    refused(&place, &made_up(5, &[&good], none), &["line 2", "a row in a dump of format 5", "format 6"]);
+    let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
+    primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
+}
