@@ -110,7 +110,7 @@ play({
     await tab.press('Purge');
     assert.equal(tab.question, 'Purge 1 message of jobs/a?');
     await tab.go('alarms');
-    await tab.shows(/alice · change POST \/queues\/jobs\/a\/purge/);
+    await tab.shows(/POST \/queues\/jobs\/a\/purge.* changed by alice/);
   },
   async 'a new rule is tried on the messages that the page has seen'() {
     await tab.go('rules?name=new.rhai');

@@ -1,6 +1,7 @@
 // Frame of the dashboard: navigation, keys, and the state of the connection.
 
 import { h, render } from 'preact';
+import { useLayoutEffect } from 'preact/hooks';
 import { Finder } from './finder.js';
 import { clock } from './format.js';
 import { connect, frame, state, togglePause } from './live.js';
@@ -53,17 +54,32 @@ function show(name) {
   draw();
 }
 
+/** Shows the tabs in one row, which scrolls on a phone and keeps the present tab in its middle. */
+function Tabs({ shown }) {
+  useLayoutEffect(() => {
+    const centre = () => {
+      const [row, tab] = ['nav', 'nav [aria-current]'].map((selector) => document.querySelector(selector));
+      const { left, right } = tab?.getBoundingClientRect() ?? { left: 0, right: 0 };
+      row?.scrollBy((left + right - innerWidth) / 2, 0);
+    };
+    centre();
+    addEventListener('resize', centre);
+    return () => removeEventListener('resize', centre);
+  }, [shown]);
+  const tab = (one) => html`<a href=${href(one.path)} aria-current=${one === shown ? 'page' : null}>${one.title}</a>`;
+  return html`<nav aria-label="Pages">${PAGES.map(tab)}</nav>`;
+}
+
 function App() {
   if (state.me === null) return h(SignIn, {});
   const [{ page, query }, now] = [place(), frame()];
   const shown = PAGES.find(({ path }) => path === page) ?? PAGES[0];
   document.title = `${now?.alarms.length ? `(${now.alarms.length}) ` : ''}${shown.title} · ${now?.node ?? 'Primer'}`;
-  const tab = (one) => html`<a href=${href(one.path)} aria-current=${one === shown ? 'page' : null}>${one.title}</a>`;
   const loss = now ? `No connection: as of ${clock(now.unix_ms)}` : 'No answer, or too many live views';
   return html`
     <header>
       <strong>Primer</strong>
-      <nav aria-label="Pages">${PAGES.map(tab)}</nav>
+      <${Tabs} shown=${shown} />
       <small>${now && `${now.node} · ${clock(now.unix_ms)}`}</small>
       <button onClick=${() => show('Find')}>Find</button>
       <button aria-pressed=${Boolean(state.paused)} onClick=${togglePause}>Pause</button>

@@ -116,13 +116,18 @@ function merged(all) {
   return [...first.values()];
 }
 
-const KINDS = { drop: 'dropped', refusal: 'refused', ending: 'gone', change: 'change' };
+const KINDS = { drop: 'dropped', refusal: 'refused', ending: 'gone' };
+
+/** @param {import('./live.js').Schemas['Incident']} one */
+const change = (one) => html`
+  ${one.count > 1 && `${count(one.count)} × `}${one.detail} ${code(one.topic)}
+  <small>changed by ${one.user ?? 'anonymous'}${one.from && ` · ${one.from}`}</small>`;
 
 /** @param {import('./live.js').Schemas['Incident'][] | undefined} all */
 export const incidents = (all, rowsMax = Infinity) => table(all && merged(all).slice(0, rowsMax), [
   ['Time', (one) => clock(one.unix_ms), 'tight'],
-  ['Incident', (one) => html`
-    ${one.kind === 'change' ? (one.user ?? 'anonymous') : link('clients', one.client, one.client || '(no name)')}
+  ['Incident', (one) => one.kind === 'change' ? change(one) : html`
+    ${link('clients', one.client, one.client || '(no name)')}
     ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
     <small>${[one.detail, one.from, one.kind === 'refusal' && one.user].filter(Boolean).join(' · ')}</small>`],
 ], { empty: 'Nothing has happened.' });

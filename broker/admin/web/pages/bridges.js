@@ -160,7 +160,7 @@ function topics(definition) {
     ['Way', (one) => one.way, 'tight'],
     ['From', topic],
     ['To', (one) => code(one.to ?? one.topic)],
-    ['QoS', (one) => one.qos ?? 1, 'right'],
+    ['QoS', (one) => one.qos ?? 1, 'right wide'],
   ]);
 }
 

@@ -22,7 +22,7 @@ function List({ query }) {
     <h1>${plural(frame().connected, 'client')} connected${frame().away > 0 && `, ${count(frame().away)}\u00a0away`}</h1>
     ${findings(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
     <div class="row">${filter('Name contains')}</div>
-    <div class="row" role="group" aria-label="Order">${switches('sort', SORTS)}</div>
+    <div class="row" role="group" aria-label="Order"><small>Sort by</small>${switches('sort', SORTS)}</div>
     ${table(data?.clients, [
       ['Client', (one) => [link('clients', one.id), !one.from && ' (away)', drops(one)]],
       ['User', (one) => one.user, 'wide'],

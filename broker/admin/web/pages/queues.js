@@ -33,7 +33,7 @@ function List({ query }) {
       ['In/s', (one) => about(one.in_rate), 'right wide'],
       ['Out/s', (one) => about(one.out_rate), 'right wide'],
       ['Consumers', (one) => count(one.consumers), 'right wide'],
-      ['Outlook', outlook, 'right'],
+      ['Outlook', outlook, 'right tight'],
     ], { empty, error })}
     ${data?.queues.length === 100 && html`<p class="muted">These are the 100 longest. The filter finds the others.</p>`}
     ${may('administrator') && html`
@@ -102,7 +102,8 @@ function Queue({ query }) {
     ${row?.at_limit[0] && html`<p>At their limit of unacknowledged messages: ${row.at_limit.join(', ')}</p>`}
     <h2>Messages</h2>
     ${may('operator') ? html`<${Messages} query=${query} />` : html`<p class="muted">Operators see the messages.</p>`}
-    <details><summary>Definition</summary><pre>${JSON.stringify(queue.definition, null, 2)}</pre></details>
+    <h2>Definition</h2>
+    <details><summary>All settings</summary><pre>${JSON.stringify(queue.definition, null, 2)}</pre></details>
     ${may('administrator') && form('Change', limit, field('Maximum messages', 'max', { type: 'number', min: 1 }))}
     ${asCommand(['primer', 'queue', 'browse', '--', name], url('/queues/{name}/messages', { name }))}`;
 }

@@ -69,7 +69,7 @@ function Keys() {
 
 const Configuration = ({ query }) => html`
   <h2>Configuration</h2>
-  <div class="row">${switches('keys', { '': 'Set', all: 'With defaults' })}</div>
+  <div class="row">${switches('keys', { '': 'Without defaults', all: 'With defaults' })}</div>
   ${table(useGet('/config').data?.filter((one) => query.keys || one.origin), [
     ['Key and origin', (one) => html`${code(`${one.key} = ${one.value ?? '–'}`)}<small>${one.origin}</small>`],
   ], { empty: 'All keys have their defaults.' })}`;

@@ -40,9 +40,10 @@ function Tree({ prefix = '', from, part }) {
   const tree = useGet('/mqtt/retainer/tree', { prefix, from }, !part).data;
   const found = useGet('/mqtt/retainer/messages', { like_topic: part }, Boolean(part)).data;
   const levels = prefix.split('/').slice(0, -1);
-  const path = levels.map((name, at) => [' ', level(`${levels.slice(0, at + 1).join('/')}/`, `${name}/`)]);
+  const path = levels.map((name, at) => [' › ', level(`${levels.slice(0, at + 1).join('/')}/`, `${name}/`)]);
   const hasLevels = tree?.prefixes.some((one) => one !== '$SYS/');
-  const none = part || prefix ? 'None.' : hint('Nothing is retained. Try:', 'primer pub -r -t demo/lamp -m on');
+  const first = hint('No client has retained a message. Try:', 'primer pub -r -t demo/lamp -m on');
+  const none = part || prefix ? 'None.' : first;
   return html`
     <h1>Retained messages</h1>
     <div class="row">${filter('Topic contains')}</div>
