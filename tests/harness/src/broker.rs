@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,7 @@ const STDERR_SHOWN_BYTES_MAX: usize = 8 * 1024;
 #[derive(Clone, Debug, Default)]
 pub struct Launch {
     kind: Kind,
+    program: Option<PathBuf>,
     args: Vec<String>,
     env: Vec<(String, String)>,
     port: Option<u16>,
@@ -75,6 +76,13 @@ impl Launch {
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Starts another build of `primer` than the one under test.
+    #[must_use]
+    pub fn program(mut self, path: &Path) -> Self {
+        self.program = Some(path.to_owned());
         self
     }
 
@@ -207,6 +215,11 @@ impl Broker {
     /// Replaces the arguments after `serve --bind 127.0.0.1 -p PORT` for later starts.
     pub fn set_args(&mut self, args: &[&str]) {
         self.launch.args = args.iter().map(|&arg| arg.to_owned()).collect();
+    }
+
+    /// Replaces the [build](Launch::program) for later starts; `None` for the one under test.
+    pub fn set_program(&mut self, path: Option<&Path>) {
+        self.launch.program = path.map(Path::to_owned);
     }
 
     /// Adds arguments for later starts.
@@ -416,7 +429,7 @@ fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
     };
     let mut command = match launch.kind {
         Kind::Primer => {
-            let mut command = Command::new(program::primer());
+            let mut command = Command::new(launch.program.as_deref().unwrap_or_else(|| program::primer()));
             command.args(["serve", "--bind", "127.0.0.1"]);
             command
         }

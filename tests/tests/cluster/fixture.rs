@@ -14,7 +14,7 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client,
+    Broker, Client, Launch,
     port::free_port,
     program,
     wire::{self, Ack, Publish},
@@ -141,7 +141,7 @@ impl Relay {
         self.ways.cut[usize::from(!is_to_node)].store(true, Ordering::Relaxed);
     }
 
-    /// Lets no more than `speed` kilobytes pass per second and direction, as a mobile network would.
+    /// Lets no more than `speed` kilobytes pass per second and direction, as a mobile network would; 0 for no limit.
     pub(crate) fn slow_down(&self, speed: u32) {
         self.ways.speed.store(speed, Ordering::Relaxed);
     }
@@ -296,6 +296,10 @@ pub(crate) struct Sites {
 
 impl Sites {
     pub(crate) fn start(count: usize) -> Self {
+        Self::start_with(count, &Launch::new())
+    }
+
+    pub(crate) fn start_with(count: usize, launch: &Launch) -> Self {
         let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
         let relays: Vec<Vec<Relay>> = (0..count).map(|_| ports.iter().copied().map(Relay::to).collect()).collect();
         let start = |at: usize| {
@@ -304,7 +308,7 @@ impl Sites {
             // Nobody listens at the advertised address, which leaves the seeds.
             let args =
                 own.iter().map(String::as_str).chain(["--join", &join, "--advertise", "127.0.0.1:1", "--data", "data"]);
-            Broker::with_args(&args.collect::<Vec<_>>())
+            launch.clone().args(&args.collect::<Vec<_>>()).start()
         };
         let sites = Self { nodes: (0..count).map(start).collect(), relays };
         sites.heal();
@@ -330,15 +334,21 @@ impl Sites {
     pub(crate) fn heal(&self) {
         self.split(&vec![0; self.nodes.len()]);
     }
+
+    /// Returns the relays of all connections of a node, each with true if the node is behind the relay.
+    pub(crate) fn relays_of(&self, node: usize) -> impl Iterator<Item = (&Relay, bool)> {
+        let others = (0..self.nodes.len()).filter(move |other| *other != node);
+        others.flat_map(move |other| [(&self.relays[other][node], true), (&self.relays[node][other], false)])
+    }
 }
 
 /// Applies a script with the rule `r`, and waits until all nodes have the rule.
 #[track_caller]
-pub(crate) fn apply(cluster: &Cluster, script: &str) {
-    let path = cluster.nodes[0].dir().join("script.rhai");
+pub(crate) fn apply(nodes: &[Broker], script: &str) {
+    let path = nodes[0].dir().join("script.rhai");
     std::fs::write(&path, script).expect("a file");
-    json(&cluster.nodes[0], &["rules", "apply", path.to_str().expect("a path")]);
+    json(&nodes[0], &["rules", "apply", path.to_str().expect("a path")]);
     eventually("all nodes have the rule", || {
-        cluster.nodes.iter().all(|node| queue_info(node, "rules/r")["consumers"] == cluster.nodes.len())
+        nodes.iter().all(|node| queue_info(node, "rules/r")["consumers"] == nodes.len())
     });
 }

@@ -1,9 +1,10 @@
-//! Numbered messages from every node to persistent subscribers that never subscribe again, while nodes fail one after
-//! another. `PRIMER_FAULTS=N` sets the number of faults; `--nocapture` shows the figures.
+//! Numbered messages from every node to persistent subscribers that never subscribe again, while nodes, links and
+//! disks fail one after another. `PRIMER_FAULTS=N` sets the number of faults; `--nocapture` shows the figures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    path::Path,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -13,11 +14,11 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, Raw, Received, TIMEOUT,
+    Broker, Client, Launch, Raw, Received, TIMEOUT,
     wire::{self, Ack, Packet, Publish, Version},
 };
 
-use crate::fixture::{Cluster, DATA, apply, await_ready, eventually, json, resume, worker};
+use crate::fixture::{Cluster, DATA, Sites, apply, await_ready, eventually, json, resume, status_of, worker};
 
 /// Number of the publisher, and of its message.
 type Number = (usize, u64);
@@ -187,6 +188,44 @@ impl Run {
         if kind == 1 { node.resume() } else { node.restart() }
     }
 
+    /// Cuts or slows the links of a node, or fills its disk. The node keeps its clients.
+    fn harm(&self, sites: &Sites, at: usize, fault: usize) {
+        let (node, other) = (&sites.nodes[at], &sites.nodes[(at + 1) % sites.nodes.len()]);
+        match fault % 4 {
+            0 => sites.split(&(0..sites.nodes.len()).map(|one| u8::from(one == at)).collect::<Vec<_>>()),
+            1 => {
+                sites.relays_of(at).for_each(|(relay, is_behind)| relay.cut_one_way(!is_behind));
+                eventually("nobody hears the node", || status_of(other, at)["state"] != "connected");
+            }
+            2 => sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(100)),
+            _ => {
+                json(node, &["queue", "create", "ballast", "--local"]);
+                let mut camera = Client::v5(node.addr(), "");
+                let refusal =
+                    (0..1_000).map(|_| camera.publish("$queue/ballast", vec![0; 200_000], 1)).find(|code| *code > 0);
+                assert_eq!(refusal, Some(0x97));
+                eventually("the disk is full", || status_of(other, at)["is_full"] == true);
+            }
+        }
+        self.await_messages();
+        if fault % 4 == 3 {
+            json(node, &["queue", "rm", "ballast"]);
+            eventually("the disk has room", || status_of(other, at)["is_full"] == false);
+        }
+        sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(0));
+        sites.heal();
+    }
+
+    /// Stops a node as an operator does, and starts another build.
+    fn replace_program(&self, node: &mut Broker, program: Option<&Path>) {
+        lock(&self.alive).retain(|other| *other != node.addr());
+        node.terminate();
+        assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
+        self.await_messages();
+        node.set_program(program);
+        node.start_again();
+    }
+
     fn lost(&self) -> usize {
         let (acknowledged, tallies) = (lock(&self.acknowledged), lock(&self.tallies));
         tallies.values().map(|tally| acknowledged.difference(&tally.got).count()).sum()
@@ -211,16 +250,24 @@ impl Drop for End<'_> {
     }
 }
 
-/// Runs power cuts, sleeps, kills, emptied disks and restarts in turn.
-fn run(count: usize) {
-    let faults = std::env::var("PRIMER_FAULTS").map_or(5, |text| text.parse().expect("a number"));
-    let mut cluster = Cluster::start_with(count, DATA);
-    json(&cluster.nodes[0], &["queue", "create", "jobs", "--bind", "n/+"]);
-    apply(&cluster, r#"rule("r", "n/+", |msg| { enqueue("mapped", msg); ok });"#);
-    SUBSCRIBERS
-        .iter()
-        .for_each(|(id, filter, qos)| assert_eq!(resume(&cluster.nodes[0], id).subscribe(filter, *qos), *qos));
-    let run = &Run { alive: Mutex::new(cluster.nodes.iter().map(Broker::addr).collect()), ..Run::default() };
+/// Waits until all nodes are connected, and each of them may be stopped.
+fn await_copies(nodes: &[Broker]) {
+    for node in nodes {
+        let connected = || json(node, &["cluster", "status"]).to_string().matches("\"connected\"").count();
+        eventually("the cluster is whole", || connected() == nodes.len() - 1);
+    }
+    nodes.iter().for_each(await_ready);
+}
+
+/// Applies `fail` to one node after another, with the numbers of the node and of the fault.
+fn run<C>(cluster: &mut C, nodes: fn(&C) -> &[Broker], faults: usize, fail: impl Fn(&Run, &mut C, usize, usize)) {
+    let faults = std::env::var("PRIMER_FAULTS").map_or(faults, |text| text.parse().expect("a number"));
+    let (count, first) = (nodes(cluster).len(), &nodes(cluster)[0]);
+    json(first, &["queue", "create", "jobs", "--bind", "n/+"]);
+    apply(nodes(cluster), r#"rule("r", "n/+", |msg| { enqueue("mapped", msg); ok });"#);
+    SUBSCRIBERS.iter().for_each(|(id, filter, qos)| assert_eq!(resume(first, id).subscribe(filter, *qos), *qos));
+    let addresses: Vec<SocketAddr> = nodes(cluster).iter().map(Broker::addr).collect();
+    let run = &Run { alive: Mutex::new(addresses.clone()), ..Run::default() };
     let turns = |first: usize| (first..10_000).take_while(|_| !run.is_over.load(Relaxed));
     thread::scope(|scope| {
         let _end = End(run);
@@ -231,24 +278,20 @@ fn run(count: usize) {
         }
         for fault in 0..faults {
             run.await_messages();
-            run.fail(&mut cluster.nodes[fault % count], fault);
-            for node in &cluster.nodes {
-                let connected = || json(node, &["cluster", "status"]).to_string().matches("\"connected\"").count();
-                eventually("the cluster is whole", || connected() == count - 1);
-            }
-            cluster.nodes.iter().for_each(await_ready);
-            lock(&run.alive).push(cluster.nodes[fault % count].addr());
+            fail(run, cluster, fault % count, fault);
+            lock(&run.alive).clone_from(&addresses);
         }
         run.has_enough.store(true, Relaxed);
         while let lost @ 1.. = run.lost() {
             eventually("the missing messages arrive", || run.lost() != lost);
         }
     });
+    await_copies(nodes(cluster));
     let counters = |node: &Broker| {
         worker(node, "n/+").recv_publishes(SUBSCRIBERS.len()).iter().map(Publish::text).collect::<BTreeSet<_>>()
     };
     eventually("all nodes have the same retained counters", || {
-        cluster.nodes.iter().all(|node| counters(node) == counters(&cluster.nodes[0]))
+        nodes(cluster).iter().all(|node| counters(node) == counters(&nodes(cluster)[0]))
     });
     let sent = lock(&run.sent);
     assert!(lock(&run.tallies).values().all(|tally| tally.got.is_subset(&sent)), "ghosts");
@@ -256,12 +299,56 @@ fn run(count: usize) {
     assert_eq!(lock(&run.tallies)["exact"].doubled, 0, "QoS 2");
 }
 
+/// Runs power cuts, sleeps, kills, emptied disks and restarts in turn.
+fn fail_nodes(count: usize) {
+    let fail = |run: &Run, cluster: &mut Cluster, at: usize, fault| {
+        run.fail(&mut cluster.nodes[at], fault);
+        await_copies(&cluster.nodes);
+    };
+    run(&mut Cluster::start_with(count, DATA), |cluster| &cluster.nodes, 5, fail);
+}
+
+/// Runs splits, one-way cuts, slow links and full disks in turn.
+fn fail_links_and_disks(count: usize) {
+    // With `drop-oldest`, a full disk may evict acknowledged messages of sessions.
+    let mut sites = Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--overflow", "reject"]));
+    run(&mut sites, |sites| &sites.nodes, 4, |run, sites, at, fault| run.harm(sites, at, fault));
+}
+
 #[test]
 fn two_nodes_lose_nothing() {
-    run(2);
+    fail_nodes(2);
 }
 
 #[test]
 fn three_nodes_lose_nothing() {
-    run(3);
+    fail_nodes(3);
+}
+
+#[test]
+fn two_nodes_lose_nothing_over_bad_links_and_full_disks() {
+    fail_links_and_disks(2);
+}
+
+#[test]
+fn three_nodes_lose_nothing_over_bad_links_and_full_disks() {
+    fail_links_and_disks(3);
+}
+
+#[test]
+#[ignore = "needs an older build in PRIMER_OLD_BIN; run before each release (docs/CONTRIBUTING.md)"]
+fn an_upgrade_from_an_older_build_and_the_way_back_lose_nothing() {
+    let old = std::fs::canonicalize(std::env::var_os("PRIMER_OLD_BIN").expect("PRIMER_OLD_BIN")).expect("a program");
+    for count in [2, 3] {
+        let mut sites = Sites::start_with(count, &Launch::new().program(&old));
+        run(
+            &mut sites,
+            |sites| &sites.nodes,
+            2 * count,
+            |run, sites, at, fault| {
+                run.replace_program(&mut sites.nodes[at], (fault / count % 2 == 1).then_some(&old));
+                await_copies(&sites.nodes);
+            },
+        );
+    }
 }

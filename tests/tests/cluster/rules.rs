@@ -8,7 +8,7 @@ use crate::fixture::{
 
 fn start(script: &str) -> Cluster {
     let cluster = Cluster::start_with(2, DATA);
-    apply(&cluster, script);
+    apply(&cluster.nodes, script);
     cluster
 }
 
