@@ -473,7 +473,8 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let Some(DataOptions { directory, store, probe }) = &hub.options.data else {
         return join(hub).map(|()| Vec::new());
     };
-    let disk = Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }))?;
+    let folder = || Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }));
+    let disk = hub.options.ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
     let (mut found, mut queues, mut rows) = (Found::default(), FoundQueues::default(), 0);
     let opened = Journal::open(disk, store.clone(), clock, &mut |state, stored| {

@@ -296,3 +296,11 @@ pub(crate) const UNWRITTEN_MS: u64 = 2_000;
 /// Maximum size of a packet from a device without credentials, in bytes. A certificate request with a key of 8,192 bits
 /// fits.
 pub(crate) const PROVISION_BYTES_MAX: u32 = 8 << 10;
+
+/// Distance between the packet identifiers of two homes of a session. The golden section of 65,536 keeps the
+/// identifiers of several moves in a row apart; with half of the range, every second move returns to the same ones.
+pub(crate) const PACKET_ID_STRIDE: u16 = 25_033;
+
+/// Number of settled lists of orphans that a session remembers. A node that reports an older list causes PUBRELs for
+/// identifiers that the client does not hold, which the client answers without any effect.
+pub(crate) const SETTLED_ORPHANS_MAX: usize = 8;

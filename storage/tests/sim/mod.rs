@@ -12,7 +12,7 @@ pub mod file;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use primer_storage::Disk;
 use redb::StorageBackend;
 
@@ -127,10 +127,14 @@ pub struct Folder {
 struct Inner {
     folder: Folder,
     log: Option<Vec<Op>>,
+    /// Files at the start of the log.
+    before_log: Folder,
     fault: Option<Fault>,
     failed: u64,
     /// True if syncs report success without any effect.
     lies: bool,
+    /// Signal for the syncs that wait while the disk is stalled.
+    stall: Option<Arc<Condvar>>,
 }
 
 /// A simulated disk.
@@ -148,8 +152,31 @@ impl SimDisk {
 
     /// Starts the log.
     pub fn record(self) -> Self {
-        self.0.lock().log = Some(Vec::new());
+        let mut inner = self.0.lock();
+        (inner.log, inner.before_log) = (Some(Vec::new()), inner.folder.clone());
+        drop(inner);
         self
+    }
+
+    /// Returns a [recorded](Self::record) disk as after a power cut now, and the number of operations that were not
+    /// durable. The seed decides about these as in [`Crashes::cut`].
+    pub fn after_power_cut(&self, seed: u64) -> (Self, usize) {
+        let inner = self.0.lock();
+        let mut crashes = Crashes { sure: inner.before_log.clone(), ..Crashes::default() };
+        inner.log.as_ref().expect("a recorded disk").iter().for_each(|op| crashes.pass(op));
+        (Self::of(crashes.cut(seed)).record(), crashes.open.len())
+    }
+
+    /// Makes the syncs of files wait, or lets them continue.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        let mut inner = self.0.lock();
+        if let Some(ended) = std::mem::replace(&mut inner.stall, is_stalled.then(Arc::default)) {
+            ended.notify_all();
+        }
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.0.lock().stall.is_some()
     }
 
     pub fn log(&self) -> Vec<Op> {
@@ -320,6 +347,9 @@ impl StorageBackend for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = self.disk.0.lock();
+        while let Some(stall) = inner.stall.clone() {
+            stall.wait(&mut inner);
+        }
         let file = self.file;
         if let Err(error) = inner.pass(What::Sync) {
             inner.note(|| Op::SyncFailed { file });

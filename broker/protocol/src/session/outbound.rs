@@ -338,6 +338,21 @@ impl Session {
         self.restore(packet_id, InFlight { phase: Phase::Released { order }, position: Position(0), counted: false });
     }
 
+    /// Continues an exchange at QoS 2 with its PUBREL, because another server may have received the PUBREC. The packet
+    /// identifier must be free, or waiting for a PUBREC. Without a connection, the next connection writes the PUBREL.
+    pub fn send_release(&mut self, packet_id: PacketId, out: &mut Vec<u8>) {
+        self.end_exchange(packet_id);
+        let phase = Phase::Released { order: self.outbound.pubrecs };
+        self.outbound.pubrecs += 1;
+        self.outbound
+            .in_flight
+            .insert(packet_id, InFlight { phase, position: Position(0), counted: self.link.is_some() });
+        if let Some(link) = &mut self.link {
+            link.unacked = link.unacked.saturating_add(1);
+            encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, link.version, out);
+        }
+    }
+
     fn restore(&mut self, packet_id: PacketId, entry: InFlight) {
         if !self.outbound.in_flight.contains(packet_id) {
             self.outbound.in_flight.insert(packet_id, entry);

@@ -20,7 +20,10 @@ mod transport;
 
 use std::{io, sync::Arc};
 
-use primer::{cluster::Cluster, face::name};
+use primer::{
+    cluster::{Cluster, Transport},
+    face::name,
+};
 use primer_core::address::FilterAddress;
 use serde_json::{Value, json};
 
@@ -70,7 +73,10 @@ fn is_kept(hub: &Hub) -> bool {
 /// connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(hub) else { return Ok(()) };
-    let transport = listen(hub, &invitation)?;
+    let transport = match &hub.options.ports.transport {
+        Some(transport) => Arc::clone(transport),
+        None => announced(listen(hub, &invitation)?),
+    };
     prepare(hub, &invitation, transport);
     if hub.options.cluster.is_remembered {
         let text = invitation.to_string();
@@ -105,8 +111,13 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     TlsTransport::listen(hub.options.cluster.bind, key, invitation.secret.clone())
 }
 
-fn prepare(hub: &Hub, invitation: &Invitation, transport: TlsTransport) {
+/// Logs the address of a transport that the node is going to use.
+fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
     tracing::info!("Listening for other nodes of the cluster on {}", transport.address());
+    Arc::new(transport)
+}
+
+fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
     let options = &hub.options.cluster;
     let mut node = options.node.clone();
     if node.is_witness {
@@ -118,7 +129,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: TlsTransport) {
     if node.name.is_empty() {
         node.name = host_name();
     }
-    let cluster = hub.plane.node.prepare_to_join(node, Arc::new(transport));
+    let cluster = hub.plane.node.prepare_to_join(node, transport);
     hub.replication.look(&cluster, hub.plane.clock.now_ms());
 }
 
@@ -141,7 +152,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     } else {
         transport.find_any(&invitation.seeds).await?;
     }
-    prepare(hub, &known, transport);
+    prepare(hub, &known, announced(transport));
     start(hub);
     // A filter that is subscribed to at this moment may be announced twice, and then stays until the next start.
     for session in hub.registry.all().into_iter().filter(|session| session.lock().replica.is_none()) {

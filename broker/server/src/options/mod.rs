@@ -5,10 +5,11 @@ pub(crate) mod quota;
 
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
-use primer::{LogDefinition, journal};
+use primer::{LogDefinition, cluster::Transport, journal};
 
 pub use ipnet::IpNet;
 pub use primer::{Definition, StoreOptions, face::NodeOptions};
@@ -53,11 +54,23 @@ pub struct DataOptions {
     pub probe: Option<Prober>,
 }
 
+/// Disk and network that the host program implements, such as simulated ones for tests.
+#[derive(Debug, Clone, Default)]
+pub struct Ports {
+    /// Disk for the store, in place of [`DataOptions::directory`]. Has no effect without [`Options::data`].
+    pub disk: Option<Arc<dyn journal::Disk>>,
+    /// Connections to the other nodes, in place of TLS over TCP. Has no effect without [`ClusterOptions::secret`], and
+    /// does not check that secret.
+    pub transport: Option<Arc<dyn Transport>>,
+}
+
 /// Options of the broker.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Storage of sessions, queues and retained messages; `None` keeps everything in memory.
     pub data: Option<DataOptions>,
+    /// Replacements for the disk and the network of the machine.
+    pub ports: Ports,
     /// Point at which publishes are acknowledged, by topic filter. If several filters match, the strictest value
     /// applies; if none matches, [`Sync`](journal::Sync) of the store. Queues have their own setting,
     /// [`Definition::sync`]. Has no effect without a store.
@@ -119,6 +132,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             data: None,
+            ports: Ports::default(),
             durability: Vec::new(),
             drops_denied: false,
             reveals_denials: true,

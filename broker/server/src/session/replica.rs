@@ -49,6 +49,10 @@ pub(crate) struct SessionReplica {
     pub(crate) told: Option<Box<Exchanges>>,
     /// Version of the last report of the local node's exchanges.
     pub(crate) version: u64,
+    /// Lists of orphans that other nodes have reported during a move.
+    pub(crate) orphans: Vec<Vec<u32>>,
+    /// Checksums of the lists of orphans that this home and its predecessors have taken over.
+    pub(crate) settled: Vec<u32>,
 }
 
 /// Step of a session's move.
@@ -93,6 +97,8 @@ impl SessionReplica {
             resumed: BTreeMap::new(),
             told: None,
             version: 0,
+            orphans: Vec::new(),
+            settled: Vec::new(),
         }
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod copy_intake;
 pub(crate) mod durable;
 mod exchanges;
 mod intake;
+mod orphans;
 mod pump;
 pub(crate) mod replay;
 mod replicated;

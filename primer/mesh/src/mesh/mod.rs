@@ -395,6 +395,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if self.is_steady(node) { self.forward(node, parcel)?.number } else { None }
     }
 
+    /// Sends a message to one node, later if the node does not answer now. Returns false if the node is unknown, or if
+    /// too many messages wait.
+    pub fn send_or_keep(&mut self, node: NodeId, parcel: Parcel<C>) -> bool {
+        self.forward(node, parcel).is_some_and(|sent| sent.number.is_some())
+    }
+
     /// Makes all later times of this node later than `stamp`.
     pub fn observe(&mut self, stamp: Stamp) {
         self.feed.observe(stamp);

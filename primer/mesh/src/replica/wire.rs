@@ -156,6 +156,13 @@ pub struct Exchanges {
     /// Publishes of the client waiting for a PUBREL.
     #[prost(message, repeated, tag = "6")]
     pub received: Vec<ReceivedPublish>,
+    /// Packet identifiers at QoS 2 that were open when the sender itself last served the client, ascending. Empty once
+    /// the sender knows that they are settled.
+    #[prost(uint32, repeated, tag = "7")]
+    pub orphans: Vec<u32>,
+    /// Checksums of the latest lists of orphans that a home has taken over, oldest first.
+    #[prost(fixed32, repeated, tag = "8")]
+    pub settled: Vec<u32>,
 }
 
 /// Publish to a client.

@@ -70,6 +70,8 @@ pub struct ClusterOptions {
     pub is_witness: bool,
     /// True if five nodes vote about logs instead of three.
     pub has_five_voters: bool,
+    /// Level that the node announces and acts on in place of [`FEATURE_LEVEL`]. For tests of mixed versions.
+    pub feature_level: Option<u32>,
 }
 
 /// A node's place in its cluster. Cheap to clone.
@@ -423,7 +425,7 @@ impl Shared {
             zone,
             addresses,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: FEATURE_LEVEL,
+            level: options.feature_level.unwrap_or(FEATURE_LEVEL),
             is_draining: is_witness,
             is_witness,
             ..Member::default()

@@ -76,12 +76,15 @@ impl Cluster {
 
     /// Sends a message of the node itself. Returns `None` if the message was not sent, and never arrives.
     pub(crate) fn try_send(&self, node: NodeId, message: &Message) -> Option<Arc<Confirmation>> {
-        let parcel = Parcel::new(
-            message.len(),
-            Audience::default(),
-            Forwarded { message: message.clone(), qos: 1, retain: false },
-        );
-        self.0.act_now(|state, _| state.try_send_to(node, Parcel { may_use_reserve: true, ..parcel }))
+        self.0.act_now(|state, _| state.try_send_to(node, Parcel { may_use_reserve: true, ..own_parcel(message) }))
+    }
+
+    /// Sends a message of the node itself, which waits in memory while the receiver does not answer. Returns false if
+    /// the message was not sent, and never arrives.
+    pub(crate) fn send_or_keep(&self, node: NodeId, message: &Message) -> bool {
+        // A waiting message must leave the reserve to the notices that follow the end of a cut.
+        self.try_send(node, message).is_some()
+            || self.0.act_now(|state, _| state.mesh.send_or_keep(node, own_parcel(message)))
     }
 
     pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {
@@ -92,6 +95,10 @@ impl Cluster {
             }
         });
     }
+}
+
+fn own_parcel(message: &Message) -> Parcel<Forwarded> {
+    Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
 }
 
 fn session_key(key: &str) -> Vec<u8> {

@@ -88,7 +88,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
         replica.moving = None;
         if replica.is_home && is_free {
             replica.note.served_ms = claim_ms;
-            state.adopt_exchanges();
+            state.adopt_exchanges(&hub);
             state.store_note();
             hub.counters.sessions_moved.add(1);
         }

@@ -69,8 +69,11 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     let session = hub.registry.get(&whole.client_id)?;
     let mut state = session.lock();
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
-    whole.exchanges.clone().into_iter().for_each(|exchanges| state.learn_exchanges(exchanges));
+    let mut exchanges = whole.exchanges.clone().unwrap_or_default();
+    let orphans = std::mem::take(&mut exchanges.orphans);
+    state.learn_exchanges(exchanges);
     state.merge(hub, from, report);
+    state.take_orphans(hub, orphans);
     drop(state);
     Some(session)
 }

@@ -19,10 +19,11 @@ use primer::{
 use primer_core::backlog::Position;
 use primer_mqtt::codec::packet::{PacketId, QoS};
 
-use super::SessionState;
+use super::{SessionState, orphans};
 use crate::{
     cluster::notice,
     hub::Hub,
+    limits::PACKET_ID_STRIDE,
     schema::{self, INBOUND, OUTBOUND, by_packet_id},
     session::replica::SessionReplica,
 };
@@ -30,19 +31,19 @@ use crate::{
 impl SessionState {
     /// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
     pub(super) fn exchanges(&mut self, hub: &Hub, is_whole: bool) -> Option<Exchanges> {
-        let open = self.open_exchanges(is_whole);
+        let open = Exchanges { orphans: self.orphans(), ..self.open_exchanges(is_whole) };
         let replica = self.replica.as_mut()?;
         if replica.foreign.is_some() || replica.note.served_ms == 0 {
-            return replica.foreign.as_deref().cloned();
+            return replica.foreign.as_deref().map(|foreign| Exchanges { orphans: open.orphans, ..foreign.clone() });
         }
         // Steady time keeps the versions rising over a restart.
         let clock = &hub.plane.clock;
         replica.version = (replica.version + 1).max(clock.to_steady_ms(clock.now_ms()).unwrap_or(0) << 10);
-        let last_packet_id = self.machine.last_packet_id().into();
-        Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, ..open })
+        let (last_packet_id, settled) = (self.machine.last_packet_id().into(), replica.settled.clone());
+        Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, settled, ..open })
     }
 
-    fn open_exchanges(&mut self, is_whole: bool) -> Exchanges {
+    pub(super) fn open_exchanges(&mut self, is_whole: bool) -> Exchanges {
         let Some(SessionReplica { messages, resumed, .. }) = self.replica.as_deref_mut() else {
             return Exchanges::default();
         };
@@ -81,11 +82,14 @@ impl SessionState {
     }
 
     /// Replaces the exchanges of this node by those of a later connection at another node. New packet identifiers come
-    /// from the other half of the range, because the client may hold identifiers that the local node has not heard of.
-    pub(crate) fn adopt_exchanges(&mut self) {
+    /// from a distant part of the range, because the client may hold identifiers that the local node has not heard of.
+    pub(crate) fn adopt_exchanges(&mut self, hub: &Hub) {
+        let own_orphans = self.orphans();
         let foreign = self.replica.as_mut().and_then(|replica| replica.foreign.take()).unwrap_or_default();
+        let (adopted, mut last_packet_id) = (orphans::packet_ids(&foreign), self.machine.last_packet_id());
         if foreign.claim_ms > 0 {
             self.clear_exchanges();
+            last_packet_id = foreign.last_packet_id as u16;
         }
         let mut entries = Vec::new();
         for (packet_id, order) in foreign.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
@@ -101,13 +105,16 @@ impl SessionState {
         if let Some(durable) = &mut self.durable {
             entries.into_iter().for_each(|(key, value)| durable.put(key, value));
         }
-        self.machine.set_last_packet_id((foreign.last_packet_id as u16).wrapping_add(u16::MAX / 2));
+        self.machine.set_last_packet_id(last_packet_id.wrapping_add(PACKET_ID_STRIDE));
         if let Some(replica) = self.replica.as_mut().filter(|_| foreign.claim_ms > 0) {
             replica.resume(*foreign);
+            replica.settle(&adopted);
         }
+        self.release_done(hub, &[]);
+        self.take_orphans(hub, own_orphans);
     }
 
-    fn clear_exchanges(&mut self) {
+    pub(super) fn clear_exchanges(&mut self) {
         let leased = self.queue.unlease_all();
         if let Some(durable) = &mut self.durable {
             let queue = durable.queue;
@@ -155,7 +162,7 @@ impl SessionState {
 impl SessionReplica {
     /// Reserves the packet identifiers with which another node has sent messages.
     pub(crate) fn resume(&mut self, exchanges: Exchanges) {
-        self.told = Some(Box::default());
+        (self.told, self.settled) = (Some(Box::default()), exchanges.settled);
         self.resumed =
             exchanges.sent.into_iter().map(|one| (Dot { actor: one.actor, number: one.number }, one)).collect();
     }
@@ -173,6 +180,6 @@ impl SessionReplica {
     }
 }
 
-fn packet_id(number: u32) -> Option<PacketId> {
+pub(super) fn packet_id(number: u32) -> Option<PacketId> {
     PacketId::new(u16::try_from(number).ok()?)
 }

@@ -158,7 +158,7 @@ impl SessionState {
     }
 
     /// Holds packets back until the changes of the session are durable.
-    fn hold_packets(&mut self, hub: &Hub, held: Vec<u8>) {
+    pub(super) fn hold_packets(&mut self, hub: &Hub, held: Vec<u8>) {
         if !held.is_empty()
             && let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal())
         {

@@ -84,6 +84,7 @@ impl SessionState {
         if replica.told.as_ref().is_some_and(|told| told.has_exactly_once()) {
             replica.messages.offer(0); // a new follower lacks the exchanges
         }
+        self.offer_orphans();
         self.schedule(hub);
     }
 
@@ -115,11 +116,14 @@ impl SessionState {
         }
         let Some(replica) = &mut self.replica else { return };
         let view = hub.replication.view();
+        replica.resumed.retain(|dot, _| !replica.messages.is_done(*dot)); // these have had their PUBREL
         let mut removed = replica.messages.handle_report(&view, from, report);
         if self.connected.is_none() && self.machine.in_flight() == 0 {
             removed.extend(replica.messages.take_misplaced(&view));
         }
         self.remove_all(&removed);
+        removed.sort_unstable();
+        self.release_done(hub, &removed);
     }
 
     /// Lets the replica act. Returns the reports for other nodes.

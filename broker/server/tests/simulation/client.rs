@@ -1,0 +1,34 @@
+//! Connection of an MQTT client that never blocks, and shares no code with the broker.
+
+use primer_harness::wire::{self, Packet};
+
+use crate::network::Socket;
+
+pub(crate) struct Connection {
+    socket: Socket,
+    input: Vec<u8>,
+    pub(crate) is_closed: bool,
+}
+
+impl Connection {
+    pub(crate) const fn new(socket: Socket) -> Self {
+        Self { socket, input: Vec::new(), is_closed: false }
+    }
+
+    pub(crate) fn send(&mut self, packet: &[u8]) {
+        self.socket.write(packet);
+    }
+
+    /// Returns the next packet that has arrived.
+    pub(crate) fn next(&mut self) -> Option<Packet> {
+        loop {
+            if let Some(len) = wire::packet_length(&self.input).unwrap().filter(|len| *len <= self.input.len()) {
+                return Some(wire::parse(self.input.drain(..len).as_slice(), true));
+            }
+            let mut buffer = [0; 1 << 10];
+            let bytes = self.socket.read(&mut buffer);
+            self.is_closed = bytes.is_none();
+            self.input.extend(bytes.filter(|bytes| !bytes.is_empty())?);
+        }
+    }
+}

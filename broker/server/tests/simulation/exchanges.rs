@@ -1,0 +1,100 @@
+//! Exchanges at QoS 2 whose PUBREC has reached another process than the client's present home.
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Ack, Packet, Version};
+
+use crate::{
+    client::Connection,
+    load::persistent,
+    world::{SECOND, World},
+};
+
+/// Starts a cluster, with a subscriber at the first node.
+fn start(nodes: usize) -> (World, Connection) {
+    let mut world = World::start(0, &vec![FEATURE_LEVEL; nodes]);
+    let meter = world.connect(0, persistent("meter"), &[("tariff", 2)]);
+    world.run(SECOND / 2);
+    (world, meter)
+}
+
+/// Publishes a message, and returns its packet identifier at the subscriber.
+fn deliver(world: &mut World, at: usize, meter: &mut Connection) -> u16 {
+    let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
+    publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(2, 1).build());
+    assert_eq!(world.until("a PUBREC", |_| publisher.next()).reason(), Some(0));
+    let Packet::Publish(message) = world.until("the message", |_| meter.next()) else { panic!("no PUBLISH") };
+    message.pid.unwrap()
+}
+
+#[track_caller]
+fn expect_release(world: &mut World, meter: &mut Connection, expected: u16) {
+    let packet = world.until("a PUBREL", |_| meter.next());
+    assert!(matches!(packet, Packet::Ack { kind: Ack::Pubrel, pid, .. } if pid == expected), "{packet:?}");
+}
+
+/// Completes an exchange, and checks that no node has anything more to say about it.
+#[track_caller]
+fn complete(world: &mut World, mut meter: Connection, pid: u16) {
+    meter.send(&wire::pubcomp(pid));
+    for at in world.all().rev().chain(world.all()) {
+        world.run(SECOND / 2);
+        assert_eq!(meter.next(), None);
+        meter = world.connect(at, persistent("meter"), &[]);
+    }
+}
+
+/// Regression: the home lost the PUBREC with its power, and heard from the follower that the message was done. The home
+/// dropped the exchange, so the client never got the PUBREL, at which its library delivers the message.
+#[test]
+fn a_home_that_has_lost_a_pubrec_with_its_power_sends_the_pubrel() {
+    let (mut world, mut meter) = start(2);
+    let pid = deliver(&mut world, 0, &mut meter);
+    world.machines[0].disk.set_stalled(true);
+    meter.send(&wire::pubrec(pid));
+    world.run(SECOND / 2);
+    world.cut_power_keeping(0, 0);
+    world.boot(0);
+    world.until("the home has merged", |world| world.objections(0).is_empty().then_some(()));
+    world.run(SECOND);
+    let mut meter = world.connect(0, persistent("meter"), &[]);
+    expect_release(&mut world, &mut meter, pid);
+    complete(&mut world, meter, pid);
+}
+
+/// Regression: the exchanges of the later connection replaced those of the other side, and the PUBREL never came. Two
+/// moves also led back to the same packet identifiers, so the client took a new message for the old one.
+#[test]
+fn a_client_that_changes_sides_gets_its_pubrel_after_the_split() {
+    for nodes in [2, 3] {
+        let (mut world, mut meter) = start(nodes);
+        world.cut_off(0);
+        world.run(4 * SECOND);
+        let orphan = deliver(&mut world, 0, &mut meter);
+        meter.send(&wire::pubrec(orphan));
+        expect_release(&mut world, &mut meter, orphan); // lost with the connection
+        for at in 1..nodes {
+            meter = world.connect(at, persistent("meter"), &[]);
+        }
+        for _ in 0..3 {
+            let pid = deliver(&mut world, nodes - 1, &mut meter);
+            assert_ne!(pid, orphan);
+            meter.send(&wire::pubrec(pid));
+            expect_release(&mut world, &mut meter, pid);
+            meter.send(&wire::pubcomp(pid));
+        }
+        world.heal();
+        expect_release(&mut world, &mut meter, orphan);
+        complete(&mut world, meter, orphan);
+    }
+}
+
+#[test]
+fn an_exchange_that_has_moved_is_no_orphan() {
+    let (mut world, mut meter) = start(3);
+    let pid = deliver(&mut world, 0, &mut meter);
+    meter.send(&wire::pubrec(pid));
+    expect_release(&mut world, &mut meter, pid);
+    let mut meter = world.connect(1, persistent("meter"), &[]);
+    expect_release(&mut world, &mut meter, pid);
+    complete(&mut world, meter, pid);
+}
