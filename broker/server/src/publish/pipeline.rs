@@ -410,7 +410,7 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
     batch.next_burst();
     match Address::of(burst.first().topic) {
         Address::Topic if hub.devices.serves(burst.first().topic) => {
-            served::serve(hub, batch, burst, collector, give_to_topic)
+            served::serve(hub, batch, burst, collector, give_to_topic);
         }
         Address::Topic => give_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {

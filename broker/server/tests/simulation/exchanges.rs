@@ -88,6 +88,21 @@ fn a_client_that_changes_sides_gets_its_pubrel_after_the_split() {
     }
 }
 
+/// Regression: two nodes that had not heard of each other's connection began with the same packet identifier. The
+/// client took the second message for a repetition of the first.
+#[test]
+fn two_sides_do_not_begin_with_the_same_packet_identifier() {
+    let (mut world, _at_the_first_node) = start(3);
+    world.cut_off(1);
+    world.cut_off(2);
+    world.run(4 * SECOND);
+    let [first, second] = [1, 2].map(|at| {
+        let mut meter = world.connect(at, persistent("meter"), &[]);
+        deliver(&mut world, at, &mut meter)
+    });
+    assert_ne!(first, second);
+}
+
 #[test]
 fn an_exchange_that_has_moved_is_no_orphan() {
     let (mut world, mut meter) = start(3);

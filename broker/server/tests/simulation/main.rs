@@ -1,5 +1,5 @@
 //! Step simulator of whole brokers in a cluster: real sessions, queues and stores, on simulated disks and cables, in
-//! simulated time (decision 0050).
+//! simulated time (decision 0049).
 //!
 //! `PRIMER_SEEDS=N` runs N seeds of each schedule, and `PRIMER_SEED=N` one seed. A seed repeats the faults. It does not
 //! repeat every event, because each store has its own threads.

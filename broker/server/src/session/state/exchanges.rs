@@ -23,7 +23,7 @@ use super::{SessionState, orphans};
 use crate::{
     cluster::notice,
     hub::Hub,
-    limits::PACKET_ID_STRIDE,
+    limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},
     schema::{self, INBOUND, OUTBOUND, by_packet_id},
     session::replica::SessionReplica,
 };
@@ -105,7 +105,8 @@ impl SessionState {
         if let Some(durable) = &mut self.durable {
             entries.into_iter().for_each(|(key, value)| durable.put(key, value));
         }
-        self.machine.set_last_packet_id(last_packet_id.wrapping_add(PACKET_ID_STRIDE));
+        let stride = PACKET_ID_STRIDE + (hub.replication.view().own.0 % PACKET_ID_SPREAD) as u16;
+        self.machine.set_last_packet_id(last_packet_id.wrapping_add(stride));
         if let Some(replica) = self.replica.as_mut().filter(|_| foreign.claim_ms > 0) {
             replica.resume(*foreign);
             replica.settle(&adopted);

@@ -1,4 +1,4 @@
-//! PUBRELs that a client at QoS 2 is owed although its present home has not received the PUBREC (decision 0050).
+//! PUBRELs that a client at QoS 2 is owed although its present home has not received the PUBREC (decision 0049).
 //!
 //! A message is done at its PUBREC, and done messages merge by union. Exchanges do not merge: the latest connection
 //! wins. Without its PUBREL, a client never gets the message from its library, or takes a later message with the same
