@@ -12,8 +12,6 @@
 //! - `service` answers the broker, and `commands` the operators;
 //! - `task` is the only writer to the store. The other modules reach it through `saver`.
 
-#![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
-
 mod certificates;
 mod claims;
 mod commands;

@@ -81,9 +81,9 @@ impl Service {
         };
         // Strangers must not cause commits.
         if has_changed {
-            self.saver.then(payload.len(), answer)
+            self.saver.then(payload.len(), answer);
         } else {
-            drop(answer(true))
+            drop(answer(true));
         }
         Handling::Taken(confirmation)
     }

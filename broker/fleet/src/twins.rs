@@ -25,6 +25,9 @@ use crate::{
     saver::Saver,
 };
 
+/// Key and encoded document of a twin that another node has replaced.
+type Replaced = (Box<str>, Vec<u8>);
+
 /// Twins of all devices.
 #[derive(Debug)]
 pub(crate) struct Twins {
@@ -32,8 +35,7 @@ pub(crate) struct Twins {
     saver: Arc<Saver>,
     bytes_max: usize,
     pub(crate) table: KeyedTable,
-    /// Keys and encoded documents that other nodes have replaced.
-    replaced: Arc<Mutex<Vec<(Box<str>, Vec<u8>)>>>,
+    replaced: Arc<Mutex<Vec<Replaced>>>,
     /// Held during a request, so that the answers have the order of the versions.
     turn: Mutex<()>,
 }

@@ -70,18 +70,19 @@ impl Presences {
                 None if after.as_ref().is_some_and(|after| !after.is_online) => self.take_back(&mut state, &id),
                 None => {}
             }
-            match after {
-                Some(Presence { is_online: true, link: Link { node, .. }, .. })
-                    if !state.is_connected(&id) && !state.doubts.contains_key(&id) =>
-                {
-                    // A row of this node comes back after the loss of a disk, or a node has passed on the row.
-                    if node == state.node || node != 0 && !state.reachable.contains(&node) {
-                        let reason = if node == state.node { RESTART } else { NODE_LOST }.into();
-                        self.doubt(&mut state, &id, Doubt::Gone { node, unix_ms: self.unix_ms(), reason });
-                    }
-                }
-                None if !state.is_connected(&id) => drop(state.counters.remove(&id)),
-                _ => {}
+            if state.is_connected(&id) || state.doubts.contains_key(&id) {
+                continue;
+            }
+            // A row of this node comes back after the loss of a disk. Any node can pass on the row of a lost node.
+            let reason = match after.as_ref().map(|after| (after.is_online, after.link.node)) {
+                Some((true, node)) if node == state.node => Some((node, RESTART)),
+                Some((true, node @ 1..)) if !state.reachable.contains(&node) => Some((node, NODE_LOST)),
+                _ => None,
+            };
+            if let Some((node, reason)) = reason {
+                self.doubt(&mut state, &id, Doubt::Gone { node, unix_ms: self.unix_ms(), reason: reason.into() });
+            } else if after.is_none() {
+                state.counters.remove(&id);
             }
         }
     }

@@ -90,9 +90,9 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
         let connections = ["away", "back"].map(|id| Client::v5(broker.addr(), id));
         assert_eq!([next(&mut watcher), next(&mut watcher)], ["away true 1 connected", "back true 1 connected"]);
         if is_crash {
-            broker.kill9()
+            broker.kill9();
         } else {
-            stop(&mut broker)
+            stop(&mut broker);
         }
         drop(connections);
         broker.start_again();
