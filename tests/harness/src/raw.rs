@@ -78,6 +78,15 @@ impl Raw {
         socket2::SockRef::from(&self.stream).set_recv_buffer_size(4096).expect("SO_RCVBUF");
     }
 
+    /// Limits the bytes that the kernel takes ahead of the peer. A blocked write continues only when a third of the
+    /// buffer is free, and a busy debug build can need longer than [`TIMEOUT`] for a third of the default.
+    ///
+    /// # Panics
+    /// Panics if the socket option cannot be set.
+    pub fn shrink_send_buffer(&self) {
+        socket2::SockRef::from(&self.stream).set_send_buffer_size(128 << 10).expect("SO_SNDBUF");
+    }
+
     /// Sets the time limit of `recv_packet`, `expect` and `expect_closed`.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;

@@ -120,6 +120,7 @@ fn a_client_that_never_reads_its_answers_is_closed() {
         let mut deaf = Client::connect_with(broker.addr(), version, "deaf", |connect| connect);
         // With megabytes of answers in the kernel a debug build took longer than the other client's keep alive.
         deaf.raw().shrink_receive_buffer();
+        deaf.raw().shrink_send_buffer();
         send_until_closed(&mut deaf, &packet);
         other.ping();
     }
