@@ -3,7 +3,7 @@
 use primer_harness::SILENCE;
 
 use crate::fixture::{
-    Cluster, DATA, apply, await_messages, await_ready, expect_numbers, home_of, publish_numbers, worker,
+    Cluster, DATA, Sites, apply, await_messages, await_ready, expect_numbers, home_of, publish_numbers, worker,
 };
 
 fn start(script: &str) -> Cluster {
@@ -40,4 +40,34 @@ fn a_silence_is_told_once_also_by_the_next_node() {
     cluster.nodes[home].kill9();
     expect_numbers(&mut reader, 1..2);
     reader.expect_no_publish(SILENCE);
+}
+
+#[test]
+fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
+    let sites = Sites::start(2);
+    apply(&sites.nodes, r#"rule("r", "in/+", |msg| { publish("out", `${state.incr(msg.level(1))}`); ok });"#);
+    let mut readers = [0, 1].map(|at| worker(&sites.nodes[at], "out"));
+    let mut waiting = [0, 1].map(|at| worker(&sites.nodes[at], "later"));
+    let topics = ["in/left", "in/right"];
+    for topic in topics {
+        publish_numbers(&sites.nodes[0], topic, 0..10);
+        readers.iter_mut().for_each(|reader| expect_numbers(reader, 1..11));
+    }
+    sites.nodes.iter().for_each(|node| await_messages(node, "rules/r", 0));
+    sites.split(&[0, 1]);
+    for at in 0..2 {
+        publish_numbers(&sites.nodes[at], topics[at], 0..10);
+        expect_numbers(&mut readers[at], 11..21);
+        publish_numbers(&sites.nodes[at], "$delayed/1/later", 0..3);
+        expect_numbers(&mut waiting[at], 0..3);
+        publish_numbers(&sites.nodes[at], "$delayed/600/later", 0..1);
+    }
+    sites.heal();
+    sites.nodes.iter().for_each(|node| await_messages(node, "$delayed", 2));
+    sites.nodes.iter().for_each(|node| await_messages(node, "rules/r", 0));
+    readers.iter_mut().for_each(|reader| expect_numbers(reader, 11..21)); // the outputs of the other side
+    for (at, topic) in topics.into_iter().enumerate() {
+        publish_numbers(&sites.nodes[1 - at], topic, 0..1);
+    }
+    readers.iter_mut().for_each(|reader| (0..2).for_each(|_| expect_numbers(reader, 21..22)));
 }

@@ -13,6 +13,7 @@ mod faults;
 mod load;
 mod machine;
 mod network;
+mod sickness;
 #[path = "../../../../storage/tests/sim/mod.rs"]
 mod sim;
 mod upgrade;

@@ -1,0 +1,53 @@
+//! A sick node hurts only itself: the clients of the other nodes wait once, and not with each message.
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Packet, Version};
+
+use crate::{
+    load::persistent,
+    sim::{Error, Fault, What},
+    world::{SECOND, World},
+};
+
+/// Function that makes the node with a number sick.
+type Illness = fn(&mut World, usize);
+
+/// Makes a node sick, and returns the steps for each PUBACK of a publisher and a subscriber at the two other nodes.
+fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 3]);
+    world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
+    let mut publisher = world.connect(3 - sick, wire::connect(Version::V5, ""), &[]);
+    world.run(SECOND);
+    fall_ill(&mut world, sick);
+    let publish = |pid| {
+        let begun = world.steps;
+        publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(1, pid).build());
+        let answer = world.until("a PUBACK", |_| publisher.next());
+        assert!(matches!(answer, Packet::Ack { .. }) && answer.reason() == Some(0), "{answer:?}");
+        let steps = world.steps - begun;
+        world.run(SECOND / 4);
+        steps
+    };
+    (1..=20).map(publish).collect()
+}
+
+#[test]
+fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
+    const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
+    let ills: [(&str, Illness); 3] = [
+        ("cut off", World::cut_off),
+        ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL))),
+        ("stuck disk", |world, at| world.machines[at].disk.set_stalled(true)),
+    ];
+    let mut has_hit_the_follower = false;
+    for (name, fall_ill) in ills {
+        // One of the two nodes is the follower.
+        for sick in [1, 2] {
+            let waits = waits(sick, fall_ill);
+            let long: Vec<u64> = waits.iter().copied().filter(|steps| *steps > SECOND / 2).collect();
+            assert!(long.len() <= 1 && long.iter().all(|steps| *steps < 2 * SECOND), "{name}, node {sick}: {waits:?}");
+            has_hit_the_follower |= !long.is_empty();
+        }
+    }
+    assert!(has_hit_the_follower);
+}
