@@ -42,7 +42,7 @@ const SUBSCRIBERS: [(&str, &str, u8); 9] = [
 #[derive(Debug, Default)]
 struct Tally {
     got: BTreeSet<Number>,
-    doubled: u64,
+    doubled: Vec<Number>,
     /// Messages that came after a later message of their publisher.
     late: BTreeSet<Number>,
 }
@@ -140,7 +140,7 @@ impl Run {
                 if tally.got.insert(number) {
                     tally.late.extend(is_late.then_some(number));
                 } else {
-                    tally.doubled += 1;
+                    tally.doubled.push(number);
                 }
             }
             link.0.try_send(&answer).ok()?;
@@ -243,8 +243,9 @@ impl Drop for End<'_> {
         for (id, Tally { got, doubled, late }) in lock(&self.0.tallies).iter() {
             let out_of_order = late.intersection(&acknowledged).count();
             println!(
-                "{id}: {} lost, {doubled} doubled, {out_of_order} out of order",
-                acknowledged.difference(got).count()
+                "{id}: {} lost, {} doubled, {out_of_order} out of order",
+                acknowledged.difference(got).count(),
+                doubled.len()
             );
         }
     }
@@ -265,7 +266,12 @@ fn run<C>(cluster: &mut C, nodes: fn(&C) -> &[Broker], faults: usize, fail: impl
     let (count, first) = (nodes(cluster).len(), &nodes(cluster)[0]);
     json(first, &["queue", "create", "jobs", "--bind", "n/+"]);
     apply(nodes(cluster), r#"rule("r", "n/+", |msg| { enqueue("mapped", msg); ok });"#);
-    SUBSCRIBERS.iter().for_each(|(id, filter, qos)| assert_eq!(resume(first, id).subscribe(filter, *qos), *qos));
+    for (id, filter, qos) in SUBSCRIBERS {
+        let mut subscriber = resume(first, id);
+        assert_eq!(subscriber.subscribe(filter, qos), qos);
+        // Otherwise the look-up of retained messages can wait for the next connection, and find the first of the load.
+        subscriber.ping();
+    }
     let addresses: Vec<SocketAddr> = nodes(cluster).iter().map(Broker::addr).collect();
     let run = &Run { alive: Mutex::new(addresses.clone()), ..Run::default() };
     let turns = |first: usize| (first..10_000).take_while(|_| !run.is_over.load(Relaxed));
@@ -296,7 +302,7 @@ fn run<C>(cluster: &mut C, nodes: fn(&C) -> &[Broker], faults: usize, fail: impl
     let sent = lock(&run.sent);
     assert!(lock(&run.tallies).values().all(|tally| tally.got.is_subset(&sent)), "ghosts");
     assert_eq!(lock(&run.tallies).len(), 7);
-    assert_eq!(lock(&run.tallies)["exact"].doubled, 0, "QoS 2");
+    assert_eq!(lock(&run.tallies)["exact"].doubled, [], "twice at QoS 2, by publisher ({WILLS} for wills) and number");
 }
 
 /// Runs power cuts, sleeps, kills, emptied disks and restarts in turn.

@@ -108,3 +108,26 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
         assert_eq!(load.check(world), 0, "repetitions at QoS 2");
     });
 }
+
+/// One node at a time loses its power or sleeps, and returns with its disk.
+#[test]
+fn single_faults_repeat_nothing_at_qos_2() {
+    simulate("single faults", 2, FEATURE_LEVEL, |world| {
+        let mut load = Load::begin(world);
+        for _ in 0..4 {
+            let at = world.any();
+            load.await_ready(world);
+            load.run(world, SECOND / 2);
+            if world.random.below(2) == 0 {
+                cut_power(world, &mut load, vec![at]);
+            } else {
+                world.note("sleeps", at);
+                world.machines[at].process.as_mut().unwrap().slept.get_or_insert_default();
+            }
+            load.run(world, SECOND);
+            pause(world, &mut load);
+            repair(world, at);
+        }
+        assert_eq!(load.check(world), 0, "repetitions at QoS 2");
+    });
+}
