@@ -7,6 +7,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     limits::{SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
+    presences::count_refusal,
     registry::check_disk,
     saver::Continuation,
     service::Service,
@@ -133,7 +134,7 @@ async fn save(service: &Service, waiting: Vec<Continuation>) {
         match step.publish(message) {
             // Runs up to its wait for the disk, so that the messages keep their order.
             Ok(()) => start(async move { drop(step.commit().await) }).await,
-            Err(error) => tracing::debug!("Devices: {error}"),
+            Err(error) => count_refusal(node, &error),
         }
     }
 }

@@ -29,6 +29,7 @@ use primer_core::{
 use primer_devices::presence::{self, Link, Presence};
 
 use self::outbox::Outbox;
+pub(crate) use self::outbox::count_refusal;
 use crate::{options::FleetOptions, saver::Saver};
 
 /// Counters of a device at this node since the start. The totals of a session in progress are subtracted in advance.
@@ -304,7 +305,7 @@ impl Presences {
         let has_audience =
             || self.host.node().find_queue(outbox::QUEUE).is_some() || self.host.has_audience(&presence::topic(id));
         if let Some(row) = event.filter(|_| has_audience()) {
-            state.outbox.push(id, row.as_deref());
+            state.outbox.push(self.host.node(), id, row.as_deref());
             self.has_readers.store(true, Ordering::Relaxed);
             self.saver.hurry();
         }

@@ -12,7 +12,12 @@
 
 use std::ops::Bound;
 
-use primer::{Message, Node, Transaction, error::PublishError, face::KeyedTable};
+use primer::{
+    Message, Node, Transaction,
+    drops::{Reason, reason_of},
+    error::PublishError,
+    face::KeyedTable,
+};
 use primer_devices::presence::{self, Presence};
 
 use crate::limits::{EVENTS_MAX, EVENTS_PER_COMMIT_MAX};
@@ -53,10 +58,12 @@ impl Outbox {
         self.first == self.next
     }
 
-    pub(super) fn push(&mut self, id: &str, row: Option<&[u8]>) {
+    pub(super) fn push(&mut self, node: &Node, id: &str, row: Option<&[u8]>) {
         if self.table.len() < EVENTS_MAX {
             self.table.set(&key(self.next), Some([id.as_bytes(), &[0], row.unwrap_or_default()].concat()));
             self.next += 1;
+        } else {
+            node.drops().add(Reason::Overloaded, 1);
         }
     }
 
@@ -92,11 +99,15 @@ pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Even
     let is_bound = node.queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
     let message = Message::new(presence.as_ref().map(Presence::payload).unwrap_or_default()).topic(topic).qos(1);
     let pushed = (!is_bound && node.find_queue(QUEUE).is_some()).then(|| step.push(QUEUE, message.clone()));
-    for result in pushed.into_iter().chain([step.publish(message.retain(true))]) {
-        if let Err(error @ PublishError::Refused { .. }) = result {
-            tracing::debug!("Presence: {error}");
-        }
-    }
+    let results = pushed.into_iter().chain([step.publish(message.retain(true))]);
+    results.filter_map(Result::err).for_each(|error| count_refusal(node, &error));
+}
+
+/// Counts a message of the registry that a queue has refused. Nobody repeats such a message.
+pub(crate) fn count_refusal(node: &Node, error: &PublishError) {
+    tracing::debug!("Devices: {error}");
+    let reason = if let PublishError::Refused { why, .. } = error { reason_of(*why) } else { Reason::InvalidTopic };
+    node.drops().add(reason, 1);
 }
 
 fn key(number: u64) -> String {

@@ -150,6 +150,17 @@ fn the_queue_gets_each_number_once_over_crashes() {
     println!("8 kills, {} numbers, each once", last.iter().sum::<u64>());
 }
 
+/// Regression: no counter showed that the queue had refused a change.
+#[test]
+fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers() {
+    let place = Place::new();
+    let broker = start(&place, "[sys]\ninterval = 1\n[queues.presence]\nmessages_max = 1");
+    let mut watcher = watch(&broker, "$device/#");
+    Client::v5(broker.addr(), "a").disconnect();
+    assert_eq!([next(&mut watcher), next(&mut watcher)], ["a true 1 connected", "a false 2 normal"]);
+    eventually("one drop", || watch(&broker, "$SYS/broker/drops/queue_full").recv().text() == "1");
+}
+
 #[test]
 fn the_unregistered_clients_seen_last_are_remembered() {
     let place = Place::new();
