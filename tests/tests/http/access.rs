@@ -84,7 +84,7 @@ fn no_answer_shows_a_payload_to_a_viewer() {
         let path: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
         let reply = viewer.send(&format!("GET {}?client=x&topic=x&like_topic=x&watch=", path.join("/")));
         assert!((200..500).contains(&reply.status), "{reply:?}");
-        let body = reply.body.replace("has_secret", "");
+        let body = reply.body.replace(r#""has_secret":"#, "");
         assert!(!body.contains("secret") && !body.contains("c2VjcmV0"), "{path:?}: {reply:?}");
     }
 }
