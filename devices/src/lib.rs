@@ -16,7 +16,6 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod acl;
-mod bytes;
 pub mod claim;
 pub mod flapping;
 pub mod grant;

@@ -11,9 +11,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use primer_core::address::DEVICE;
+use primer_core::row::{Reader, Writer};
 use serde_json::json;
-
-use crate::bytes::{Reader, Writer};
 
 const VERSION: u64 = 1;
 const SUFFIX: &str = "/presence";

@@ -8,13 +8,11 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use primer_core::row::{Reader, Writer};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::{
-    bytes::{Reader, Writer},
-    limits::{DEVICE_ID_BYTES_MAX, DEVICE_LABELS_MAX, DEVICE_TEXT_BYTES_MAX},
-};
+use crate::limits::{DEVICE_ID_BYTES_MAX, DEVICE_LABELS_MAX, DEVICE_TEXT_BYTES_MAX};
 
 const VERSION: u64 = 1;
 /// Beginning of every secret, by which the broker keeps secrets out of its log.
@@ -41,8 +39,8 @@ impl SecretHash {
 
     /// Returns the first 8 bytes, as the key of an index.
     #[must_use]
-    pub fn prefix(&self) -> u64 {
-        self.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    pub fn prefix(&self) -> &[u8] {
+        &self.0[..8]
     }
 }
 

@@ -3,6 +3,9 @@
 Each check is a function of this file; a failed one ends with a traceback and exit code 1.
 """
 
+import base64
+import hmac
+import json
 import queue
 import socket
 import sys
@@ -22,7 +25,7 @@ VERSION = int(sys.argv[3])
 class Peer:
     """A client with its network thread; what its callbacks hear can be awaited."""
 
-    def __init__(self, name, clean=True, expiry=0, version=VERSION, properties=None, **options):
+    def __init__(self, name, clean=True, expiry=0, version=VERSION, properties=None, login=None, **options):
         self.heard = {kind: queue.Queue() for kind in ("connect", "disconnect", "subscribe", "unsubscribe", "publish")}
         self.messages = queue.Queue()
         is_v5 = version == 5
@@ -37,6 +40,8 @@ class Peer:
         self.client.on_unsubscribe = lambda c, u, mid, reasons, props: self.heard["unsubscribe"].put((mid, reasons))
         self.client.on_publish = lambda c, u, mid, reason, props: self.heard["publish"].put((mid, reason))
         self.client.on_message = lambda c, u, message: self.messages.put(message)
+        if login:
+            self.client.username_pw_set(*login)
         connect = {}
         if is_v5:
             properties = properties or Properties(PacketTypes.CONNECT)
@@ -388,6 +393,31 @@ def threads_share_a_client():
         thread.join()
     taker.leave()
     sender.leave()
+
+
+def token(claims, key):
+    encode = lambda data: base64.urlsafe_b64encode(data).rstrip(b"=")
+    signed = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
+    return (signed + b"." + encode(hmac.digest(key.encode(), signed, "sha256"))).decode()
+
+
+def tokens():
+    """The broker ends the connection when the token expires, and the session goes on with the next token."""
+    key, rights = sys.argv[4], [{"permission": "allow", "action": "all", "topic": "pumps/${username}/#"}]
+    fresh = lambda seconds: token({"sub": "p1", "acl": rights, "exp": int(time.time()) + seconds}, key)
+    pump = Peer("p1", clean=False, expiry=60, login=("p1", fresh(600)))
+    assert pump.subscribe([("pumps/p1/#", 1), ("pumps/p2/#", 1)]) == [1, 0x87 if VERSION == 5 else 0x80]
+    pump.leave()
+    pump = Peer("p1", clean=False, expiry=60, login=("p1", fresh(4)))
+    pump.client.username_pw_set("p1", token({"sub": "p1"}, "another key"))
+    pump.next("disconnect")
+    assert pump.next("connect")[1] == "Bad user name or password"
+    pump.client.username_pw_set("p1", fresh(600))
+    flags = next(flags for flags, reason, _ in (pump.next("connect") for _ in range(20)) if reason == 0)
+    assert flags.session_present
+    pump.publish("pumps/p1/level", "7", qos=1)
+    assert pump.take(1)[0].payload == b"7"
+    pump.client.loop_stop()
 
 
 if __name__ == "__main__":

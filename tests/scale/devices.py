@@ -124,7 +124,7 @@ def main(folder):
         print(f"memory afterwards: {broker.megabytes() - empty:.0f} MB above an empty broker")
     with Broker(f"{folder}/on") as broker:
         print(f"start: {broker.seconds:.2f} s; memory: {broker.megabytes() - empty:.0f} MB above an empty broker")
-        for words in (["show", names[-1]], ["ls"], ["ls", "--online"], ["ls", "--all"]):
+        for words in (["show", names[-1]], ["ls"], ["ls", "--online"], ["ls", "--group", "none"], ["ls", "--all"]):
             print(f"device {' '.join(words)}: {median_ms('device', *words)}")
         primer("queue", "create", "presence")
         has_all = lambda: json.loads(primer("queue", "info", "presence", "--json"))["messages"] == 2 * COUNT

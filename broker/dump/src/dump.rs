@@ -81,7 +81,7 @@ pub fn dump(
     gathering.end(&mut |message| writer.message(deadlines.message(message)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
     left_out += gathering.left_out + reading.report().damaged;
-    left_out += keyed::visit(gathering.rows, reading.state(), &mut |row| writer.row(row));
+    left_out += keyed::visit(&gathering.rows, reading.state(), &mut |row| writer.row(row));
     let logs = gathering.of_logs.into_logs(reading.state(), reading.disk()).and_then(|logs| writer.logs(logs));
     left_out +=
         logs.map_err(|error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) })?;

@@ -54,7 +54,8 @@ impl Inward {
         let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
             ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })
         });
-        self.record(target.queue, target.keys.len() as u64, KeyedRow::new(key, None, Some(&value.0)).as_bytes());
+        let content = KeyedRow { key, stamp: None, value: Some(&value.0) }.encode();
+        self.record(target.queue, target.keys.len() as u64, &content);
         target.keys.insert((**key).into());
         self.keyed_tables.insert(name, target);
         Ok(())
@@ -63,12 +64,12 @@ impl Inward {
 
 /// Passes the rows of a store to `each`, table by table and in the order of their keys. Returns the number of invalid
 /// records. Rows beyond the limits count as invalid: a dump with such rows could not be restored.
-pub(super) fn visit(mut found: FoundRows, state: &StoreState, each: &mut dyn FnMut(Row<'_>)) -> u64 {
+pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(Row<'_>)) -> u64 {
     let mut left_out = found.left_out;
     for (queue, table) in state.queues().filter_map(|(id, queue)| Some((id, read_keyed_name(&queue.name)?))) {
         for stored in found.rows_of(queue) {
-            let Some(value) = stored.value() else { continue };
-            let row = Row { table: table.into(), key: stored.key().into(), value: Base64(value.into()) };
+            let Some(value) = stored.value else { continue };
+            let row = Row { table: table.into(), key: stored.key.into(), value: Base64(value.into()) };
             match row.check() {
                 Ok(()) => each(row),
                 Err(_) => left_out += 1,

@@ -116,13 +116,13 @@ pub(super) fn merge(
     match (failed, visited) {
         (Some(error), _) => Err(error),
         (None, Err(error)) => Err(DumpError::Refused { says: error.to_string() }),
-        (None, Ok(())) => keep_rows(gathering.rows, existing.state(), inward, restored).map(|()| gathering.of_logs),
+        (None, Ok(())) => keep_rows(&gathering.rows, existing.state(), inward, restored).map(|()| gathering.of_logs),
     }
 }
 
 /// Adds the existing rows whose keys the dump does not have.
 fn keep_rows(
-    found: FoundRows,
+    found: &FoundRows,
     state: &StoreState,
     inward: &mut Inward,
     restored: &mut Restored,

@@ -198,7 +198,7 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
     let (mut found, mut records, mut rows) = (FoundRows::default(), 0, 0);
     let visited = existing.visit(&mut |state, stored| records += u64::from(found.take(state, &stored)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    let invalid = keyed::visit(found, existing.state(), &mut |_| rows += 1);
+    let invalid = keyed::visit(&found, existing.state(), &mut |_| rows += 1);
     let (rows, messages) = (rows + invalid, existing.report().messages.saturating_sub(records));
     if sessions > 0 || says_something || tables > 0 || rows > 0 || messages > 0 {
         return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, rows, messages });

@@ -166,7 +166,7 @@ pub fn survey(
     });
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
     survey.take_report(reading, row_records);
-    survey.take_rows(rows, reading.state(), queues_max, by_messages);
+    survey.take_rows(&rows, reading.state(), queues_max, by_messages);
     for (id, queue) in &queues {
         match reading.state().queue(*id).map(|state| &*state.name) {
             Some(RETAINED) => survey.retained += queue.messages,
@@ -244,7 +244,7 @@ impl Survey {
         self.tables = largest_tables(all, tables_max, by_entries);
     }
 
-    fn take_rows(&mut self, found: FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
+    fn take_rows(&mut self, found: &FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
         let mut all: Vec<Table> = Vec::new();
         self.records_damaged += keyed::visit(found, state, &mut |row| {
             let known = all.pop_if(|table| table.name == row.table);

@@ -9,6 +9,7 @@ use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
+use primer_core::packed::PackedMap;
 use primer_devices::registration::{Registration, SecretHash, Stage, looks_like_secret, secret_of};
 use ring::rand::{SystemRandom, generate};
 
@@ -21,19 +22,22 @@ const WRONG_SECRET: Denial =
 #[derive(Debug, Default)]
 struct Index {
     /// Identifiers by the beginnings of their secrets' hashes.
-    by_secret: HashMap<u64, Box<str>>,
+    by_secret: PackedMap,
+    /// Number of devices that wait for approval.
+    pending: usize,
     /// Numbers of devices by claim.
     claimed: HashMap<String, u64>,
     /// Numbers of devices by user, for users that are not the identifiers of their devices.
     users: HashMap<String, u64>,
-    /// Devices whose logins have become void, each with true if the device was removed.
-    changed: Vec<(Box<str>, bool)>,
+    /// Devices whose logins have become void, each with true if the device was removed. `None` during the start.
+    changed: Option<Vec<(Box<str>, bool)>>,
 }
 
 impl Index {
     fn change(&mut self, id: &str, before: Option<&Registration>, after: Option<&Registration>) {
         if let Some(before) = before {
-            before.secret.map(|secret| self.by_secret.remove(&secret.prefix()));
+            before.secret.map(|secret| self.by_secret.remove(secret.prefix()));
+            self.pending -= usize::from(before.stage == Stage::Pending);
             before.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_insert(1) -= 1);
             if let Some(user) = before.user.as_ref().filter(|user| *user != id)
                 && let Some(count @ 2..) = self.users.remove(user)
@@ -42,7 +46,8 @@ impl Index {
             }
         }
         if let Some(after) = after {
-            after.secret.map(|secret| self.by_secret.insert(secret.prefix(), id.into()));
+            after.secret.iter().for_each(|secret| self.by_secret.insert(secret.prefix(), id.as_bytes()));
+            self.pending += usize::from(after.stage == Stage::Pending);
             after.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_default() += 1);
             after.user.iter().filter(|user| *user != id).for_each(|user| *self.users.entry_ref(user).or_default() += 1);
         }
@@ -66,10 +71,11 @@ impl Registry {
             let mut index = observed.lock();
             index.change(id, before.as_ref(), after.as_ref());
             if before.map(|one| one.revision) != after.as_ref().map(|one| one.revision) {
-                index.changed.push((id.into(), after.is_none()));
+                index.changed.iter_mut().for_each(|changed| changed.push((id.into(), after.is_none())));
             }
             saver.hurry();
         });
+        index.lock().changed = Some(Vec::new());
         Self { host: host.clone(), table, index }
     }
 
@@ -80,6 +86,18 @@ impl Registry {
     /// Returns the number of devices that have come by a claim.
     pub(crate) fn claimed(&self, key: &str) -> u64 {
         self.index.lock().claimed.get(key).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of devices that wait for approval.
+    pub(crate) fn pending(&self) -> usize {
+        self.index.lock().pending
+    }
+
+    /// Returns the device that has this secret, and its identifier.
+    pub(crate) fn owner(&self, secret: &[u8]) -> Option<(Registration, Arc<str>)> {
+        let hash = SecretHash::of(secret);
+        let id: Arc<str> = std::str::from_utf8(self.index.lock().by_secret.get(hash.prefix())?).ok()?.into();
+        Some((self.get(&id).filter(|known| known.secret.is_some_and(|own| own.matches(&hash)))?, id))
     }
 
     /// Returns true if a device has this name as its user.
@@ -118,8 +136,8 @@ impl Registry {
 
     /// Disconnects the clients whose logins other nodes have made void.
     pub(crate) fn follow_cluster(&self) {
-        let changed = std::mem::take(&mut self.index.lock().changed);
-        for (id, is_removed) in changed {
+        let changed = self.index.lock().changed.replace(Vec::new());
+        for (id, is_removed) in changed.into_iter().flatten() {
             if is_removed {
                 let host = self.host.clone();
                 tokio::spawn(async move {
@@ -140,10 +158,7 @@ impl Registry {
             let is_device = self.get(attempt.client_id).is_some_and(|known| known.secret.is_some());
             return (is_device || looks_like_secret(attempt.client_id)).then_some(Err(WRONG_SECRET));
         }
-        let hash = SecretHash::of(secret);
-        let id = self.index.lock().by_secret.get(&hash.prefix()).map(|id| Arc::<str>::from(&**id));
-        let found = id.and_then(|id| Some((self.get(&id)?, id)));
-        let Some((known, id)) = found.filter(|(known, _)| known.secret.is_some_and(|own| own.matches(&hash))) else {
+        let Some((known, id)) = self.owner(secret) else {
             // A password of the password file may have this shape. Nobody else is to see the secret of a device.
             let is_of_user = token.is_none() && attempt.username.is_some_and(|name| self.host.knows_user(name));
             return (!is_of_user).then_some(Err(WRONG_SECRET));

@@ -13,7 +13,7 @@ use primer_devices::{
     claim::{self, ClaimError, REQUEST_TOPIC, RESPONSE_TOPIC},
     flapping::Flapping,
     presence::Link,
-    registration::is_id,
+    registration::{is_id, looks_like_secret},
     sparkplug, twin,
 };
 
@@ -108,6 +108,10 @@ impl DeviceService for Service {
             return Some(Ok(DeviceLogin { names: None, grant }));
         }
         self.registry.log_in(attempt)
+    }
+
+    fn is_secret(&self, text: &[u8]) -> bool {
+        std::str::from_utf8(text).is_ok_and(looks_like_secret) && self.registry.owner(text).is_some()
     }
 
     fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {

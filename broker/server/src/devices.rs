@@ -6,11 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{
-    Node,
-    error::TableError,
-    face::{RetainedMessage, RetainedPage},
-};
+use primer::{Node, error::TableError, face::RetainedMessage};
 use primer_mqtt::ReasonCode;
 
 pub use crate::device_port::{Departure, DeviceLogin, DeviceService, Handling, Take, Totals};
@@ -24,7 +20,6 @@ use crate::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    limits::SWEEP_SLICE,
     session::{direct::Direct, end},
 };
 
@@ -84,17 +79,8 @@ impl DeviceHost {
     }
 
     /// Calls `visit` for each retained message that matches a filter.
-    pub fn visit_retained(&self, filter: &str, mut visit: impl FnMut(&RetainedMessage)) {
-        let (plane, mut after) = (&self.0.plane, None);
-        let mut take = |one: &RetainedMessage| {
-            visit(one);
-            true
-        };
-        while let RetainedPage::More(last) =
-            plane.retained.look_up(filter, after.as_deref(), &mut { SWEEP_SLICE }, plane.clock.now_ms(), &mut take)
-        {
-            after = Some(last);
-        }
+    pub fn visit_retained(&self, filter: &str, visit: impl FnMut(&RetainedMessage)) {
+        self.0.plane.retained.for_each_match(filter, self.0.plane.clock.now_ms(), visit);
     }
 
     /// Sends a message at QoS 0 to one connected client, whatever the client has subscribed to.

@@ -189,6 +189,18 @@ impl RetainedStore {
         self.state.read().deadlines.next()
     }
 
+    /// Calls `visit` for each live message whose topic matches `filter`. Unlocks the store after every 256 topics.
+    pub fn for_each_match(&self, filter: &str, now_ms: u64, mut visit: impl FnMut(&RetainedMessage)) {
+        let mut take = |one: &RetainedMessage| {
+            visit(one);
+            true
+        };
+        let mut after = None;
+        while let RetainedPage::More(last) = self.look_up(filter, after.as_deref(), &mut 256, now_ms, &mut take) {
+            after = Some(last);
+        }
+    }
+
     /// Calls `take` for each live message whose topic matches `filter`, starting after the topic `after`, until `take`
     /// returns `false` or `steps` are used up. Each visited topic takes one step. The store stays locked for reading
     /// meanwhile, so no message passed to `take` is older than a message published at the same time.

@@ -25,6 +25,8 @@ fn counters_are_exact() {
             "primer_denied_total{action=\"publish\"} 1\n",
             "primer_connections{listener=\"tcp:default\"} 2\n",
             "primer_sessions{state=\"connected\"} 2\n",
+            "primer_devices{state=\"online\"} 2\n",
+            "primer_device_registrations{state=\"pending\"} 0\n",
             "primer_queue_messages{queue=\"x\"} 1\n",
             "primer_queue_acked_total{queue=\"rules/x\"} 1\n",
             "primer_rule_calls_total{rule=\"x\",verdict=\"ok\"} 1\n",

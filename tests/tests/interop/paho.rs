@@ -1,6 +1,6 @@
 //! paho-mqtt for Python: the checks of `tests/interop/paho_checks.py`.
 
-use primer_harness::{Broker, peers};
+use primer_harness::{Broker, Launch, peers};
 
 use crate::support::run_check;
 
@@ -8,6 +8,15 @@ use crate::support::run_check;
 fn check(name: &str, version: &str) {
     let broker = Broker::start();
     run_check(peers::python_with("paho.mqtt.client"), "paho_checks.py", broker.port(), name, &[version]);
+}
+
+#[test]
+fn a_session_goes_on_with_a_new_token_after_the_old_one_has_expired() {
+    const KEY: &str = "a secret of thirty-two characters";
+    for version in ["4", "5"] {
+        let broker = Launch::new().env("PRIMER_JWT__SECRET", KEY).start();
+        run_check(peers::python_with("paho.mqtt.client"), "paho_checks.py", broker.port(), "tokens", &[version, KEY]);
+    }
 }
 
 /// Generates a test for each check and version.

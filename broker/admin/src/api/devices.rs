@@ -129,7 +129,7 @@ async fn list_devices(app: AppState, Query(filter): Query<DeviceFilter>) -> Answ
     ask(&app, "listDevices", fields).await
 }
 
-/// Counts the devices. The broker reads all rows for the answer.
+/// Counts the devices.
 #[utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     ask(&app, "statDevices", json!({})).await

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, iter::zip, sync::atomic::Ordering::Relaxed};
 
 use primer::drops::Reason;
 use primer_broker::{Histogram, Snapshot};
+use primer_fleet::status::DeviceCounts;
 
 use super::scrape::{Sample, Scrape};
 use crate::{
@@ -94,6 +95,7 @@ pub(crate) async fn scrape(app: &App) -> Scrape {
     table(&mut all, ["rule", "verdict"], &RULES, &census.rules);
     table(&mut all, ["log", ""], &LOGS, &census.logs);
     super::bridges::add(&mut all, &census.bridges);
+    census.devices.iter().for_each(|counts| devices(&mut all, counts));
     store(&mut all, app, &now);
     process(&mut all, &census.process, app);
     all
@@ -101,6 +103,13 @@ pub(crate) async fn scrape(app: &App) -> Scrape {
 
 fn plain(all: &mut Scrape, rows: &[(&str, &str, u64)]) {
     rows.iter().for_each(|(name, help, value)| all.family(name, help).add(&[], *value));
+}
+
+fn devices(all: &mut Scrape, counts: &DeviceCounts) {
+    all.family("primer_devices", "Devices that have connected, at any node of a cluster.")
+        .by("state", [("online", counts.online), ("offline", counts.offline)]);
+    all.family("primer_device_registrations", "Registered devices, and those that wait for approval.")
+        .by("state", [("registered", counts.registered), ("pending", counts.pending)]);
 }
 
 fn health(all: &mut Scrape, app: &App, now: &Snapshot) {

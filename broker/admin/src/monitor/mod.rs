@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use primer::Node;
 use primer_bridge::status::BridgeStatus;
 use primer_broker::{Snapshot, console::Console};
+use primer_fleet::status::DeviceCounts;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{
@@ -41,6 +42,8 @@ pub(crate) struct Census {
     pub(crate) rules: Series<9>,
     pub(crate) logs: Series<8>,
     pub(crate) bridges: AllBridges,
+    /// `None` without a registry.
+    pub(crate) devices: Option<DeviceCounts>,
     pub(crate) process: Process,
     /// Earliest time of the next census; `None` before the first census.
     next: Option<Instant>,
@@ -104,6 +107,7 @@ impl Monitor {
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
             let logs = last.logs.next(console.node().log_infos().iter().map(|log| (&*log.name, series::log_row(log))));
             let bridges = AllBridges::read(console.node()).await.unwrap_or_default();
+            let devices = command::ask(console.node(), "device", "statDevices", json!({})).await.ok();
             let walk = move || {
                 let now = walker.snapshot();
                 (
@@ -131,6 +135,7 @@ impl Monitor {
                 rules: by_rule,
                 logs,
                 bridges,
+                devices,
                 process,
                 next: Some(next),
             }));

@@ -120,12 +120,13 @@ impl Control {
             if arrived.topic != response || arrived.correlation.as_deref() != Some(&correlation) {
                 continue;
             }
-            let answer: Value = serde_json::from_slice(&arrived.payload).context("the broker's answer is not JSON")?;
-            let Some(first) = answer.pointer("/responses/0") else { bail!("the broker's answer has no response") };
+            let mut answer: Value =
+                serde_json::from_slice(&arrived.payload).context("the broker's answer is not JSON")?;
+            let Some(first) = answer.pointer_mut("/responses/0") else { bail!("the broker's answer has no response") };
             if let Some(why) = first.get("error").and_then(Value::as_str) {
                 bail!("{why}");
             }
-            return Ok(first.get("data").cloned().unwrap_or(Value::Null));
+            return Ok(first.get_mut("data").map(Value::take).unwrap_or_default());
         }
         bail!("the broker has not answered within {} s", PATIENCE.as_secs())
     }

@@ -1,6 +1,6 @@
 //! Commands that read devices.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{cmp::Ordering, ops::Bound};
 
 use primer::{
     cluster::{Cluster, Peer},
@@ -23,6 +23,9 @@ use crate::{
 
 /// Rows of one device.
 type Known = (Option<Registration>, Option<Presence>);
+
+/// Rows of one device, not decoded.
+type Rows<'r> = (Option<&'r [u8]>, Option<&'r [u8]>);
 
 /// Conditions for the devices of a list.
 struct Selection {
@@ -57,21 +60,77 @@ impl Selection {
         })
     }
 
-    fn has(&self, id: &str, (registration, presence): &Known) -> bool {
-        let seen = presence.as_ref().map(|one| if one.is_online { self.unix_ms } else { one.last_seen_ms });
-        let is = |test: &dyn Fn(&Registration) -> bool| registration.as_ref().is_some_and(test);
-        let has_tag = |tag: &String| match tag.split_once('=') {
-            Some((name, value)) => is(&|one| one.tags.get(name).is_some_and(|known| known == value)),
-            None => is(&|one| one.tags.contains_key(tag)),
-        };
+    /// Returns true if a device meets all conditions. Decodes only the rows that a condition needs.
+    fn has(&self, id: &str, (registration, presence): Rows<'_>) -> bool {
+        let asks_registration = self.is_pending || self.group.is_some() || self.tag.is_some();
+        let asks_presence = self.online.is_some() || self.seen_unix_ms != (None, None);
         self.pattern.as_ref().is_none_or(|pattern| matches(pattern, id))
-            && self.online.is_none_or(|online| online == presence.as_ref().is_some_and(|one| one.is_online))
             && self.registered.is_none_or(|registered| registered == registration.is_some())
-            && (!self.is_pending || is(&|one| one.stage == Stage::Pending))
-            && self.group.as_ref().is_none_or(|group| is(&|one| one.groups.contains(group)))
+            && (!asks_presence || self.has_presence(presence.and_then(Presence::decode).as_ref()))
+            && (!asks_registration || registration.is_some_and(|row| self.has_registration(&Registration::decode(row))))
+    }
+
+    fn has_registration(&self, Registration { stage, groups, tags, .. }: &Registration) -> bool {
+        let has_tag = |tag: &String| match tag.split_once('=') {
+            Some((name, value)) => tags.get(name).is_some_and(|known| known == value),
+            None => tags.contains_key(tag),
+        };
+        (!self.is_pending || *stage == Stage::Pending)
+            && self.group.as_ref().is_none_or(|group| groups.contains(group))
             && self.tag.as_ref().is_none_or(has_tag)
+    }
+
+    fn has_presence(&self, presence: Option<&Presence>) -> bool {
+        let seen = presence.map(|one| if one.is_online { self.unix_ms } else { one.last_seen_ms });
+        self.online.is_none_or(|online| online == presence.is_some_and(|one| one.is_online))
             && self.seen_unix_ms.0.is_none_or(|from| seen >= Some(from))
             && self.seen_unix_ms.1.is_none_or(|to| seen <= Some(to))
+    }
+}
+
+/// Reader of a table, which copies the rows in slices, so that the table is never locked for long.
+struct Cursor<'t> {
+    table: &'t KeyedTable,
+    /// Identifiers and rows of the slice, and where each ends. `ends` begins with zeros.
+    ids: String,
+    rows: Vec<u8>,
+    ends: Vec<(usize, usize)>,
+    /// Index in `ends` of the last row that was passed.
+    passed: usize,
+    is_last_slice: bool,
+}
+
+impl<'t> Cursor<'t> {
+    fn new(table: &'t KeyedTable, after: &str) -> Self {
+        let mut cursor =
+            Self { table, ids: String::new(), rows: Vec::new(), ends: Vec::new(), passed: 0, is_last_slice: false };
+        cursor.read(after);
+        cursor
+    }
+
+    fn read(&mut self, after: &str) {
+        self.ids.clear();
+        self.rows.clear();
+        (self.ends, self.passed) = (vec![(0, 0)], 0);
+        self.is_last_slice = self.table.scan(Bound::Excluded(after), |id, row| {
+            self.ids.push_str(id);
+            self.rows.extend_from_slice(row);
+            self.ends.push((self.ids.len(), self.rows.len()));
+            self.ends.len() <= PAGE_MAX
+        });
+    }
+
+    fn current(&self) -> Option<(&str, &[u8])> {
+        let (start, end) = (self.ends[self.passed], self.ends.get(self.passed + 1)?);
+        Some((&self.ids[start.0..end.0], &self.rows[start.1..end.1]))
+    }
+
+    fn advance(&mut self) {
+        let needs_slice = self.passed + 2 == self.ends.len() && !self.is_last_slice;
+        match self.current().filter(|_| needs_slice).map(|(last, _)| last.to_owned()) {
+            Some(last) => self.read(&last),
+            None => self.passed += 1,
+        }
     }
 }
 
@@ -79,58 +138,52 @@ pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> 
     /// Bytes of a row in JSON without its texts.
     const ROW_BYTES: usize = 400;
     let selection = Selection::take(&mut fields, service.host.node().clock().unix_ms())?;
-    let (mut after, count) = (fields.text_if_any("after")?.unwrap_or_default(), fields.count("max", 100, PAGE_MAX)?);
+    let (after, count) = (fields.text_if_any("after")?.unwrap_or_default(), fields.count("max", 100, PAGE_MAX)?);
     fields.finish()?;
     let (mut devices, mut bytes, peers) = (Vec::<DeviceRow>::new(), 0, peers(service));
-    loop {
-        let (slice, end) = next_slice(service, &after);
-        for (id, known) in slice.into_iter().filter(|(id, known)| selection.has(id, known)) {
+    let [mut registrations, mut presences] =
+        [&service.registry.table, &service.presences.table].map(|table| Cursor::new(table, &after));
+    for step in 1_usize.. {
+        let (id, rows) = match (registrations.current(), presences.current()) {
+            (Some((id, registration)), Some((other, presence))) => match id.cmp(other) {
+                Ordering::Less => (id, (Some(registration), None)),
+                Ordering::Equal => (id, (Some(registration), Some(presence))),
+                Ordering::Greater => (other, (None, Some(presence))),
+            },
+            (Some((id, registration)), None) => (id, (Some(registration), None)),
+            (None, Some((id, presence))) => (id, (None, Some(presence))),
+            (None, None) => break,
+        };
+        if selection.has(id, rows) {
             if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > room / 4 * 3) {
                 return Ok(DevicePage { next: Some(last.id.clone()), devices });
             }
-            bytes += ROW_BYTES + 2 * (id.len() + known.0.as_ref().map_or(0, |one| one.encode().len()));
-            devices.push(row(service, &peers, id, known));
+            bytes += ROW_BYTES + 2 * (id.len() + rows.0.map_or(0, <[u8]>::len));
+            let known = (rows.0.map(Registration::decode), rows.1.and_then(Presence::decode));
+            devices.push(row(service, &peers, id.to_owned(), known));
         }
-        let Some(end) = end else { return Ok(DevicePage { devices, next: None }) };
-        after = end;
-        tokio::task::yield_now().await;
+        let passed = [rows.0.is_some(), rows.1.is_some()];
+        [&mut registrations, &mut presences]
+            .into_iter()
+            .zip(passed)
+            .filter(|one| one.1)
+            .for_each(|one| one.0.advance());
+        if step.is_multiple_of(PAGE_MAX) {
+            tokio::task::yield_now().await;
+        }
     }
+    Ok(DevicePage { devices, next: None })
 }
 
-/// Returns the next devices of both tables, and the identifier after which more may follow.
-fn next_slice(service: &Service, after: &str) -> (BTreeMap<String, Known>, Option<String>) {
-    let (mut slice, mut end) = (BTreeMap::<String, Known>::new(), None::<String>);
-    let mut read = |table: &KeyedTable, put: fn(&mut Known, &[u8])| {
-        let mut count = 0;
-        table.scan(Bound::Excluded(after), |id, row| {
-            if end.as_deref().is_some_and(|end| id > end) {
-                return false;
-            }
-            put(slice.entry(id.to_owned()).or_default(), row);
-            count += 1;
-            if count == PAGE_MAX {
-                end = Some(id.to_owned());
-            }
-            count < PAGE_MAX
-        });
-    };
-    read(&service.registry.table, |known, row| known.0 = Some(Registration::decode(row)));
-    read(&service.presences.table, |known, row| known.1 = Presence::decode(row));
-    slice.retain(|id, _| end.as_ref().is_none_or(|end| id <= end));
-    (slice, end)
-}
-
-pub(super) fn counts(service: &Service) -> DeviceCounts {
-    let mut counts = DeviceCounts { has_twins: service.twins.is_some(), ..DeviceCounts::default() };
-    service.registry.table.for_each(|_, row| match Registration::decode(row).stage {
-        Stage::Pending => counts.pending += 1,
-        Stage::Active | Stage::Unused => counts.registered += 1,
-    });
-    service.presences.table.for_each(|_, row| match Presence::decode(row).is_some_and(|one| one.is_online) {
-        true => counts.online += 1,
-        false => counts.offline += 1,
-    });
-    counts
+pub(super) fn counts(Service { registry, presences, twins, .. }: &Service) -> DeviceCounts {
+    let (pending, online) = (registry.pending(), presences.online());
+    DeviceCounts {
+        registered: registry.table.len().saturating_sub(pending) as u64,
+        pending: pending as u64,
+        online: online as u64,
+        offline: presences.table.len().saturating_sub(online) as u64,
+        has_twins: twins.is_some(),
+    }
 }
 
 pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, String> {
@@ -146,7 +199,7 @@ pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, Stri
     // At the very end of a connection, its totals are in neither place.
     let [messages, bytes] =
         [counters.totals.messages, counters.totals.bytes].map(|sum| sum.cast_signed().max(0) as u64);
-    let (connects, refusals) = (counters.connects.into(), counters.refusals.into());
+    let (connects, refusals) = (counters.connects, counters.refusals);
     Ok(DeviceDetails {
         row: row(service, &peers(service), id.to_owned(), known),
         connects,

@@ -3,6 +3,7 @@
 //! The node of a device's last connection owns the row, and only that node says that the device has left. If the owner
 //! is lost, the reachable node with the lowest identifier says so. Lock order: the state, a table, a session.
 
+mod counters;
 mod outbox;
 mod upkeep;
 
@@ -11,7 +12,7 @@ use std::{
     ops::Bound,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -28,25 +29,12 @@ use primer_core::{
 };
 use primer_devices::presence::{self, Link, Presence};
 
-use self::outbox::Outbox;
 pub(crate) use self::outbox::count_refusal;
+use self::{
+    counters::{AllCounters, Counters},
+    outbox::Outbox,
+};
 use crate::{options::FleetOptions, saver::Saver};
-
-/// Counters of a device at this node since the start. The totals of a session in progress are subtracted in advance.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counters {
-    pub(crate) is_connected: bool,
-    pub(crate) connects: u32,
-    pub(crate) refusals: u32,
-    pub(crate) totals: Totals,
-}
-
-impl Counters {
-    pub(crate) fn add(&mut self, totals: Totals, add: fn(u64, u64) -> u64) {
-        let Totals { messages, bytes } = self.totals;
-        self.totals = Totals { messages: add(messages, totals.messages), bytes: add(bytes, totals.bytes) };
-    }
-}
 
 /// Doubt about a row that says "online".
 #[derive(Debug)]
@@ -62,9 +50,7 @@ type Foreign = (Box<str>, Option<Presence>, Option<Presence>);
 
 #[derive(Debug)]
 struct State {
-    counters: HashMap<Box<str>, Counters>,
-    /// Number of the connected devices among `counters`.
-    connected: usize,
+    counters: AllCounters,
     /// Doubts with the times at which they are decided.
     doubts: HashMap<Box<str>, (u64, Doubt)>,
     outbox: Outbox,
@@ -77,14 +63,11 @@ struct State {
 
 impl State {
     fn is_connected(&self, id: &str) -> bool {
-        self.counters.get(id).is_some_and(|counters| counters.is_connected)
+        self.counters.get(id).is_connected
     }
 
-    fn set_connected(&mut self, id: &str, is_connected: bool) -> &mut Counters {
-        let counters = self.counters.entry(id.into()).or_default();
-        let was = std::mem::replace(&mut counters.is_connected, is_connected);
-        self.connected = self.connected + usize::from(is_connected) - usize::from(was);
-        counters
+    fn set_disconnected(&mut self, id: &str) {
+        self.counters.change(id, |counters| counters.is_connected = false);
     }
 
     /// Returns true if this node is the owner. Rows from before the cluster have the node 0.
@@ -102,6 +85,8 @@ pub(crate) struct Presences {
     pub(crate) table: KeyedTable,
     state: Mutex<State>,
     foreign: Arc<Mutex<Vec<Foreign>>>,
+    /// Number of the rows that say "online". Changes only while the table is locked.
+    online: Arc<AtomicUsize>,
     /// True once anybody has read or could have received a presence message.
     has_readers: AtomicBool,
 }
@@ -111,24 +96,32 @@ impl Presences {
         let (table, (outbox, events)) = (host.node().keyed_table("devices/presence"), Outbox::open(host.node()));
         let (foreign, is_started) = (Arc::<Mutex<Vec<Foreign>>>::default(), Arc::new(AtomicBool::new(false)));
         let (observed, observes, wakes) = (Arc::clone(&foreign), Arc::clone(&is_started), Arc::clone(saver));
+        let online = Arc::<AtomicUsize>::default();
+        let counted = Arc::clone(&online);
         table.share(move |id, before, after| {
+            let (before, after) = (before.and_then(Presence::decode), after.and_then(Presence::decode));
+            count_online(&counted, is_online(before.as_ref()), is_online(after.as_ref()));
             if observes.load(Ordering::Relaxed) {
-                observed.lock().push((id.into(), before.and_then(Presence::decode), after.and_then(Presence::decode)));
+                observed.lock().push((id.into(), before, after));
                 wakes.work.notify_one();
             }
         });
         is_started.store(true, Ordering::Relaxed);
         for (id, event) in events {
             let number = |presence: Option<&Presence>| presence.map(|presence| presence.number);
-            let is_later =
-                |row: Option<&[u8]>| number(event.as_ref()) > number(row.and_then(Presence::decode).as_ref());
-            table.update(&id, |row| (event.is_none() || is_later(row)).then(|| event.as_ref().map(Presence::encode)));
+            table.update(&id, |row| {
+                let before = row.and_then(Presence::decode);
+                (event.is_none() || number(event.as_ref()) > number(before.as_ref())).then(|| {
+                    count_online(&online, is_online(before.as_ref()), is_online(event.as_ref()));
+                    event.as_ref().map(Presence::encode)
+                })
+            });
         }
         let (counters, doubts, reachable) = Default::default();
         let node = host.node().cluster().map_or(0, |cluster| cluster.node().0);
-        let state = Mutex::new(State { counters, connected: 0, doubts, outbox, node, reachable, rows_kept: 0 });
+        let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0 });
         let (host, saver, options, has_readers) = (host.clone(), Arc::clone(saver), options.clone(), false.into());
-        let presences = Self { host, saver, options, table, state, foreign, has_readers };
+        let presences = Self { host, saver, options, table, state, foreign, online, has_readers };
         presences.doubt_own();
         presences
     }
@@ -137,8 +130,13 @@ impl Presences {
         self.table.get(id, Presence::decode)
     }
 
+    /// Returns the number of devices that are online, at any node.
+    pub(crate) fn online(&self) -> usize {
+        self.online.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn counters(&self, id: &str) -> Counters {
-        self.state.lock().counters.get(id).copied().unwrap_or_default()
+        self.state.lock().counters.get(id)
     }
 
     /// Returns the address and the user of a device that is connected at a reachable node.
@@ -153,9 +151,10 @@ impl Presences {
 
     pub(crate) fn connect(&self, id: &str, link: Link, totals: Totals) {
         let mut state = self.state.lock();
-        let counters = state.set_connected(id, true);
-        counters.connects = counters.connects.saturating_add(1);
-        counters.add(totals, u64::wrapping_sub);
+        state.counters.change(id, |counters| {
+            (counters.is_connected, counters.connects) = (true, counters.connects + 1);
+            counters.add(totals, u64::wrapping_sub);
+        });
         let (link, unix_ms) = (Link { node: state.node, ..link }, self.unix_ms());
         let known = match state.doubts.remove(id) {
             Some((_, Doubt::Displaced(own))) => *own,
@@ -169,7 +168,10 @@ impl Presences {
         if !state.is_connected(id) {
             return; // the device was removed
         }
-        state.set_connected(id, false).add(totals, u64::wrapping_add);
+        state.counters.change(id, |counters| {
+            counters.is_connected = false;
+            counters.add(totals, u64::wrapping_add);
+        });
         state.doubts.remove(id);
         let Some(node) = self.get(id).filter(|row| state.owns(row)).map(|row| row.link.node) else { return };
         if is_interruption {
@@ -183,22 +185,19 @@ impl Presences {
     pub(crate) fn end(&self, id: &str, reason: &str) {
         let mut state = self.state.lock();
         if let Some(presence) = self.get(id) {
-            state.set_connected(id, false);
+            state.set_disconnected(id);
             self.go_offline(&mut state, id, presence.link.node, (self.unix_ms(), reason));
         }
     }
 
     /// Counts a refusal of a known device.
     pub(crate) fn refuse(&self, id: &str) {
-        let counters = &mut self.state.lock().counters;
-        let counters = counters.entry(id.into()).or_default();
-        counters.refusals = counters.refusals.saturating_add(1);
+        self.state.lock().counters.change(id, |counters| counters.refusals += 1);
     }
 
     /// Removes a device, and its retained message.
     pub(crate) fn remove(&self, id: &str) {
         let mut state = self.state.lock();
-        state.set_connected(id, false);
         state.counters.remove(id);
         state.doubts.remove(id);
         self.change(&mut state, id, |row| row.take().map(|_| true));
@@ -248,13 +247,13 @@ impl Presences {
 
     /// Returns true if devices are connected to this node.
     pub(crate) fn has_connected(&self) -> bool {
-        self.state.lock().connected > 0
+        self.state.lock().counters.connected > 0
     }
 
     /// Records that the node runs, if that can become the time at which a device was last seen.
     pub(crate) fn note_alive(&self) {
         let state = self.state.lock();
-        if state.connected > 0 || !state.doubts.is_empty() {
+        if state.counters.connected > 0 || !state.doubts.is_empty() {
             state.outbox.note_alive(self.unix_ms());
         }
     }
@@ -297,7 +296,9 @@ impl Presences {
         let mut event = None;
         self.table.update(id, |row| {
             let mut presence = row.and_then(Presence::decode);
+            let was_online = is_online(presence.as_ref());
             let (is_event, row) = (change(&mut presence)?, presence.as_ref().map(Presence::encode));
+            count_online(&self.online, was_online, is_online(presence.as_ref()));
             event = is_event.then(|| row.clone());
             Some(row)
         });
@@ -314,6 +315,14 @@ impl Presences {
     fn unix_ms(&self) -> u64 {
         self.host.node().clock().unix_ms()
     }
+}
+
+fn is_online(presence: Option<&Presence>) -> bool {
+    presence.is_some_and(|presence| presence.is_online)
+}
+
+fn count_online(count: &AtomicUsize, was_online: bool, is_online: bool) {
+    count.store(count.load(Ordering::Relaxed) + usize::from(is_online) - usize::from(was_online), Ordering::Relaxed);
 }
 
 /// Returns a retained message of the registry.

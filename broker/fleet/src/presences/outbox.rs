@@ -118,3 +118,20 @@ fn decode(row: &[u8]) -> Option<Event> {
     let (id, presence) = row.split_at(row.iter().position(|byte| *byte == 0)?);
     Some((String::from_utf8(id.to_vec()).ok()?, Presence::decode(presence.get(1..)?)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_outbox_counts_further_events_and_keeps_the_earlier_ones() {
+        let node = Node::builder().start().await.expect("a node");
+        let (mut outbox, _) = Outbox::open(&node);
+        (0..EVENTS_MAX + 2).for_each(|number| outbox.push(&node, &number.to_string(), None));
+        assert_eq!((outbox.next, node.drops().get(Reason::Overloaded)), (EVENTS_MAX as u64, 2));
+        outbox.durable = outbox.next;
+        assert_eq!(outbox.pop(&node)[0], ("0".to_owned(), None));
+        outbox.push(&node, "later", None);
+        assert_eq!(outbox.next, EVENTS_MAX as u64 + 1);
+    }
+}

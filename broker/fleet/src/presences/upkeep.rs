@@ -99,7 +99,7 @@ impl Presences {
         let row = self.get(id);
         let is_death = row.as_ref().is_none_or(|row| row.is_online || row.reason != NODE_LOST);
         if id.starts_with(sparkplug::TOPIC_PREFIX) && is_death {
-            state.set_connected(id, false); // any node can get the death certificate, or the next birth
+            state.set_disconnected(id); // any node can get the death certificate, or the next birth
             return;
         }
         self.doubt(state, id, Doubt::Displaced(Box::new(own)));
@@ -168,7 +168,7 @@ impl Presences {
         for (_, id) in offline.iter().take(excess.max(over_share)) {
             let mut state = self.state.lock();
             if !state.is_connected(id) {
-                state.counters.remove(&**id);
+                state.counters.remove(id);
                 self.change(&mut state, id, |row| row.take_if(|presence| !presence.is_online).map(|_| false));
             }
         }

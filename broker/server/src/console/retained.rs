@@ -1,9 +1,8 @@
 //! Retained messages as a list and as a tree.
 
-use primer::face::{RetainedMessage, RetainedPage};
+use primer::face::RetainedMessage;
 
 use super::Console;
-use crate::limits::SWEEP_SLICE;
 
 /// Entry of a level in the tree of retained topics. A name can occur once as each kind.
 #[derive(Debug)]
@@ -22,17 +21,8 @@ impl Console {
     }
 
     /// Calls `visit` for each retained message that matches a valid filter, in the order of the topics. Blocks.
-    pub fn visit_retained(&self, filter: &str, mut visit: impl FnMut(&RetainedMessage)) {
-        let (mut after, plane) = (None, &self.hub.plane);
-        let mut take = |one: &RetainedMessage| {
-            visit(one);
-            true
-        };
-        while let RetainedPage::More(last) =
-            plane.retained.look_up(filter, after.as_deref(), &mut { SWEEP_SLICE }, plane.clock.now_ms(), &mut take)
-        {
-            after = Some(last);
-        }
+    pub fn visit_retained(&self, filter: &str, visit: impl FnMut(&RetainedMessage)) {
+        self.hub.plane.retained.for_each_match(filter, self.hub.plane.clock.now_ms(), visit);
     }
 
     /// Returns the entries directly below a prefix, beginning at the text `from`.

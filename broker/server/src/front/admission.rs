@@ -90,6 +90,13 @@ impl Login {
     }
 }
 
+/// Returns true if the registry will find the secret of a device in a login. The secret is the user name, if that has
+/// the shape of one, and else the password.
+pub(super) fn is_device(hub: &Hub, username: &str, password: &[u8]) -> bool {
+    let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
+    hub.devices.service().is_some_and(|registry| registry.is_secret(secret))
+}
+
 /// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
 pub(super) fn without_secret(name: &str) -> &str {
     if looks_like_secret(name) { "(secret)" } else { name }

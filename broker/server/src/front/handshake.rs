@@ -21,7 +21,7 @@ use crate::{
     connection::Admitted,
     front::{
         Front,
-        admission::{Admission, Login, without_metrics, without_secret},
+        admission::{Admission, Login, is_device, without_metrics, without_secret},
         authentication::{Exchange, Reply},
         linger::drain,
         listener::Origin,
@@ -377,6 +377,9 @@ async fn wait_for_turn<'h>(front: &'h Front, request: &Request, origin: &Origin)
     let guess = match username {
         Some(name) => {
             let password = request.password.as_deref().unwrap_or_default();
+            if is_device(&front.hub, name, password) {
+                return None;
+            }
             Guess { user: hash(name.as_bytes()), password: hash(password) }
         }
         // The exchange contains the user name, but never the password. The address identifies known clients instead.

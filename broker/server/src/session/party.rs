@@ -75,6 +75,11 @@ impl Party {
     }
 }
 
+/// Returns true if a party has sessions or queues.
+fn is_used(party: &Arc<Party>) -> bool {
+    Arc::strong_count(party) > 1 || Arc::strong_count(&party.queues) > 1
+}
+
 /// Parties with sessions or queues.
 #[derive(Debug, Default)]
 pub(crate) struct Parties(Mutex<HashMap<Name, Arc<Party>>>);
@@ -82,8 +87,19 @@ pub(crate) struct Parties(Mutex<HashMap<Name, Arc<Party>>>);
 impl Parties {
     /// Returns the party of a client.
     fn of(&self, identity: &Identity) -> Arc<Party> {
+        self.named(Name::of(identity))
+    }
+
+    fn named(&self, name: Name) -> Arc<Party> {
         let party = || Arc::new(Party::new());
-        Arc::clone(self.0.lock().entry(Name::of(identity)).or_insert_with(party))
+        let mut parties = self.0.lock();
+        // Users that come and go must not make the map grow. Afterwards, half of the map is free, so this is rare.
+        if parties.len() == parties.capacity() {
+            parties.retain(|_, party| is_used(party));
+            let used = parties.len();
+            parties.reserve(used);
+        }
+        Arc::clone(parties.entry(name).or_insert_with(party))
     }
 
     /// Returns true if the party of a client exceeds its share. A client without a session is then refused.
@@ -93,7 +109,7 @@ impl Parties {
 
     /// Removes parties without sessions and queues.
     pub(crate) fn give_back(&self) {
-        self.0.lock().retain(|_, party| Arc::strong_count(party) > 1 || Arc::strong_count(&party.queues) > 1);
+        self.0.lock().retain(|_, party| is_used(party));
     }
 
     /// Returns the party with the most memory if its share is exceeded.
@@ -175,6 +191,15 @@ impl Drop for Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn users_that_come_and_go_leave_no_parties_behind() {
+        let parties = Parties::default();
+        let user = |number: u32| Name::User(number.to_string().into());
+        let staying = parties.named(user(0));
+        (1..10_000).for_each(|number| drop(parties.named(user(number))));
+        assert!(parties.0.lock().capacity() < 32 && Arc::ptr_eq(&staying, &parties.named(user(0))));
+    }
 
     /// However many parties are greedy, there is room for another one.
     #[test]

@@ -1,14 +1,16 @@
 //! Rows of the keyed tables in memory, and their way into the store and back.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     fmt,
+    ops::Bound,
     sync::Arc,
 };
 
 use parking_lot::Mutex;
+use primer_core::packed::PackedMap;
 
-use super::row::{KeyedRow, keyed_name, read_keyed_name};
+use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
 use crate::{
     budget::{Budget, Charge},
     journal::{
@@ -20,7 +22,7 @@ use crate::{
 /// Name of the keyed tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
 pub(crate) const ROWS: &str = "keyed";
 
-/// Approximate bytes that a row takes beyond its content, in memory as on the disk.
+/// Approximate bytes that a row takes beyond its content: on the disk, or in memory with its indexes.
 const ROW_OVERHEAD_BYTES: usize = 80;
 
 /// Function that gets the key, the previous value and the new value of a row that another node has changed.
@@ -34,8 +36,9 @@ pub(crate) struct KeyedTables(pub(super) Mutex<BTreeMap<Arc<str>, Arc<Mutex<Cont
 #[derive(Default)]
 pub(super) struct Content {
     /// Rows with their last durable records. A deletion stays until it is saved, and in a cluster for some days.
-    pub(super) rows: BTreeMap<KeyedRow, Option<StoredMessage>>,
-    pub(super) unsaved: BTreeSet<Box<str>>,
+    pub(super) rows: PackedMap,
+    /// Keys without values.
+    pub(super) unsaved: PackedMap,
     /// Records of abandoned savings, which may still become durable. The next save of the row removes them.
     strays: BTreeMap<Box<str>, Vec<StoredMessage>>,
     /// Number of rows in a pending save.
@@ -57,33 +60,44 @@ impl fmt::Debug for Content {
 }
 
 impl Content {
-    pub(super) fn row(&self, key: &str) -> Option<&KeyedRow> {
-        self.rows.get_key_value(key.as_bytes()).map(|(row, _)| row)
+    pub(super) fn row<'c>(&'c self, key: &'c str) -> Option<KeyedRow<'c>> {
+        find(&self.rows, key).map(|(row, _)| row)
     }
 
-    /// Replaces a row in memory, and returns the previous row.
-    pub(super) fn replace(&mut self, budget: &Budget, row: KeyedRow, is_stored: bool) -> Option<KeyedRow> {
-        let (before, stored) = self.remove(budget, row.key()).unzip();
-        let stored = stored.flatten();
+    pub(super) fn rows_from<'c>(&'c self, start: Bound<&str>) -> impl Iterator<Item = KeyedRow<'c>> + use<'c> {
+        rows_from(&self.rows, start)
+    }
+
+    /// Replaces a row in memory.
+    pub(super) fn replace(&mut self, budget: &Budget, row: KeyedRow<'_>, is_stored: bool) {
+        let (key, place) = (row.key.as_bytes(), self.uncount(budget, row.key));
         // Rows that come and go must not pile up while the disk takes no writes.
-        if row.is_plain_deletion() && stored.is_none() && self.pending == 0 && !self.strays.contains_key(row.key()) {
-            self.unsaved.remove(row.key());
-            return before;
+        if row.is_plain_deletion() && place.is_none() && self.pending == 0 && !self.strays.contains_key(row.key) {
+            self.rows.remove(key);
+            self.unsaved.remove(key);
+            return;
         }
         if is_stored {
-            self.unsaved.insert(row.key().into());
+            self.unsaved.insert(key, &[]);
         }
-        self.count(budget, &row, true);
-        self.rows.insert(row, stored);
-        before
+        self.count(budget, size_of_row(row), true);
+        self.rows.insert(key, &row.pack(place));
     }
 
-    pub(super) fn remove(&mut self, budget: &Budget, key: &str) -> Option<(KeyedRow, Option<StoredMessage>)> {
-        self.rows.remove_entry(key.as_bytes()).inspect(|(row, _)| self.count(budget, row, false))
+    /// Removes the first key from `unsaved`.
+    pub(super) fn pop_unsaved(&mut self) -> Option<Box<str>> {
+        let key: Box<str> = String::from_utf8_lossy(self.unsaved.iter_from(Bound::Unbounded).next()?.0).into();
+        self.unsaved.remove(key.as_bytes()).then_some(key)
     }
 
-    fn count(&mut self, budget: &Budget, row: &KeyedRow, is_added: bool) {
-        let (bytes, deletions) = (row.as_bytes().len() + ROW_OVERHEAD_BYTES, usize::from(row.value().is_none()));
+    /// Subtracts a row from the counts, and returns its place.
+    fn uncount(&mut self, budget: &Budget, key: &str) -> Option<Place> {
+        let (row, place) = find(&self.rows, key)?;
+        self.count(budget, size_of_row(row), false);
+        place
+    }
+
+    fn count(&mut self, budget: &Budget, (bytes, deletions): (usize, usize), is_added: bool) {
         (self.bytes, self.deletions) = match is_added {
             true => (self.bytes + bytes, self.deletions + deletions),
             false => (self.bytes - bytes, self.deletions - deletions),
@@ -111,9 +125,9 @@ impl Content {
             draft.when_durable(Move::Remove { queue, key: Box::default() });
         }
         self.pending += 1;
-        let (row, stored) = self.rows.get_key_value(key.as_bytes())?;
-        for old in stored.iter().chain(self.strays.get(key).into_iter().flatten()) {
-            draft.when_durable(old.clone().moves(queue));
+        let (row, place) = find(&self.rows, key)?;
+        for old in place.map(record_at).into_iter().chain(self.strays.get(key).into_iter().flatten().cloned()) {
+            draft.when_durable(old.moves(queue));
         }
         if row.is_plain_deletion() {
             return None;
@@ -123,50 +137,74 @@ impl Content {
         destinations.push(queue, self.next_position, &[]);
         let record = StoredMessage::with(self.next_position, &ticket);
         self.next_position += 1;
-        draft.message(ticket, &destinations, None, &[row.as_bytes()]);
+        draft.message(ticket, &destinations, None, &[&row.encode()]);
         Some(record)
     }
 
     /// Records that the result of [`write`](Self::write) is durable.
-    pub(super) fn written(&mut self, budget: &Budget, key: &str, mut record: Option<StoredMessage>) {
+    pub(super) fn written(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>) {
         self.pending -= 1;
         self.strays.remove(key);
-        if record.is_none() && !self.unsaved.contains(key) {
-            self.remove(budget, key);
+        if record.is_none() && self.unsaved.get(key.as_bytes()).is_none() {
+            self.uncount(budget, key);
+            self.rows.remove(key.as_bytes());
+            return;
         }
-        if let Some(StoredMessage { at, .. }) = &mut record
-            && let Whereabouts::With(ticket) = at
-            && let Some((sequence, len)) = ticket.written()
-        {
-            *at = Whereabouts::At { sequence, len }; // frees the ticket
+        let place = record.as_ref().and_then(|record| match &record.at {
+            Whereabouts::With(ticket) => ticket.written().map(|(sequence, len)| (record.position, sequence, len)),
+            _ => None,
+        });
+        if let Some(unplaced) = record.filter(|_| place.is_none()) {
+            self.strays.insert(key.into(), vec![unplaced]);
         }
-        self.rows.get_mut(key.as_bytes()).into_iter().for_each(|stored| stored.clone_from(&record));
+        if let Some(row) = self.row(key) {
+            self.rows.insert(key.as_bytes(), &row.pack(place));
+        }
     }
 
     /// Records that the result of [`write`](Self::write) is not known to be durable. Adds the removal of a refused
     /// record to `draft`: a failed commit may have reached the disk, and its record would outlive a later deletion.
-    pub(super) fn abandon(&mut self, budget: &Budget, key: Box<str>, record: Option<StoredMessage>, draft: &mut Draft) {
+    pub(super) fn abandon(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>, draft: &mut Draft) {
         if let Some((record, queue)) = record.zip(self.queue)
             && let Whereabouts::With(ticket) = &record.at
         {
             if ticket.written().is_some() {
-                return self.written(budget, &key, Some(record)); // another commit of the group has failed
+                return self.written(budget, key, Some(record)); // another commit of the group has failed
             }
             if ticket.is_withdrawn() {
                 draft.change(record.gone(queue));
             } else {
-                self.strays.entry(key.clone()).or_default().push(record);
+                self.strays.entry(key.into()).or_default().push(record);
             }
         }
         self.pending -= 1;
-        self.unsaved.insert(key);
+        self.unsaved.insert(key.as_bytes(), &[]);
     }
+}
+
+fn find<'r>(rows: &'r PackedMap, key: &'r str) -> Option<(KeyedRow<'r>, Option<Place>)> {
+    KeyedRow::unpack((key.as_bytes(), rows.get(key.as_bytes())?))
+}
+
+fn rows_from<'r>(rows: &'r PackedMap, start: Bound<&str>) -> impl Iterator<Item = KeyedRow<'r>> + use<'r> {
+    rows.iter_from(start.map(str::as_bytes)).filter_map(KeyedRow::unpack).map(|(row, _)| row)
+}
+
+/// Returns the bytes and the number of deletions that a row counts as.
+fn size_of_row(row: KeyedRow<'_>) -> (usize, usize) {
+    (row.len() + ROW_OVERHEAD_BYTES, row.value.is_none().into())
+}
+
+const fn record_at((position, sequence, len): Place) -> StoredMessage {
+    StoredMessage { position, at: Whereabouts::At { sequence, len } }
 }
 
 /// Rows of keyed tables, collected while a store is opened.
 #[derive(Debug, Default)]
 pub struct FoundRows {
-    rows: HashMap<QueueId, Vec<(KeyedRow, StoredMessage)>>,
+    rows: HashMap<QueueId, PackedMap>,
+    /// Records that a later record of their key has replaced.
+    outdated: Vec<(QueueId, Place)>,
     /// Positions after the last records, valid or not.
     ends: HashMap<QueueId, u64>,
     /// Number of records that are no valid rows.
@@ -181,45 +219,36 @@ impl FoundRows {
         }
         let end = self.ends.entry(stored.queue).or_default();
         *end = stored.position.saturating_add(1).max(*end);
-        let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
-        match KeyedRow::read(stored.content) {
-            Some(row) => {
-                self.rows.entry(stored.queue).or_default().push((row, StoredMessage { position: stored.position, at }));
-            }
-            None => self.left_out += 1,
+        let Some(row) = KeyedRow::decode(stored.content) else {
+            self.left_out += 1;
+            return true;
+        };
+        let (rows, place) =
+            (self.rows.entry(stored.queue).or_default(), (stored.position, stored.sequence, stored.len));
+        let other = find(rows, row.key).and_then(|(_, place)| place);
+        self.outdated.extend(other.filter(|other| other.0 != place.0).map(|other| (stored.queue, other.min(place))));
+        if other.is_none_or(|other| other.0 < place.0) {
+            rows.insert(row.key.as_bytes(), &row.pack(Some(place)));
         }
         true
     }
 
     /// Returns the rows of a table in the order of their keys, with deletions. For tools that read a stopped store.
-    pub fn rows_of(&mut self, queue: QueueId) -> impl Iterator<Item = KeyedRow> + use<> {
-        self.latest(queue, &mut Draft::default()).into_iter().map(|(row, _)| row)
-    }
-
-    /// Returns the latest record of each key, and removes the others with `draft`.
-    fn latest(&mut self, queue: QueueId, draft: &mut Draft) -> Vec<(KeyedRow, StoredMessage)> {
-        let mut rows = self.rows.remove(&queue).unwrap_or_default();
-        rows.sort_unstable_by(|(a, at_a), (b, at_b)| a.cmp(b).then(at_b.position.cmp(&at_a.position)));
-        rows.dedup_by(|(older, at), (row, kept)| {
-            if older == row && at.position != kept.position {
-                draft.change(at.clone().gone(queue));
-            }
-            older == row
-        });
-        rows
+    pub fn rows_of(&self, queue: QueueId) -> impl Iterator<Item = KeyedRow<'_>> {
+        self.rows.get(&queue).into_iter().flat_map(|rows| rows_from(rows, Bound::Unbounded))
     }
 
     pub(crate) fn restore(mut self, tables: &KeyedTables, budget: &Budget, journal: &Journal, state: &StoreState) {
-        let mut draft = Draft::default();
         for (queue, known) in state.queues() {
             let Some(name) = read_keyed_name(&known.name) else { continue };
             let next_position = known.next_free().max(self.ends.get(&queue).copied().unwrap_or(0));
             let mut content = Content { queue: Some(queue), next_position, ..Content::default() };
-            let rows = self.latest(queue, &mut draft);
-            rows.iter().for_each(|(row, _)| content.count(budget, row, true));
-            content.rows = rows.into_iter().map(|(row, record)| (row, Some(record))).collect();
+            self.rows_of(queue).for_each(|row| content.count(budget, size_of_row(row), true));
+            content.rows = self.rows.remove(&queue).unwrap_or_default();
             tables.0.lock().insert(name.into(), Arc::new(Mutex::new(content)));
         }
+        let mut draft = Draft::default();
+        self.outdated.into_iter().for_each(|(queue, place)| draft.change(record_at(place).gone(queue)));
         journal.store().note(draft);
     }
 }

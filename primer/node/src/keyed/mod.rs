@@ -54,8 +54,8 @@ impl KeyedTable {
     /// that another node changes. The table is locked meanwhile.
     pub fn share(&self, observer: impl Fn(&str, Option<&[u8]>, Option<&[u8]>) + Send + Sync + 'static) {
         let mut content = self.content.lock();
-        let present = content.rows.keys().filter(|row| row.value().is_some());
-        present.for_each(|row| observer(row.key(), None, row.value()));
+        let present = content.rows_from(Bound::Unbounded).filter(|row| row.value.is_some());
+        present.for_each(|row| observer(row.key, None, row.value));
         content.observer = Some(Box::new(observer));
         drop(content);
         self.announce();
@@ -63,7 +63,7 @@ impl KeyedTable {
 
     /// Returns the result of `read` for the value of a key. `read` must not use the table.
     pub fn get<T>(&self, key: &str, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        read(self.content.lock().row(key)?.value()?)
+        read(self.content.lock().row(key)?.value?)
     }
 
     /// Sets the value of a key, or removes the row if `value` is `None`.
@@ -82,12 +82,13 @@ impl KeyedTable {
     pub fn update(&self, key: &str, change: impl FnOnce(Option<&[u8]>) -> Option<Option<Vec<u8>>>) {
         assert!(key.len() <= TABLE_KEY_BYTES_MAX, "the owner of a table limits the keys");
         let mut content = self.content.lock();
-        let Some(value) = change(content.row(key).and_then(KeyedRow::value)) else { return };
+        let before = content.row(key);
+        let Some(value) = change(before.and_then(|row| row.value)) else { return };
         let cluster = self.node.cluster().filter(|_| content.observer.is_some());
         // The cluster may not have the row's last change yet, and refuses a second value with the same stamp.
-        let least_ms = content.row(key).and_then(KeyedRow::stamp).map_or(0, |last| last.unix_ms.saturating_add(1));
+        let least_ms = before.and_then(|row| row.stamp).map_or(0, |last| last.unix_ms.saturating_add(1));
         let stamp = cluster.map(Cluster::next_stamp).map(|next| Stamp { unix_ms: next.unix_ms.max(least_ms), ..next });
-        self.replace(&mut content, KeyedRow::new(key, stamp, value.as_deref()));
+        self.replace(&mut content, KeyedRow { key, stamp, value: value.as_deref() });
         drop(content);
         if let Some((cluster, stamp)) = cluster.zip(stamp) {
             self.put(cluster, key, value.as_deref(), stamp);
@@ -97,9 +98,7 @@ impl KeyedTable {
     /// Calls `visit` for the rows from `start` on, in the order of their keys, until `visit` returns false. The table
     /// is locked meanwhile. Returns true at the end of the table.
     pub fn scan(&self, start: Bound<&str>, mut visit: impl FnMut(&str, &[u8]) -> bool) -> bool {
-        let content = self.content.lock();
-        let mut rows = content.rows.range::<[u8], _>((start.map(str::as_bytes), Bound::Unbounded));
-        rows.all(|(row, _)| row.value().is_none_or(|value| visit(row.key(), value)))
+        self.content.lock().rows_from(start).all(|row| row.value.is_none_or(|value| visit(row.key, value)))
     }
 
     /// Calls `visit` for all rows, in the order of their keys. Unlocks the table after every thousand rows.
@@ -158,15 +157,15 @@ impl KeyedTable {
         if content.deletions == 0 {
             return;
         }
-        let deletions = content.rows.keys().filter(|row| row.value().is_none());
+        let deletions = content.rows_from(Bound::Unbounded).filter(|row| row.value.is_none());
         let mut all: Vec<(u64, Box<str>)> =
-            deletions.filter_map(|row| Some((row.stamp()?.unix_ms, row.key().into()))).collect();
+            deletions.filter_map(|row| Some((row.stamp?.unix_ms, row.key.into()))).collect();
         all.sort_unstable();
         let oldest_ms = self.node.clock().unix_ms().saturating_sub(DELETIONS_KEPT_MS);
         let old = all.partition_point(|(unix_ms, _)| *unix_ms < oldest_ms);
         all.truncate(old.max(all.len().saturating_sub(count_max.min(DELETIONS_MAX))));
         for (_, key) in all {
-            self.replace(&mut content, KeyedRow::new(&key, None, None));
+            self.replace(&mut content, KeyedRow { key: &key, stamp: None, value: None });
         }
     }
 
@@ -176,7 +175,7 @@ impl KeyedTable {
         match cluster.value(ROWS, &self.row_key(key)) {
             Some(value) => self.take_later(&mut content, cluster, key, value),
             // The other nodes have deleted the row, and have forgotten the deletion while this node was cut off.
-            None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value().is_some()) => {
+            None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value.is_some()) => {
                 self.replace_observed(&mut content, key, None, None);
             }
             None => {}
@@ -197,31 +196,31 @@ impl KeyedTable {
     /// Takes over the cluster's value of a row, if that is the later one.
     fn take_later(&self, content: &mut Content, cluster: &Cluster, key: &str, row: (Option<Box<[u8]>>, Stamp)) {
         let (value, stamp) = row;
-        let own = content.row(key).map(|row| row.stamp().unwrap_or_else(|| cluster.first_stamp()));
+        let own = content.row(key).map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));
         if own < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX {
             self.replace_observed(content, key, Some(stamp), value.as_deref());
         }
     }
 
     fn replace_observed(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) {
-        let before = self.replace(content, KeyedRow::new(key, stamp, value));
         if let Some(observer) = &content.observer {
-            observer(key, before.as_ref().and_then(KeyedRow::value), value);
+            observer(key, content.row(key).and_then(|before| before.value), value);
         }
+        self.replace(content, KeyedRow { key, stamp, value });
     }
 
-    fn replace(&self, content: &mut Content, row: KeyedRow) -> Option<KeyedRow> {
-        content.replace(&self.node.inner.budget, row, self.node.journal().is_some())
+    fn replace(&self, content: &mut Content, row: KeyedRow<'_>) {
+        content.replace(&self.node.inner.budget, row, self.node.journal().is_some());
     }
 
     fn announce(&self) {
         let content = self.content.lock();
         let Some(cluster) = self.node.cluster().filter(|_| content.observer.is_some()) else { return };
-        let rows: Vec<KeyedRow> = content.rows.keys().filter(|row| !row.is_plain_deletion()).cloned().collect();
+        let rows = content.rows_from(Bound::Unbounded).filter(|row| !row.is_plain_deletion());
+        let rows: Vec<Vec<u8>> = rows.map(|row| row.encode()).collect();
         drop(content);
-        for row in rows {
-            let stamp = row.stamp().unwrap_or_else(|| cluster.first_stamp());
-            self.put(cluster, row.key(), row.value(), stamp);
+        for row in rows.iter().filter_map(|row| KeyedRow::decode(row)) {
+            self.put(cluster, row.key, row.value, row.stamp.unwrap_or_else(|| cluster.first_stamp()));
         }
     }
 
@@ -250,8 +249,8 @@ impl Saving {
         let (mut content, mut first) = (table.content.lock(), first.into_iter().fuse());
         loop {
             let has_room = draft.len() + RECORD_BYTES * self.0.len() < room;
-            let wanted = first.find_map(|key| content.unsaved.take(key));
-            let Some(key) = wanted.or_else(|| has_room.then(|| content.unsaved.pop_first()).flatten()) else {
+            let wanted = first.find(|key| content.unsaved.remove(key.as_bytes())).map(Box::from);
+            let Some(key) = wanted.or_else(|| has_room.then(|| content.pop_unsaved()).flatten()) else {
                 return content.unsaved.is_empty();
             };
             let record = content.write((journal, &table.name), &key, draft);
@@ -272,7 +271,7 @@ impl Drop for Saving {
         let Some(node) = self.0.first().map(|(table, ..)| table.node.clone()) else { return };
         let mut draft = Draft::default();
         for (table, key, record) in self.0.drain(..) {
-            table.content.lock().abandon(&node.inner.budget, key, record, &mut draft);
+            table.content.lock().abandon(&node.inner.budget, &key, record, &mut draft);
         }
         if let Some(journal) = node.journal() {
             journal.store().note(draft);

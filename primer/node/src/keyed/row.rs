@@ -7,14 +7,15 @@
 //! ```
 //! Of several records with one key, the record with the highest position counts.
 
-use std::{borrow::Borrow, cmp::Ordering};
-
+use primer_core::row::{Reader, Writer};
 use primer_mesh::id::Stamp;
 
 /// First byte of a keyed table's name in the store.
 const KEYED: u8 = b'k';
 const DELETED: u8 = 1;
 const HAS_STAMP: u8 = 2;
+/// Flag in memory: the place follows the flags.
+const HAS_PLACE: u8 = 0x80;
 const HEAD_BYTES: usize = 3;
 const STAMP_BYTES: usize = 16;
 
@@ -30,94 +31,87 @@ pub fn read_keyed_name(name: &[u8]) -> Option<&str> {
     std::str::from_utf8(name.strip_prefix(&[KEYED])?).ok()
 }
 
-/// Key, stamp and value in one allocation. Rows compare by their keys.
-#[derive(Debug, Clone)]
-pub struct KeyedRow(Box<[u8]>);
+/// Row or deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyedRow<'a> {
+    /// Key.
+    pub key: &'a str,
+    /// Time of the change in a cluster.
+    pub stamp: Option<Stamp>,
+    /// Value; `None` for a deletion.
+    pub value: Option<&'a [u8]>,
+}
 
-impl KeyedRow {
-    /// Creates a row, or a deletion if `value` is `None`.
+/// Position, sequence number and length of a row's last durable record.
+pub(super) type Place = (u64, u64, u32);
+
+impl<'a> KeyedRow<'a> {
+    /// Returns the content for a record.
     ///
     /// # Panics
     /// Panics if the key has more than 65,535 bytes.
     #[must_use]
-    pub fn new(key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) -> Self {
-        let len = u16::try_from(key.len()).expect("callers limit their keys");
-        let flags = if value.is_none() { DELETED } else { 0 } | if stamp.is_some() { HAS_STAMP } else { 0 };
-        let stamp = stamp.map(Stamp::to_bytes);
-        let stamp = stamp.as_ref().map_or(&[][..], |bytes| bytes);
-        Self([&[flags][..], &len.to_le_bytes(), key.as_bytes(), stamp, value.unwrap_or_default()].concat().into())
+    pub fn encode(&self) -> Vec<u8> {
+        let len = u16::try_from(self.key.len()).expect("callers limit their keys");
+        self.with_tail([&[self.flags()][..], &len.to_le_bytes(), self.key.as_bytes()].concat())
     }
 
     /// Decodes the content of a record. Returns `None` if the content is invalid, or of a later version.
-    #[must_use]
-    pub fn read(content: &[u8]) -> Option<Self> {
+    pub(super) fn decode(content: &'a [u8]) -> Option<Self> {
         let (&[flags, low, high], rest) = content.split_first_chunk()?;
-        let (key, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
-        let is_valid = flags & !(DELETED | HAS_STAMP) == 0
-            && std::str::from_utf8(key).is_ok()
-            && (flags & HAS_STAMP == 0 || rest.len() >= STAMP_BYTES);
-        is_valid.then(|| Self(content.into()))
+        let (key, tail) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
+        Self::of(key, flags, tail).filter(|_| flags & !(DELETED | HAS_STAMP) == 0)
     }
 
-    /// Returns the content for a record.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+    /// Returns the value of the row's entry in memory.
+    pub(super) fn pack(&self, place: Option<Place>) -> Vec<u8> {
+        let mut entry = Writer(Vec::with_capacity(self.len() + 16));
+        entry.0.push(self.flags() | if place.is_some() { HAS_PLACE } else { 0 });
+        if let Some((position, sequence, len)) = place {
+            entry.number(position).number(sequence).number(len.into());
+        }
+        self.with_tail(entry.0)
     }
 
-    /// Returns the key.
-    #[must_use]
-    pub fn key(&self) -> &str {
-        std::str::from_utf8(self.split().0).unwrap_or_default()
+    /// Decodes an entry whose value is a result of [`pack`](Self::pack).
+    pub(super) fn unpack((key, packed): (&'a [u8], &'a [u8])) -> Option<(Self, Option<Place>)> {
+        let (&flags, mut rest) = packed.split_first().map(|(flags, rest)| (flags, Reader(rest)))?;
+        let place = match flags & HAS_PLACE {
+            0 => None,
+            _ => Some((rest.number()?, rest.number()?, rest.number()?.try_into().ok()?)),
+        };
+        Some((Self::of(key, flags, rest.0)?, place))
     }
 
-    /// Returns the value; `None` for a deletion.
-    #[must_use]
-    pub fn value(&self) -> Option<&[u8]> {
-        let skipped = if self.0[0] & HAS_STAMP == 0 { 0 } else { STAMP_BYTES };
-        self.split().1.get(skipped..).filter(|_| self.0[0] & DELETED == 0)
-    }
-
-    /// Returns the time of the change in a cluster.
-    pub(super) fn stamp(&self) -> Option<Stamp> {
-        Stamp::read(self.split().1).map(|(stamp, _)| stamp).filter(|_| self.0[0] & HAS_STAMP != 0)
+    /// Returns the length of the content for a record.
+    pub(super) fn len(&self) -> usize {
+        HEAD_BYTES + self.key.len() + self.stamp.map_or(0, |_| STAMP_BYTES) + self.value.map_or(0, <[u8]>::len)
     }
 
     /// Returns true for a deletion that no other node has to learn of. Such a deletion needs no record.
-    pub(super) fn is_plain_deletion(&self) -> bool {
-        self.0[0] == DELETED
+    pub(super) const fn is_plain_deletion(&self) -> bool {
+        self.flags() == DELETED
     }
 
-    fn split(&self) -> (&[u8], &[u8]) {
-        self.0[HEAD_BYTES..].split_at(u16::from_le_bytes([self.0[1], self.0[2]]).into())
+    const fn flags(&self) -> u8 {
+        (if self.value.is_none() { DELETED } else { 0 }) | if self.stamp.is_some() { HAS_STAMP } else { 0 }
     }
-}
 
-impl Borrow<[u8]> for KeyedRow {
-    fn borrow(&self) -> &[u8] {
-        self.split().0
+    /// Appends the stamp and the value.
+    fn with_tail(&self, mut head: Vec<u8>) -> Vec<u8> {
+        head.extend(self.stamp.into_iter().flat_map(Stamp::to_bytes));
+        head.extend_from_slice(self.value.unwrap_or_default());
+        head
     }
-}
 
-impl Ord for KeyedRow {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.split().0.cmp(other.split().0)
-    }
-}
-
-impl PartialOrd for KeyedRow {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
+    fn of(key: &'a [u8], flags: u8, tail: &'a [u8]) -> Option<Self> {
+        let (stamp, value) = match flags & HAS_STAMP {
+            0 => (None, tail),
+            _ => Stamp::read(tail).map(|(stamp, value)| (Some(stamp), value))?,
+        };
+        Some(Self { key: std::str::from_utf8(key).ok()?, stamp, value: (flags & DELETED == 0).then_some(value) })
     }
 }
-
-impl PartialEq for KeyedRow {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for KeyedRow {}
 
 #[cfg(test)]
 mod tests {
@@ -129,15 +123,18 @@ mod tests {
     fn a_row_goes_there_and_back_and_no_cut_of_it_panics() {
         for stamp in [None, Some(Stamp { unix_ms: 7, node: NodeId(9) })] {
             for value in [None, Some(&b""[..]), Some(b"a value of more than sixteen bytes")] {
-                let row = KeyedRow::new("schlüssel", stamp, value);
-                let read = KeyedRow::read(row.as_bytes()).unwrap();
-                assert_eq!((read.key(), read.stamp(), read.value()), ("schlüssel", stamp, value));
-                for cut in (0..row.as_bytes().len()).filter_map(|len| KeyedRow::read(&row.as_bytes()[..len])) {
-                    assert_eq!((cut.key(), cut.stamp(), cut.value().is_some()), ("schlüssel", stamp, value.is_some()));
+                let row = KeyedRow { key: "schlüssel", stamp, value };
+                let content = row.encode();
+                assert_eq!((KeyedRow::decode(&content), content.len()), (Some(row), row.len()));
+                for cut in (0..content.len()).filter_map(|len| KeyedRow::decode(&content[..len])) {
+                    assert_eq!((cut.key, cut.stamp, cut.value.is_some()), ("schlüssel", stamp, value.is_some()));
+                }
+                for place in [None, Some((0, u64::MAX, 300))] {
+                    assert_eq!(KeyedRow::unpack((row.key.as_bytes(), &row.pack(place))), Some((row, place)));
                 }
             }
         }
-        assert_eq!(KeyedRow::new("k", None, Some(b"v")).as_bytes(), b"\0\x01\0kv");
-        assert!(KeyedRow::read(b"\x04\x01\0kv").is_none(), "a later version");
+        assert_eq!(KeyedRow { key: "k", stamp: None, value: Some(b"v") }.encode(), b"\0\x01\0kv");
+        assert!(KeyedRow::decode(b"\x04\x01\0kv").is_none(), "a later version");
     }
 }

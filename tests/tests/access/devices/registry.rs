@@ -8,8 +8,10 @@ use serde_json::json;
 
 use super::{add, device, listed, watch};
 use crate::{
-    login::{NOT_AUTHORIZED, WRONG, code, login, may_write, start, write},
+    login::{NOT_AUTHORIZED, WRONG, code, login, may_write, start, stop, write},
     place::Place,
+    service::{Reply, Service},
+    signer::{SECRET, Signer},
 };
 
 const ACL: &str =
@@ -82,6 +84,44 @@ fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
 }
 
 #[test]
+fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their_devices() {
+    let (place, service) = (place(), Service::start(Reply::With(200, json!({"result": "allow"}).to_string())));
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
+    let (secret, token) = (add(&broker, "p1 --group pumps"), |user| signer.token(&json!({"sub": user})));
+    device(&broker, "add t1 --no-secret --user tim --group pumps");
+    device(&broker, "add h1 --no-secret --user hal --group pumps");
+    for (id, user, password) in [("p1", "p1", &*secret), ("t1", "tim", &token("tim")), ("h1", "hal", "any")] {
+        let mut client = Client::open(broker.addr(), &login(id, user, password));
+        assert_eq!(may_write(&mut client, [&format!("pumps/{id}"), "line"]), [true, false], "{id}");
+    }
+    let wrong = secret.to_uppercase().replace("PD_", "pd_");
+    for password in [&token("p1"), "any", &wrong] {
+        assert_eq!(code(&broker, &login("p1", "p1", password)), WRONG, "only its secret admits this device");
+    }
+    assert_eq!(service.requests().len(), 1, "the service has seen no login of p1");
+    assert_eq!(code(&broker, &login("t1", "tim", &token("eve"))), NOT_AUTHORIZED);
+    assert_eq!(code(&broker, &login("t1", "hal", "any")), NOT_AUTHORIZED);
+}
+
+/// Regression: a device waited behind the wrong guesses from its address, and its login took 300 bytes in the throttle.
+#[test]
+fn guesses_are_delayed_and_the_right_secret_is_not() {
+    const DELAY: &str = "wrong passwords before";
+    let place = place();
+    let mut broker = start(&place, CONFIG);
+    let secret = add(&broker, "p1");
+    let guess = |broker: &_| assert_eq!(code(broker, &login("p1", "p1", "guess")), WRONG);
+    (0..5).for_each(|_| guess(&broker));
+    assert_eq!(code(&broker, &login("p1", "p1", &secret)), 0);
+    stop(&mut broker);
+    assert!(!broker.stderr().contains(DELAY));
+    broker.start_again();
+    (0..6).for_each(|_| guess(&broker));
+    let _line = broker.wait_for_line(DELAY);
+}
+
+#[test]
 fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
     let place = place();
     let mut broker = start(&place, CONFIG);
@@ -120,6 +160,7 @@ fn lists_select_and_page_over_registered_and_seen_devices() {
     for words in ["--offline --group late --since 1h", "--tag hall", "--tag hall=north", "*24*00"] {
         assert_eq!(listed(&broker, words), ["m2400"], "{words}");
     }
+    assert_eq!(listed(&broker, "m0999*"), ["m0999"], "the last row of a slice");
     assert_eq!(listed(&broker, "m240* --silent 1h"), ids[2_401..2_410]);
     let shown = device(&broker, "show m1000x");
     assert_eq!(

@@ -1,11 +1,12 @@
-//! Encoding of stored rows: numbers as LEB128, texts with their length in front.
+//! Encoding of the rows of tables: numbers as LEB128, texts with their length in front.
 
 /// Writer of a row.
 #[derive(Debug, Default)]
-pub(crate) struct Writer(pub(crate) Vec<u8>);
+pub struct Writer(pub Vec<u8>);
 
 impl Writer {
-    pub(crate) fn number(&mut self, mut number: u64) -> &mut Self {
+    /// Appends a number.
+    pub fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
             number >>= 7;
@@ -14,22 +15,26 @@ impl Writer {
         self
     }
 
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    /// Appends bytes.
+    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64).0.extend_from_slice(bytes);
         self
     }
 
-    pub(crate) fn text(&mut self, text: &str) -> &mut Self {
+    /// Appends a text.
+    pub fn text(&mut self, text: &str) -> &mut Self {
         self.bytes(text.as_bytes())
     }
 }
 
 /// Reader of a row. The methods return `None` if the bytes are invalid.
 #[derive(Debug)]
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(crate) fn number(&mut self) -> Option<u64> {
+    /// Reads a number.
+    #[inline]
+    pub fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = *self.0.split_off_first()?;
@@ -41,17 +46,20 @@ impl<'a> Reader<'a> {
         None
     }
 
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
+    /// Reads bytes.
+    #[inline]
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.number()?).ok()?;
         self.0.split_off(..len)
     }
 
-    pub(crate) fn text(&mut self) -> Option<&'a str> {
+    /// Reads a text.
+    pub fn text(&mut self) -> Option<&'a str> {
         std::str::from_utf8(self.bytes()?).ok()
     }
 
     /// Reads a text that is `None` if empty.
-    pub(crate) fn text_if_any(&mut self) -> Option<Option<String>> {
+    pub fn text_if_any(&mut self) -> Option<Option<String>> {
         self.text().map(|text| (!text.is_empty()).then(|| text.to_owned()))
     }
 }

@@ -1,0 +1,62 @@
+//! Counters of the devices, which only this node and this process have.
+
+use primer_broker::devices::Totals;
+use primer_core::{
+    packed::PackedMap,
+    row::{Reader, Writer},
+};
+
+/// Counters of a device at this node since the start. The totals of a session in progress are subtracted in advance.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Counters {
+    pub(crate) is_connected: bool,
+    pub(crate) connects: u64,
+    pub(crate) refusals: u64,
+    pub(crate) totals: Totals,
+}
+
+impl Counters {
+    pub(crate) fn add(&mut self, totals: Totals, add: fn(u64, u64) -> u64) {
+        let Totals { messages, bytes } = self.totals;
+        self.totals = Totals { messages: add(messages, totals.messages), bytes: add(bytes, totals.bytes) };
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut row = Reader(bytes);
+        let (is_connected, connects, refusals) = (row.number()? == 1, row.number()?, row.number()?);
+        Some(Self {
+            is_connected,
+            connects,
+            refusals,
+            totals: Totals { messages: row.number()?, bytes: row.number()? },
+        })
+    }
+}
+
+/// Counters by identifier.
+#[derive(Debug, Default)]
+pub(super) struct AllCounters {
+    rows: PackedMap,
+    /// Number of the connected devices.
+    pub(super) connected: usize,
+}
+
+impl AllCounters {
+    pub(super) fn get(&self, id: &str) -> Counters {
+        self.rows.get(id.as_bytes()).and_then(Counters::decode).unwrap_or_default()
+    }
+
+    pub(super) fn change(&mut self, id: &str, change: impl FnOnce(&mut Counters)) {
+        let (mut counters, mut row) = (self.get(id), Writer::default());
+        self.connected -= usize::from(counters.is_connected);
+        change(&mut counters);
+        self.connected += usize::from(counters.is_connected);
+        row.number(counters.is_connected.into()).number(counters.connects).number(counters.refusals);
+        self.rows.insert(id.as_bytes(), &row.number(counters.totals.messages).number(counters.totals.bytes).0);
+    }
+
+    pub(super) fn remove(&mut self, id: &str) {
+        self.connected -= usize::from(self.get(id).is_connected);
+        self.rows.remove(id.as_bytes());
+    }
+}

@@ -1,0 +1,190 @@
+//! Sorted map for very many small entries.
+//!
+//! A `BTreeMap` of boxed bytes takes about 100 bytes for each entry beyond its content: two allocations, and two
+//! pointers in a node that may be half empty. Here neighbouring entries share one allocation of their exact size, the
+//! *page*, as in the listpacks of Redis. An entry takes about 5 bytes beyond its content. The price is a linear search
+//! in the page, and a copy of the page when its size changes.
+//!
+//! ```text
+//! page   entries in the order of their keys; each is a key and a value, with their lengths in front (LEB128)
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, Range},
+};
+
+use crate::row::{Reader, Writer};
+
+/// Size above which a page with several entries is split.
+const PAGE_BYTES: usize = 2_048;
+
+/// Map from bytes to bytes, in the order of the keys.
+#[derive(Debug, Default)]
+pub struct PackedMap {
+    /// Pages, each under a key that is at most its first key, and above all keys of earlier pages. No page is empty.
+    pages: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    len: usize,
+}
+
+impl PackedMap {
+    /// Returns the number of entries.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns true if the map has no entries.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the value of a key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        let (_, page) = self.pages.range::<[u8], _>(up_to(key)).next_back()?;
+        entries(page).find(|(other, _)| *other >= key).filter(|(other, _)| *other == key).map(|(_, value)| value)
+    }
+
+    /// Sets the value of a key.
+    pub fn insert(&mut self, key: &[u8], value: &[u8]) {
+        let mut entry = Writer(Vec::with_capacity(key.len() + value.len() + 4));
+        entry.bytes(key).bytes(value);
+        let Some((_, page)) = self.pages.range_mut::<[u8], _>(up_to(key)).next_back() else {
+            let first = self.pages.pop_first().map(|(_, page)| page).unwrap_or_default();
+            self.len += 1;
+            return self.put_page(Box::default(), &[&entry.0[..], &first].concat());
+        };
+        let place = place_of(page, key);
+        self.len += usize::from(place.is_empty());
+        if place.len() == entry.0.len() {
+            return page[place].copy_from_slice(&entry.0);
+        }
+        *page = [&page[..place.start], &entry.0, &page[place.end..]].concat().into();
+        if page.len() > PAGE_BYTES
+            && let Some(middle) = middle_of(page)
+        {
+            let whole = std::mem::take(page);
+            *page = whole[..middle].into();
+            self.put_page(first_key(&whole[middle..]), &whole[middle..]);
+        }
+    }
+
+    /// Removes a key. Returns false if the map does not have the key.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        let Some((bound, page)) = self.pages.range_mut::<[u8], _>(up_to(key)).next_back() else { return false };
+        let place = place_of(page, key);
+        if place.is_empty() {
+            return false;
+        }
+        self.len -= 1;
+        *page = [&page[..place.start], &page[place.end..]].concat().into();
+        if page.is_empty() {
+            let bound = bound.clone();
+            self.pages.remove(&bound);
+        }
+        true
+    }
+
+    /// Returns the keys and values from `start` on.
+    pub fn iter_from<'m>(&'m self, start: Bound<&[u8]>) -> impl Iterator<Item = (&'m [u8], &'m [u8])> + use<'m> {
+        let (Bound::Included(key) | Bound::Excluded(key)) = start else { return self.iter_from(Bound::Included(&[])) };
+        let first = self.pages.range::<[u8], _>(up_to(key)).next_back().map_or(&[][..], |(_, page)| {
+            let place = place_of(page, key);
+            &page[if matches!(start, Bound::Included(_)) { place.start } else { place.end }..]
+        });
+        let later = self.pages.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        entries(first).chain(later.flat_map(|(_, page)| entries(page)))
+    }
+
+    /// Adds a page, as several pages if it is too large.
+    fn put_page(&mut self, bound: Box<[u8]>, page: &[u8]) {
+        match middle_of(page).filter(|_| page.len() > PAGE_BYTES) {
+            Some(middle) => {
+                self.put_page(bound, &page[..middle]);
+                self.put_page(first_key(&page[middle..]), &page[middle..]);
+            }
+            None => drop(self.pages.insert(bound, page.into())),
+        }
+    }
+}
+
+const fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (Bound::Unbounded, Bound::Included(key))
+}
+
+fn entries(page: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut reader = Reader(page);
+    std::iter::from_fn(move || reader.bytes().zip(reader.bytes()))
+}
+
+fn first_key(page: &[u8]) -> Box<[u8]> {
+    Reader(page).bytes().unwrap_or_default().into()
+}
+
+/// Returns the keys of a page, with the bytes that their entries take.
+fn places(page: &[u8]) -> impl Iterator<Item = (&[u8], Range<usize>)> {
+    let mut reader = Reader(page);
+    std::iter::from_fn(move || {
+        let start = page.len() - reader.0.len();
+        let (key, _) = reader.bytes().zip(reader.bytes())?;
+        Some((key, start..page.len() - reader.0.len()))
+    })
+}
+
+/// Returns the bytes that the entry of a key takes, or the empty range at which the entry would be.
+fn place_of(page: &[u8], key: &[u8]) -> Range<usize> {
+    match places(page).find(|(other, _)| *other >= key) {
+        Some((other, place)) if other == key => place,
+        Some((_, place)) => place.start..place.start,
+        None => page.len()..page.len(),
+    }
+}
+
+/// Returns the border between two entries that is nearest to the middle; `None` for a page with one entry.
+fn middle_of(page: &[u8]) -> Option<usize> {
+    places(page).skip(1).map(|(_, place)| place.start).min_by_key(|start| start.abs_diff(page.len() / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, option, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+        #[test]
+        fn behaves_like_a_btree_map(
+            steps in vec((vec(0..4_u8, 0..4), option::of(prop_oneof![0..3_usize, 0..400_usize, 0..5_000_usize])), 0..200),
+        ) {
+            let (mut map, mut model) = (PackedMap::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+            for (step, (key, len)) in steps.into_iter().enumerate() {
+                match len.map(|len| vec![step as u8; len]) {
+                    Some(value) => {
+                        map.insert(&key, &value);
+                        model.insert(key.clone(), value);
+                    }
+                    None => prop_assert_eq!(map.remove(&key), model.remove(&key).is_some()),
+                }
+                prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key).map(Vec::as_slice)));
+                for start in [Bound::Unbounded, Bound::Included(&key[..]), Bound::Excluded(&key[..])] {
+                    let expected = model.range::<[u8], _>((start, Bound::Unbounded));
+                    prop_assert!(map.iter_from(start).eq(expected.map(|(key, value)| (&key[..], &value[..]))));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn pages_are_neither_large_nor_tiny_in_any_order_of_insertion() {
+        for order in [|n| n, |n| 4_999 - n, |n: u32| n * 2_003 % 5_000] {
+            let mut map = PackedMap::default();
+            (0..5_000).for_each(|n| map.insert(&order(n).to_be_bytes(), &[0; 60]));
+            assert!(map.pages.values().all(|page| (PAGE_BYTES / 3..=PAGE_BYTES).contains(&page.len())));
+            (0..5_000).for_each(|n| assert!(map.remove(&order(n).to_be_bytes())));
+            assert!(map.is_empty() && map.pages.is_empty());
+        }
+    }
+}
