@@ -49,6 +49,8 @@ impl Connections {
             match self.victim().filter(|at| self.open[*at].0.since.elapsed() >= grace) {
                 Some(at) => {
                     self.open.swap_remove(at).1.abort();
+                    // An aborted task keeps its socket until it has run, which takes a while on a busy machine.
+                    while self.tasks.len() >= CONNECTIONS_MAX && self.tasks.join_next().await.is_some() {}
                     self.pressure = (Instant::now(), GRACE_MIN.max(grace / 2));
                 }
                 None => drop(timeout(GRACE_MIN, self.tasks.join_next()).await),
