@@ -168,3 +168,18 @@ fn sync_fetches_a_retained_value_that_has_changed_with_qos_0_in_an_outage() {
     against(&edge.broker, "bridge sync up").text();
     assert_eq!(here.recv().text(), "eco");
 }
+
+/// Options No Local and Retain As Published at QoS 1, by which the broker recognises a bridge.
+const AS_A_BRIDGE: u8 = 0b1101;
+
+/// Regression: the plain subscription got the message, and the other one got the marked copy as well.
+#[test]
+fn a_bridge_with_an_overlapping_plain_subscription_gets_one_copy() {
+    let edge = Edge::to(free_port(), "out = [{ topic = \"other/#\" }]");
+    let mut bridge = Client::v5(edge.addr(), "gateway");
+    bridge.subscribe("t/#", AS_A_BRIDGE);
+    bridge.subscribe("t/+", 1);
+    publish_numbers(edge.addr(), "t/1", 0..10, 1);
+    expect_numbers(&mut bridge, "t/1", 0..10);
+    bridge.expect_no_publish_before_ping();
+}

@@ -4,7 +4,11 @@
 //! Consecutive publications with the same topic and QoS form a *burst*: the burst is routed once, and each destination
 //! is locked once for all of its publications.
 
-use std::{collections::BTreeMap, sync::Arc, task::Waker};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    task::Waker,
+};
 
 use primer::{
     cluster::{
@@ -261,12 +265,12 @@ pub(crate) struct Batch<'b> {
     pub(crate) dot: Option<Dot>,
 }
 
-/// Subscriptions of other brokers' bridges that the fan-out has left out.
-#[derive(Debug, Clone, Copy)]
+/// Sessions of other brokers' bridges that the fan-out has left out.
+#[derive(Debug)]
 pub(crate) struct Marking {
     /// True if all subscriptions that look like those of bridges count, and not only those that ask for marks.
     pub(crate) is_for_all: bool,
-    pub(crate) subscribers: u32,
+    pub(crate) subscribers: BTreeSet<SubscriberKey>,
 }
 
 /// Acknowledgement with the confirmation that it waits for.

@@ -114,13 +114,15 @@ pub(crate) fn give_to_bridges(
 ) {
     let (outlets, marking) = (hub.outlets.all(), batch.marking.take());
     let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, batch, burst, one)?))).collect();
-    let exits = routes.len() as u32 + marking.map_or(0, |marking| marking.subscribers);
+    let exits = routes.len() as u32 + marking.as_ref().map_or(0, |marking| marking.subscribers.len() as u32);
     if exits == 0 {
         return;
     }
     with_marks(hub, batch, burst, exits, |batch, marked| {
         if let Some(marking) = marking {
-            fanout::route_to_bridges(hub, batch, marked, marking, |index, delivered| collector.count(index, delivered));
+            fanout::route_to_bridges(hub, batch, marked, &marking, |index, delivered| {
+                collector.count(index, delivered);
+            });
         }
         for (outlet, route) in routes {
             give_to_outbox(hub, batch, marked, (outlet, route), collector);

@@ -1,6 +1,6 @@
 //! Routing of a burst to sessions: matching, overlapping subscriptions, No Local, share groups.
 
-use std::hash::BuildHasher;
+use std::{collections::BTreeSet, hash::BuildHasher};
 
 use primer::{
     cluster::{Audience, Cluster, Forwarded},
@@ -130,9 +130,9 @@ fn is_left_out(
     (key, subscription): (SubscriberKey, &Subscription),
 ) -> bool {
     let is_for_all =
-        batch.marking.map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
+        batch.marking.as_ref().map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
     if !batch.is_foreign && gets_mark(batch, burst, (key, subscription), is_for_all) {
-        batch.marking.get_or_insert(Marking { is_for_all, subscribers: 0 }).subscribers += 1;
+        batch.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
         return true;
     }
     burst.first().from == Some(key)
@@ -151,18 +151,24 @@ fn gets_mark(
     options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
 }
 
-/// Gives the marked copy of a burst to the bridges that [`route`] has left out.
+/// Gives the marked copy of a burst to the sessions that [`route`] has left out, whatever options they have by now.
 pub(crate) fn route_to_bridges(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    marking: Marking,
+    marking: &Marking,
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let (trie, mut matches) = (hub.plane.routes.read(), Vec::new());
     trie.matching(burst.first().topic, |node| {
-        matches.extend(node.direct().filter(|one| gets_mark(batch, burst, *one, marking.is_for_all)));
+        matches.extend(node.direct().filter(|(key, _)| marking.subscribers.contains(key)));
     });
+    if hub.options.overlap == Overlap::CopyEach {
+        // The other subscriptions of a session have got their copies.
+        let is_marked = |one: &(SubscriberKey, &Subscription)| gets_mark(batch, burst, *one, marking.is_for_all);
+        let marked: BTreeSet<SubscriberKey> = matches.iter().filter(|one| is_marked(one)).map(|one| one.0).collect();
+        matches.retain(|one| is_marked(one) || !marked.contains(&one.0));
+    }
     if batch.passage.begins_hold {
         matches.iter().for_each(|(_, one)| bridged::hold_output(hub, &one.session, batch.now_ms));
     }
@@ -202,7 +208,11 @@ fn to_each_once<'n>(
     answer: &mut impl FnMut(usize, Delivered),
 ) {
     let all = nodes.flat_map(Subscribers::direct);
-    let matches = all.filter(|one| !(one.1.options.no_local && is_left_out(hub, batch, burst, *one))).collect();
+    let mut matches: Vec<_> =
+        all.filter(|one| !(one.1.options.no_local && is_left_out(hub, batch, burst, *one))).collect();
+    if let Some(marking) = &batch.marking {
+        matches.retain(|(key, _)| !marking.subscribers.contains(key));
+    }
     to_sessions(hub, batch, burst, matches, answer);
 }
 
