@@ -1,9 +1,6 @@
 //! Preparation of a commit: assigns sequence numbers, encodes changes as deltas, and updates the ledger.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     change::{Change, QueueId, Whereabouts, Written},
@@ -123,7 +120,7 @@ impl Prepared {
     fn condense(&mut self, changes: Vec<Change>, state: &mut StoreState) -> Bodies {
         let mut bodies = Bodies::default();
         let mut floors: BTreeMap<QueueId, u64> = BTreeMap::new();
-        let mut gone: BTreeSet<(QueueId, u64)> = BTreeSet::new();
+        let mut gone: Vec<(QueueId, u64)> = Vec::new();
         let mut leases: BTreeMap<(QueueId, u64), u16> = BTreeMap::new();
         for change in &changes {
             let written = match change {
@@ -132,7 +129,7 @@ impl Prepared {
                 Change::Put { queue, key, value } => Written::Put { queue: *queue, key, value },
                 Change::Remove { queue, key } => Written::Remove { queue: *queue, key },
                 Change::Gone { queue, position, floor, .. } => {
-                    gone.insert((*queue, *position));
+                    gone.push((*queue, *position));
                     let known = floors.entry(*queue).or_default();
                     *known = (*known).max(*floor);
                     continue;
@@ -156,8 +153,9 @@ impl Prepared {
                 write(state, Written::Floor { queue, position });
             }
         }
-        let gone: Vec<(QueueId, u64)> =
-            gone.into_iter().filter(|(queue, position)| state.holds(*queue, *position)).collect();
+        gone.retain(|(queue, position)| state.holds(*queue, *position));
+        gone.sort_unstable();
+        gone.dedup();
         for run in gone.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1) {
             let [(queue, first), ..] = run else { continue };
             write(state, Written::Gone { queue: *queue, first: *first, count: run.len() as u64 });

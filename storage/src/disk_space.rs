@@ -183,7 +183,11 @@ impl Writer {
         // is needed and no eviction is in progress.
         let is_needed = self.is_pressed() && !self.shared.is_making_room();
         let worth = if is_needed { self.opener.len_max / 2 } else { self.opener.len_max / 8 };
-        (self.ledger.cost(*emptiest) <= worth).then_some(*emptiest)
+        // A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste. So
+        // one segment may wait for a quiet time.
+        let spared = usize::from(self.is_busy && !self.is_pressed() && !self.reserve.lacks_room());
+        let mut sparse = numbers.iter().filter(may_be).filter(|number| self.ledger.cost(**number) <= worth);
+        sparse.nth(spared).map(|_| *emptiest)
     }
 
     /// Returns true at the high watermark of the budget: one segment is left for messages, or two if a few large

@@ -48,7 +48,10 @@ impl Destinations {
     /// Adds a destination: a queue, and the position of the message in the queue. The store returns the note
     /// together with the message.
     pub fn push(&mut self, queue: QueueId, position: u64, note: &[u8]) {
+        /// Maximum bytes of a queue, a position and a length.
+        const HEAD_BYTES: usize = 20;
         self.count += 1;
+        self.bytes.reserve(HEAD_BYTES + note.len());
         message::put_destination(&mut self.bytes, &Destination { queue, position, note });
     }
 

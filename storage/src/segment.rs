@@ -403,9 +403,20 @@ impl Segment {
         guarded(|| {
             let transaction = self.database()?.begin_read()?;
             let table = transaction.open_table(part.table())?;
-            for (index, key) in keys.iter().enumerate() {
-                let row = table.get(*key)?;
-                take(index, row.as_ref().map(redb::AccessGuard::value));
+            let mut index = 0;
+            // Adjacent keys need one descent of the tree together.
+            for run in keys.chunk_by(|key, next| key.checked_add(1) == Some(*next)) {
+                let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
+                let mut rows = table.range(*first..=*last)?;
+                let mut found = None;
+                for key in run {
+                    if found.is_none() {
+                        found = rows.next().transpose()?;
+                    }
+                    let row = found.take_if(|(other, _)| other.value() == *key);
+                    take(index, row.as_ref().map(|(_, row)| row.value()));
+                    index += 1;
+                }
             }
             Ok(())
         })

@@ -71,6 +71,8 @@ pub(crate) struct Writer {
     pub(crate) failed_syncs: u64,
     /// True if rows were committed after the last commit for a fast reopen.
     pub(crate) is_reopen_slow: bool,
+    /// True from a commit until the next quiet time.
+    pub(crate) is_busy: bool,
     /// Time of the next attempt to write; `None` while the disk takes writes.
     pub(crate) retry_at: Option<Instant>,
     /// Time of the next attempt to reopen segments that returned errors.
@@ -128,6 +130,7 @@ impl Writer {
             is_doubtful: false,
             failed_syncs: 0,
             is_reopen_slow: true,
+            is_busy: false,
             retry_at: None,
             reopen_at: None,
             commit_delay: CommitDelay::default(),
@@ -194,7 +197,10 @@ impl Writer {
             let timed_out = shared.to_write.wait_for(&mut pending, waits).timed_out();
             if !timed_out {
                 quiet_since = Instant::now();
-            } else if self.is_reopen_slow && quiet_since.elapsed() >= IDLE_COMMIT && self.retry_at.is_none() {
+            } else if (self.is_reopen_slow || self.is_busy)
+                && quiet_since.elapsed() >= IDLE_COMMIT
+                && self.retry_at.is_none()
+            {
                 return Work::Idle;
             }
         }
@@ -249,6 +255,7 @@ impl Writer {
         assert!(group > self.shared.done.load(Ordering::Acquire), "groups end in the order of their numbers");
         self.shared.end(group, is_durable);
         drop(spent); // slow, so it runs after the waiting tasks were woken
+        self.is_busy = true;
         self.tend();
         for _ in 0..CLEAN_STEPS {
             if self.cleaning.is_some() && self.is_pressed() && self.retry_at.is_none() {
@@ -440,7 +447,12 @@ impl Writer {
 
     /// Uses an idle moment for the commit that makes the next open fast.
     fn use_quiet(&mut self) {
-        self.is_reopen_slow = false;
+        if std::mem::take(&mut self.is_busy) {
+            self.tend();
+        }
+        if self.cleaning.is_some() || !std::mem::take(&mut self.is_reopen_slow) {
+            return;
+        }
         if let Err(error) = self.active().and_then(Segment::make_reopen_quick) {
             self.fail(&error);
         }

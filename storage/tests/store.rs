@@ -16,7 +16,9 @@ use std::{
 use primer_scratch::ScratchDir;
 use primer_storage::{
     Change, CommitId, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want,
-    Whereabouts, draft::Destinations, limits::BUDGET_BYTES_MIN,
+    Whereabouts,
+    draft::Destinations,
+    limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
 
 /// A message in the store: queue, position, sequence number, length, content.
@@ -288,4 +290,35 @@ fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
     let (_store, _, report, found) = open(folder.path(), &options);
     assert_eq!(report.set_aside.len(), 1);
     assert_eq!(found.iter().map(|(.., content)| content.len()).collect::<Vec<_>>(), [content.len()]);
+}
+
+/// Regression: the last eighth of each segment was copied just before the consumer got to it.
+#[test]
+fn a_draining_backlog_is_not_copied_but_its_rest_is_in_a_quiet_time() {
+    let place = ScratchDir::new("store");
+    let (store, ..) = open(&place, &Options { budget_bytes: 8 * BUDGET_BYTES_MIN, ..Options::default() });
+    let (mut draft, mut tickets) = (Draft::default(), Vec::new());
+    let queue = define(&store, &mut draft, b"q");
+    while store.figures().segments < 4 {
+        (0..20).for_each(|_| tickets.push(put(&mut draft, &[(queue, tickets.len() as u64)], &[7; 1_000])));
+        assert!(wait(&store, store.submit(std::mem::take(&mut draft))));
+    }
+    let (mut last, mut has_paused, mut position) = (Instant::now(), false, 0);
+    let mut finish = |positions: std::ops::Range<u64>, floor: u64| {
+        positions.for_each(|at| draft.change(gone(queue, at, floor, &tickets[at as usize])));
+        assert!(wait(&store, store.submit(std::mem::take(&mut draft))));
+        has_paused |= std::mem::replace(&mut last, Instant::now()).elapsed() > IDLE_COMMIT / 2; // on a busy machine
+        has_paused
+    };
+    while store.figures().segments > 2 {
+        let has_paused = finish(position..position + 10, position + 10);
+        assert!(has_paused || store.figures().cleaned_bytes == 0);
+        position += 10;
+    }
+    finish(position + 1..tickets.len() as u64, position);
+    let end = Instant::now() + Duration::from_secs(30);
+    while store.figures().segments > 1 {
+        assert!(Instant::now() < end, "one message keeps its segment");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
 }

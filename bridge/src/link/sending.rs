@@ -55,9 +55,13 @@ impl Poison {
         self.in_a_row < 2
     }
 
-    fn handle_acceptance(&mut self, topic: &str) {
+    fn is_denied(&self, now: Instant, delivery: &Delivery) -> bool {
+        !self.denied.is_empty() && self.denied.get(delivery.topic()).is_some_and(|until| now < *until)
+    }
+
+    fn handle_acceptance(&mut self, delivery: &Delivery) {
         self.in_a_row = 0;
-        self.last.take_if(|(last, _)| last == topic);
+        self.last.take_if(|(last, _)| last == delivery.topic());
         self.last.iter_mut().for_each(|(_, has_others)| *has_others = true);
     }
 
@@ -111,7 +115,7 @@ impl Link<'_> {
         self.own = self.bridge.broker.name();
         let (node, window) =
             (self.bridge.broker.node(), greeting::window(&self.plan, self.terms.dialect.version).into());
-        let (mut taken, unstored) = (0, self.memory.unstored.count(node));
+        let (mut taken, unstored, now_ms) = (0, self.memory.unstored.count(node), node.clock().now_ms());
         while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
             if flights.len() + unstored >= window {
@@ -129,7 +133,7 @@ impl Link<'_> {
             else {
                 break;
             };
-            match self.publish(now, &delivery, is_live) {
+            match self.publish((now, now_ms), &delivery, is_live) {
                 Ok(Some((id, awaits, history))) => self.await_answer(now, (id, awaits), Some((delivery, history))),
                 Ok(None) => self.finish(delivery),
                 Err(Obstacle::Wait) => {
@@ -153,12 +157,11 @@ impl Link<'_> {
     /// Writes a message. Returns the identifier and the answer to wait for; `None` at QoS 0.
     fn publish(
         &mut self,
-        now: Instant,
+        (now, now_ms): (Instant, u64),
         delivery: &Delivery,
         is_live: bool,
     ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
-        let (message, now_ms, version) =
-            (delivery.message(), self.bridge.broker.node().clock().now_ms(), self.terms.dialect.version);
+        let (message, version) = (delivery.message(), self.terms.dialect.version);
         let ((topic, qos_max), mark) = (self.plan.map_out(message.topic()), Mark::of(message.properties()));
         let mark = mark.filter(|mark| mark.ends_with(self.own));
         self.check(now, delivery, &topic, mark, now_ms)?;
@@ -230,7 +233,7 @@ impl Link<'_> {
             Err(Obstacle::Expired)
         } else if mark.is_some_and(|mark| mark.has_passed(self.terms.name)) {
             Err(Obstacle::Looped)
-        } else if self.memory.poison.denied.get(delivery.topic()).is_some_and(|until| now < *until) {
+        } else if self.memory.poison.is_denied(now, delivery) {
             Err(Obstacle::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
         } else {
             self.terms
@@ -361,7 +364,7 @@ impl Link<'_> {
     fn finish(&mut self, delivery: Delivery) {
         self.bridge.counters.lock().acknowledged += 1;
         (self.finished, self.memory.timeouts) = (self.finished + 1, 0);
-        self.memory.poison.handle_acceptance(delivery.topic());
+        self.memory.poison.handle_acceptance(&delivery);
         self.recover(&delivery);
         self.acknowledged.push(delivery);
     }

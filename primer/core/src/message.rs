@@ -118,7 +118,13 @@ impl Message {
     /// Returns the topic, which is the routing key.
     #[must_use]
     pub fn topic(&self) -> &str {
-        std::str::from_utf8(self.part(self.places.topic)).unwrap_or_default()
+        std::str::from_utf8(self.topic_bytes()).unwrap_or_default()
+    }
+
+    /// Returns the bytes of the topic, without the cost of a check for UTF-8.
+    #[must_use]
+    pub fn topic_bytes(&self) -> &[u8] {
+        self.part(self.places.topic)
     }
 
     /// Returns the encoded properties.

@@ -121,18 +121,15 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    let mut names = topic.split('/');
-    let mut levels = filter.split('/').peekable();
-    while let Some(level) = levels.next() {
-        if level == "#" {
-            return true;
+    // Levels are short, and a search for a byte starts much faster than that for a character.
+    let [levels, mut names] = [filter, topic].map(|text| text.as_bytes().split(|byte| *byte == b'/'));
+    for level in levels {
+        if level == b"#" {
+            return true; // `a/#` matches `a` too (4.7.1.2)
         }
         match names.next() {
-            Some(name) if level == "+" || level == name => {}
+            Some(name) if level == b"+" || level == name => {}
             _ => return false,
-        }
-        if levels.peek() == Some(&"#") {
-            return true; // `a/#` matches `a` too (4.7.1.2)
         }
     }
     names.next().is_none()

@@ -7,7 +7,7 @@
 //! ```
 //! The name of a Primer begins with a small letter, and the name that stands for a foreign broker with a capital.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 use primer_core::properties::{Properties, Property, put};
 use ring::digest::{Context, SHA256};
@@ -16,6 +16,8 @@ use ring::digest::{Context, SHA256};
 pub const VIA: &str = "primer-via";
 
 const NAME_CHARS: usize = 8;
+/// Length of a slash and a name.
+const HOP_CHARS: usize = 1 + NAME_CHARS;
 /// Number of hops beyond which a message counts as looping, whatever the names are.
 const HOPS_MAX: usize = 64;
 
@@ -27,7 +29,10 @@ impl BrokerName {
     /// Reads a name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let bytes: [u8; NAME_CHARS] = text.as_bytes().try_into().ok()?;
+        Self::of_bytes(text.as_bytes().try_into().ok()?)
+    }
+
+    fn of_bytes(bytes: [u8; NAME_CHARS]) -> Option<Self> {
         bytes.iter().all(u8::is_ascii_alphanumeric).then_some(Self(bytes))
     }
 
@@ -92,41 +97,65 @@ impl<'a> Mark<'a> {
     #[must_use]
     pub fn of(properties: &'a [u8]) -> Option<Self> {
         let text = Properties::of(properties).user(VIA)?;
-        let (text, rules) = text.split_once(';').map_or(Some((text, 0)), |(text, n)| Some((text, n.parse().ok()?)))?;
-        let (id, path) = text.split_at(text.find('/').unwrap_or(text.len()));
-        let (origin, number) = id.split_once('.')?;
-        let is_valid = path.split('/').skip(1).all(|hop| BrokerName::parse(hop).is_some());
-        is_valid.then_some(Self { origin: BrokerName::parse(origin)?, number: number.parse().ok()?, path, rules })
+        let (origin, rest) = text.split_at_checked(NAME_CHARS)?;
+        let rest = rest.strip_prefix('.')?;
+        let (number, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+        let is_hop =
+            |hop: &&[u8; HOP_CHARS]| matches!(**hop, [b'/', name @ ..] if BrokerName::of_bytes(name).is_some());
+        let (path, rest) = rest.split_at(rest.as_bytes().as_chunks().0.iter().take_while(is_hop).count() * HOP_CHARS);
+        let rules = if rest.is_empty() { 0 } else { rest.strip_prefix(';')?.parse().ok()? };
+        Some(Self { origin: BrokerName::parse(origin)?, number: number.parse().ok()?, path, rules })
     }
 
     /// Returns true if the message has passed a broker, or more brokers than any topology has in a row.
     #[must_use]
     pub fn has_passed(&self, broker: BrokerName) -> bool {
         self.origin == broker
-            || self.path.len() > HOPS_MAX * (1 + NAME_CHARS)
-            || self.path.split('/').any(|hop| hop == broker.as_str())
+            || self.path.len() > HOPS_MAX * HOP_CHARS
+            || self.path.as_bytes().chunks(HOP_CHARS).any(|hop| hop.ends_with(&broker.0))
     }
 
     /// Returns true if `broker` is the last on the path.
     #[must_use]
     pub fn ends_with(&self, broker: BrokerName) -> bool {
-        if self.path.is_empty() { self.origin == broker } else { self.path.ends_with(broker.as_str()) }
+        if self.path.is_empty() { self.origin == broker } else { self.path.as_bytes().ends_with(&broker.0) }
     }
 
     /// Appends `properties` to `out`, with this mark in place of any other. Adds the missing `hops` to the path.
-    pub(crate) fn write(&self, hops: impl IntoIterator<Item = BrokerName>, properties: &[u8], out: &mut Vec<u8>) {
+    ///
+    /// Returns the new path.
+    pub(crate) fn write<'o>(
+        &self,
+        hops: impl IntoIterator<Item = BrokerName>,
+        properties: &[u8],
+        out: &'o mut Vec<u8>,
+    ) -> &'o [u8] {
         for property in Properties::of(properties).filter(|one| !matches!(one, Property::User(VIA, _))) {
             let _it_has_fitted_before = put(out, property);
         }
-        let mut text = String::with_capacity(64);
-        let _a_string_takes_all = write!(text, "{}.{}{}", self.origin.as_str(), self.number, self.path);
+        // The value is written in place, and its length afterwards.
+        let before = out.len();
+        let _the_name_fits = put(out, Property::User(VIA, ""));
+        let (begin, mut digits) = (out.len(), itoa::Buffer::new());
+        for part in [&self.origin.0[..], b".", digits.format(self.number).as_bytes()] {
+            out.extend_from_slice(part);
+        }
+        let path_begin = out.len();
+        out.extend_from_slice(self.path.as_bytes());
         for hop in hops.into_iter().filter(|hop| !self.has_passed(*hop)) {
-            text.extend(["/", hop.as_str()]);
+            out.push(b'/');
+            out.extend_from_slice(&hop.0);
         }
+        let path = path_begin..out.len();
         if self.rules > 0 {
-            let _a_string_takes_all = write!(text, ";{}", self.rules);
+            out.push(b';');
+            out.extend_from_slice(digits.format(self.rules).as_bytes());
         }
-        let _the_path_is_bounded = put(out, Property::User(VIA, &text));
+        match u16::try_from(out.len() - begin) {
+            Ok(len) => out[begin - 2..begin].copy_from_slice(&len.to_be_bytes()),
+            Err(_) => out.truncate(before), // the path of a forged mark has filled the property
+        }
+        out.get(path).unwrap_or_default()
     }
 }
 
@@ -146,8 +175,16 @@ mod tests {
         let (before, mut after) = (properties(&[(VIA, "aaaaaaaa.17/bbbbbbbb;2"), ("unit", "C")]), Vec::new());
         let mark = Mark::of(&before).unwrap();
         assert!(mark.has_passed(first) && mark.ends_with(second) && !mark.has_passed(third));
-        mark.write([second, third], &before, &mut after);
+        assert_eq!(mark.write([second, third], &before, &mut after), b"/bbbbbbbb/cccccccc");
         assert_eq!(after, properties(&[("unit", "C"), (VIA, "aaaaaaaa.17/bbbbbbbb/cccccccc;2")]));
+    }
+
+    #[test]
+    fn a_mark_that_has_no_room_to_grow_is_left_out() {
+        let text = format!("aaaaaaaa.1{}", "/bbbbbbbb".repeat(7_280));
+        let (before, mut after) = (properties(&[("unit", "C"), (VIA, &text)]), Vec::new());
+        Mark { number: u64::MAX, ..Mark::of(&before).unwrap() }.write([], &before, &mut after);
+        assert_eq!(after, properties(&[("unit", "C")]));
     }
 
     #[test]

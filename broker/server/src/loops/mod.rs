@@ -227,10 +227,9 @@ impl Loops {
             mark.number = self.next_number();
         }
         mark.rules = rules;
-        let begin = out.len();
-        mark.write(came_from.into_iter().chain([own]), message.properties, out);
+        let path = mark.write(came_from.into_iter().chain([own]), message.properties, out);
         let mut state = self.state.lock();
-        Mark::of(&out[begin..]).iter().for_each(|sent| state.remember(sent, message));
+        state.remember(&Mark { path: std::str::from_utf8(path).unwrap_or_default(), ..mark }, message);
         if self.watches_rings.load(Ordering::Relaxed) {
             state.rings.handle_exit(now_ms, hash((message.topic, message.payload)), exits, mark.origin == own);
         }

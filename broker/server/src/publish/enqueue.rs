@@ -102,9 +102,15 @@ pub(crate) fn enqueue_in_transit(
     (queue, terms): (&Queue, InTransit),
     mut answer: impl FnMut(usize, Delivered),
 ) {
-    let mut accepted = 0;
-    for index in 0..burst.len() {
-        let given = give(hub, batch, burst, index, queue, Offering { in_transit: Some(terms), ..Offering::default() });
+    let is_written = hub.plane.journal().is_some() && terms.deferral.is_none();
+    let tickets: Vec<_> = (0..burst.len()).filter(|_| is_written).map(|index| batch.ticket(index)).collect();
+    let offer = |index| {
+        let how = Offering { in_transit: Some(terms), ticket: tickets.get(index), ..Offering::default() };
+        (batch.own_message(burst, index), with_sender(batch, burst.get(index), how))
+    };
+    let (offers, mut accepted): (Vec<_>, _) = ((0..burst.len()).map(offer).collect(), 0);
+    for (index, offered) in queue.offer_all(offers.into_iter()).into_iter().enumerate() {
+        let given = offered.map(|offered| take(batch, index, offered));
         accepted += u64::from(given.is_ok());
         // The bridge creates a deleted outbox again within a second, so the publisher is told to try again.
         let given = given.map_err(|why| if why == Refused::Deleted { Refused::QueueFull } else { why });
@@ -294,14 +300,16 @@ fn give(
     queue: &Queue,
     how: Offering<'_>,
 ) -> Result<Delivered, Refused> {
-    let Publication { publisher, user, qos, retain, .. } = *burst.get(index);
+    let (message, ticket) = (batch.own_message(burst, index), hub.plane.journal().map(|_| batch.ticket(index)));
+    let how = with_sender(batch, burst.get(index), Offering { ticket: ticket.as_ref(), ..how });
+    Ok(take(batch, index, queue.offer(&message, how)?))
+}
+
+/// Adds the sender and the publish options of a publication to an offering.
+fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: Offering<'a>) -> Offering<'a> {
+    let Publication { publisher, user, qos, retain, .. } = *publication;
     let sent = Sent { qos: qos as u8, retain, hops: batch.hops };
-    let message = batch.own_message(burst, index);
-    let is_deferred = how.in_transit.is_some_and(|terms| terms.deferral.is_some());
-    let ticket = hub.plane.journal().filter(|_| !is_deferred).map(|_| batch.ticket(index));
-    let how = Offering { publisher, user, sent, ticket: ticket.as_ref(), accepts_short: !batch.has_publisher(), ..how };
-    let offered = queue.offer(&message, how)?;
-    Ok(take(batch, index, offered))
+    Offering { publisher, user, sent, accepts_short: !batch.has_publisher(), ..how }
 }
 
 /// Pushes publications into a queue, with a delay of the delivery.

@@ -474,7 +474,7 @@ impl Delivery {
     /// Returns the queueing options of the message as a dead letter.
     pub(crate) fn as_dead_letter(&self, died_unix_ms: u64) -> Wishes {
         let item = self.envelope.item();
-        let mut extra = item.extra.as_deref().cloned().unwrap_or_default();
+        let mut extra = item.extra();
         let state = self.place.shared_queue.state.lock();
         let named = state.machine.groups().find(|(group, ..)| *group == self.place.group);
         (extra.id, extra.due_unix_ms, extra.expires_unix_ms) = (None, None, None);

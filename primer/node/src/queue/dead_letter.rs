@@ -240,7 +240,7 @@ impl PendingDeadLetters {
 impl PendingDeadLetter {
     /// Adds the move to the draft. Returns the pending move, with false if it has to be repeated.
     fn attempt(self, inner: &Arc<Inner>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
-        let mut extra = self.item.extra.as_deref().cloned().unwrap_or_default();
+        let mut extra = self.item.extra();
         (extra.id, extra.due_unix_ms, extra.dead) = (None, None, Some(self.letter.clone()));
         let wishes = Wishes { priority: self.item.priority, delay_ms: 0, ttl_ms: None, extra };
         let message = with_reason(&self.item.message, self.why.as_deref());

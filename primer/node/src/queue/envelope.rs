@@ -116,44 +116,44 @@ impl Envelope {
     /// Returns the ordering key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
-        self.item.extra.as_ref()?.key.as_deref()
+        self.item.ordering_key()
     }
 
     /// Returns the identifier for duplicate detection.
     #[must_use]
     pub fn id(&self) -> Option<&[u8]> {
-        self.item.extra.as_ref()?.id.as_deref()
+        self.item.id()
     }
 
     /// Returns the publisher: a client identifier, or the name of a [`Publisher`](crate::Publisher).
     #[must_use]
     pub fn publisher(&self) -> Option<&str> {
-        self.item.extra.as_ref()?.publisher.as_deref()
+        self.item.publisher.as_deref()
     }
 
     /// Returns the user name of the publisher, if the message came over a protocol with user names.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
-        self.item.extra.as_ref()?.user.as_deref()
+        self.item.user.as_deref()
     }
 
     /// Returns the publish options.
     #[must_use]
     pub fn sent(&self) -> super::Sent {
-        self.item.extra.as_ref().map_or_else(super::Sent::default, |extra| extra.sent)
+        self.item.sent
     }
 
     /// Returns the time at which a delayed message is due, in milliseconds since 1970. Changes of the wall clock since
     /// the creation of the store shift this time.
     #[must_use]
     pub fn due_unix_ms(&self) -> Option<u64> {
-        self.item.extra.as_ref()?.due_unix_ms
+        self.item.due_unix_ms()
     }
 
     /// Returns true if the expiry of the [message](Self::message) is that of its queue, and not of its publisher.
     #[must_use]
     pub fn expires_by_queue(&self) -> bool {
-        self.item.extra.as_ref().is_some_and(|extra| extra.expires_unix_ms.is_some())
+        self.item.rare.as_ref().is_some_and(|rare| rare.expires_unix_ms.is_some())
     }
 
     /// Returns the first value of a header.

@@ -113,8 +113,15 @@ pub(crate) struct Item {
     /// Publishing time in milliseconds since 1970.
     pub(crate) time_unix_ms: u64,
     pub(crate) priority: u8,
+    /// Hash of the ordering key.
     pub(crate) key: Option<u64>,
-    pub(crate) extra: Option<Box<Extra>>,
+    /// True if the ordering key is the topic.
+    is_topic_key: bool,
+    pub(crate) publisher: Option<Arc<str>>,
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) sent: Sent,
+    /// Data that none of the fields above has. A usual MQTT message has none, and saves the allocation.
+    pub(crate) rare: Option<Box<Extra>>,
 }
 
 /// Queueing options of a message, set by its publisher or else by the queue's definition.
@@ -144,7 +151,7 @@ impl Wishes {
         }
         wishes.extra.key = named.or_else(|| match &definition.key {
             KeyOf::Nothing => None,
-            KeyOf::Topic => Some(message.topic().as_bytes().into()),
+            KeyOf::Topic => Some(message.topic_bytes().into()),
             KeyOf::Publisher => publisher.map(|publisher| publisher.as_bytes().into()),
             KeyOf::Property(name) => {
                 Properties::of(message.properties()).user(name).map(|value| value.as_bytes().into())
@@ -160,7 +167,7 @@ impl Wishes {
         definition: &Definition,
         (priority, ttl_ms): (u8, Option<u64>),
     ) -> Self {
-        let key = (definition.key == KeyOf::Topic).then(|| message.topic().as_bytes().into());
+        let key = (definition.key == KeyOf::Topic).then(|| message.topic_bytes().into());
         let ttl_ms = if message.expires_at_ms() == NEVER_MS { ttl_ms } else { Some(u64::MAX) };
         Self { priority, delay_ms: 0, ttl_ms, extra: Extra { publisher: publisher.cloned(), key, ..Extra::default() } }
     }
@@ -181,17 +188,32 @@ impl Extra {
 }
 
 impl Item {
-    pub(crate) fn new(message: Message, at: Whereabouts, time_unix_ms: u64, priority: u8, extra: Extra) -> Self {
+    pub(crate) fn new(message: Message, at: Whereabouts, time_unix_ms: u64, priority: u8, mut extra: Extra) -> Self {
         // Hash collisions are harmless: messages whose keys have the same hash wait for each other.
         let key = extra.key.as_ref().map(|key| foldhash::fast::FixedState::default().hash_one(key));
-        let extra = (!extra.is_empty()).then(|| Box::new(extra));
-        Self { message, at, time_unix_ms, priority, key, extra }
+        let is_topic_key = extra.key.take_if(|key| **key == *message.topic_bytes()).is_some();
+        let (publisher, user, sent) = (extra.publisher.take(), extra.user.take(), std::mem::take(&mut extra.sent));
+        let rare = (!extra.is_empty()).then(|| Box::new(extra));
+        Self { message, at, time_unix_ms, priority, key, is_topic_key, publisher, user, sent, rare }
     }
 
     /// Creates an item for a message that is in no queue.
     pub(crate) fn plain(message: Message, time_unix_ms: u64) -> Self {
-        let priority = primer_core::limits::PRIORITY_DEFAULT;
-        Self { message, at: Whereabouts::Nowhere, time_unix_ms, priority, key: None, extra: None }
+        Self::new(message, Whereabouts::Nowhere, time_unix_ms, primer_core::limits::PRIORITY_DEFAULT, Extra::default())
+    }
+
+    /// Returns the data that the item was created with.
+    pub(crate) fn extra(&self) -> Extra {
+        let (publisher, user, key) = (self.publisher.clone(), self.user.clone(), self.ordering_key().map(Box::from));
+        Extra { publisher, user, key, sent: self.sent, ..self.rare.as_deref().cloned().unwrap_or_default() }
+    }
+
+    pub(crate) fn ordering_key(&self) -> Option<&[u8]> {
+        if self.is_topic_key { Some(self.message.topic_bytes()) } else { self.rare.as_ref()?.key.as_deref() }
+    }
+
+    pub(crate) fn due_unix_ms(&self) -> Option<u64> {
+        self.rare.as_ref()?.due_unix_ms
     }
 
     pub(crate) fn published_at(&self) -> SystemTime {
@@ -199,11 +221,11 @@ impl Item {
     }
 
     pub(crate) fn id(&self) -> Option<&[u8]> {
-        self.extra.as_ref()?.id.as_deref()
+        self.rare.as_ref()?.id.as_deref()
     }
 
     pub(crate) fn dead(&self) -> Option<&DeadLetter> {
-        self.extra.as_ref()?.dead.as_ref()
+        self.rare.as_ref()?.dead.as_ref()
     }
 }
 

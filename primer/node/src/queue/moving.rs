@@ -81,7 +81,7 @@ impl Queue {
         if !self.take_out(seen.envelope.position(), &mut draft) {
             return None;
         }
-        let mut extra = item.extra.as_deref().cloned().unwrap_or_default();
+        let mut extra = item.extra();
         (extra.id, extra.due_unix_ms) = (None, None);
         if !target.name.starts_with(name::DEAD) {
             extra.dead = None;
@@ -93,7 +93,7 @@ impl Queue {
         let push = PushInDraft { message, wishes: &wishes, time_unix_ms: time, is_own: true, is_held: false };
         let is_taken = target.push_in_draft(inner, now_ms, push, &mut draft);
         if is_taken.is_err() {
-            let wishes = Wishes { extra: item.extra.as_deref().cloned().unwrap_or_default(), ..wishes };
+            let wishes = Wishes { extra: item.extra(), ..wishes };
             let push = PushInDraft { wishes: &wishes, ..push };
             if let Err(why) = self.shared_queue.push_in_draft(inner, now_ms, push, &mut draft) {
                 if inner.journal().is_none() {

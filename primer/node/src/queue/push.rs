@@ -17,7 +17,6 @@ use super::{
 use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
-    definition::Definition,
     journal::{CommitId, QueueId, Ticket, content},
     message::{Message, MessageError},
 };
@@ -353,24 +352,47 @@ impl Queue {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
+        let inner = &self.node.inner;
+        self.shared_queue.with(inner, |state, now_ms| {
+            self.offer_locked(state, (now_ms, inner.clock.unix_ms()), message.compact(), how)
+        })
+    }
+
+    /// Calls [`offer`](Self::offer) for each message, but locks only once.
+    pub fn offer_all<'h>(
+        &self,
+        messages: impl ExactSizeIterator<Item = (Stored, Offering<'h>)>,
+    ) -> Vec<Result<Offered, Refused>> {
+        let mut results = Vec::with_capacity(messages.len());
+        self.shared_queue.with_each(&self.node.inner, messages, |state, times, (message, how)| {
+            results.push(self.offer_locked(state, times, message.compact(), how));
+        });
+        results
+    }
+
+    fn offer_locked(
+        &self,
+        state: &mut QueueState,
+        times: (u64, u64),
+        message: Stored,
+        how: Offering<'_>,
+    ) -> Result<Offered, Refused> {
         let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_short, in_transit } = how;
         let deferral = in_transit.and_then(|terms| terms.deferral);
-        self.offer_as(message, (ticket, deferral), accepts_short, |definition| {
-            let mut wishes = match in_transit {
-                Some(terms) => Wishes::in_transit(message, publisher, definition, (terms.priority, terms.ttl_ms)),
-                None => Wishes::of(message, publisher, definition),
-            };
-            wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
-            (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
-            if let Some(note) = note {
-                (wishes.extra.key, wishes.extra.id, wishes.priority) = (Some(note.into()), None, 0);
-            }
-            if letter.is_some() {
-                // The message's own delay and identifier were meant for the queue that did not take it.
-                (wishes.delay_ms, wishes.extra.id, wishes.extra.dead) = (0, None, letter);
-            }
-            wishes
-        })
+        let mut wishes = match in_transit {
+            Some(terms) => Wishes::in_transit(&message, publisher, &state.definition, (terms.priority, terms.ttl_ms)),
+            None => Wishes::of(&message, publisher, &state.definition),
+        };
+        wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
+        (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
+        if let Some(note) = note {
+            (wishes.extra.key, wishes.extra.id, wishes.priority) = (Some(note.into()), None, 0);
+        }
+        if letter.is_some() {
+            // The message's own delay and identifier were meant for the queue that did not take it.
+            (wishes.delay_ms, wishes.extra.id, wishes.extra.dead) = (0, None, letter);
+        }
+        self.offer_as(state, times, (message, wishes), (ticket, deferral), accepts_short)
     }
 
     /// Accepts a message from the program, with the queueing options of `message`. `built` is the result of
@@ -384,50 +406,42 @@ impl Queue {
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
     ) -> Result<Offered, Refused> {
-        self.offer_as(built, (ticket, None), false, |definition| message.wishes(built, definition))
+        let inner = &self.node.inner;
+        self.shared_queue.with(inner, |state, now_ms| {
+            let offer = (built.compact(), message.wishes(built, &state.definition));
+            self.offer_as(state, (now_ms, inner.clock.unix_ms()), offer, (ticket, None), false)
+        })
     }
 
     fn offer_as(
         &self,
-        message: &Stored,
+        state: &mut QueueState,
+        (now_ms, unix_ms): (u64, u64),
+        (message, wishes): (Stored, Wishes),
         (ticket, deferral): (Option<&Arc<Ticket>>, Option<Deferral>),
         accepts_short: bool,
-        wishes: impl FnOnce(&Definition) -> Wishes,
     ) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
-        self.shared_queue.with(inner, |state, now_ms| {
-            let wishes = wishes(&state.definition);
-            let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
-            let ticket = own.as_ref().map(|(_, own)| own).or(ticket).filter(|_| state.may_keep(inner));
-            let message = message.compact();
-            let copy = own.is_some().then(|| message.clone());
-            let unix_ms = inner.clock.unix_ms();
-            let offer = Offer {
-                message,
-                wishes,
-                unix_ms,
-                time_unix_ms: None,
-                ticket,
-                is_own: false,
-                accepts_short,
-                copy_of: None,
-            };
-            let Taken { position, accepted, note, is_at_once, is_duplicate } =
-                self.shared_queue.accept(inner, state, now_ms, offer)?;
-            Ok(match (note, own.zip(copy)) {
-                (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
-                    let (due_ms, place) = (now_ms.saturating_add(delay_ms), (queue, position.0));
-                    let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
-                    let one = Unwritten { due_ms, ticket, place, note, message, confirmation: awaited.clone() };
-                    state.deferred.get_or_insert_default().add(one);
-                    awaited.map_or(Offered::Accepted(accepted), Offered::Deferred)
-                }
-                (Some((queue, note)), None) => {
-                    Offered::ToStore { queue, position: position.0, note, at_once: is_at_once.then_some(accepted) }
-                }
-                (None, _) if is_duplicate && state.kept.is_some() => Offered::WithLast(accepted),
-                (None, _) => Offered::Accepted(accepted),
-            })
+        let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
+        let ticket = own.as_ref().map(|(_, own)| own).or(ticket).filter(|_| state.may_keep(inner));
+        let copy = own.is_some().then(|| message.clone());
+        let offer =
+            Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false, accepts_short, copy_of: None };
+        let Taken { position, accepted, note, is_at_once, is_duplicate } =
+            self.shared_queue.accept(inner, state, now_ms, offer)?;
+        Ok(match (note, own.zip(copy)) {
+            (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
+                let (due_ms, place) = (now_ms.saturating_add(delay_ms), (queue, position.0));
+                let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
+                let one = Unwritten { due_ms, ticket, place, note, message, confirmation: awaited.clone() };
+                state.deferred.get_or_insert_default().add(one);
+                awaited.map_or(Offered::Accepted(accepted), Offered::Deferred)
+            }
+            (Some((queue, note)), None) => {
+                Offered::ToStore { queue, position: position.0, note, at_once: is_at_once.then_some(accepted) }
+            }
+            (None, _) if is_duplicate && state.kept.is_some() => Offered::WithLast(accepted),
+            (None, _) => Offered::Accepted(accepted),
         })
     }
 

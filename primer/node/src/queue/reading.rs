@@ -33,14 +33,17 @@ impl SharedQueue {
         let wants: Vec<Want> = stubs.iter().map(want).collect();
         let (me, inner) = (Arc::clone(self), Arc::clone(inner));
         journal.store().load(wants, move |loaded| {
+            // Decoded before the lock is taken, so that the consumers can go on meanwhile.
+            let decode = |(stub, one): (&Stub, Loaded)| (read(&one, stub).map(Arc::new), one.is_unreadable);
+            let items: Vec<_> = stubs.iter().zip(loaded).map(decode).collect();
             me.with(&inner, |state, now_ms| {
                 state.is_loading = false;
                 let mut is_unreadable = false;
-                for (stub, one) in stubs.iter().zip(&loaded) {
-                    match read(one, stub) {
-                        Some(item) => state.machine.fill(stub.position, Shared(Arc::new(item))),
-                        None if one.is_unreadable => is_unreadable = true,
-                        None => state.machine.lose(stub.position),
+                for (stub, item) in stubs.iter().zip(items) {
+                    match item {
+                        (Some(item), _) => state.machine.fill(stub.position, Shared(item)),
+                        (None, true) => is_unreadable = true,
+                        (None, false) => state.machine.lose(stub.position),
                     }
                 }
                 if is_unreadable {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use primer_core::queue::{GroupOptions, Mode, Order};
 use primer_mesh::replica::Dot;
 
-use super::item::{DeadLetter, Extra, Item, Sent};
+use super::item::{DeadLetter, Extra, Sent};
 use crate::journal::QueueId;
 
 /// First byte of the name of a queue.
@@ -137,8 +137,8 @@ pub(crate) fn read_idle(value: &[u8]) -> Option<(u64, bool)> {
 }
 
 /// Writes the note of a message in a queue.
-pub(crate) fn note(out: &mut Vec<u8>, item: &Item, dot: Option<Dot>) {
-    write_note(out, item.priority, item.time_unix_ms, item.extra.as_deref());
+pub(crate) fn note(out: &mut Vec<u8>, (priority, time_unix_ms): (u8, u64), extra: &Extra, dot: Option<Dot>) {
+    write_note(out, priority, time_unix_ms, Some(extra));
     dot.into_iter().for_each(|dot| out.extend_from_slice(&dot.to_bytes()));
 }
 
@@ -282,6 +282,7 @@ mod tests {
 
     use super::*;
     use crate::journal::Whereabouts;
+    use crate::queue::item::Item;
 
     #[test]
     fn notes_come_back_and_short_ones_are_none() {
@@ -303,7 +304,7 @@ mod tests {
             sent: Sent { qos: 2, retain: true, hops: 3 },
         };
         let mut bytes = Vec::new();
-        note(&mut bytes, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()), None);
+        note(&mut bytes, (7, 5), &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()).extra(), None);
         let read = read_note(&bytes).unwrap();
         assert_eq!((read.priority, read.time_unix_ms, read.extra.due_unix_ms), (7, 5, Some(77)));
         assert_eq!(read.extra.expires_unix_ms, Some(88));
@@ -311,7 +312,10 @@ mod tests {
         assert_eq!((read.extra.id, read.extra.dead), (extra.id, extra.dead));
         assert_eq!((read.extra.user, read.extra.sent), (extra.user, extra.sent));
         assert!((0..bytes.len()).all(|len| read_note(&bytes[..len]).is_none()));
-        note(&mut bytes, &Item::new(message, Whereabouts::Nowhere, 5, 4, Extra::default()), None);
+        let by_topic = Extra { key: Some(message.topic_bytes().into()), ..Extra::default() };
+        let item = Item::new(message, Whereabouts::Nowhere, 5, 4, by_topic.clone());
+        assert!(item.rare.is_none() && item.extra().key == by_topic.key);
+        note(&mut bytes, (4, 5), &Extra::default(), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
         let wanted = GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey };

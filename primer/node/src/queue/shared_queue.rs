@@ -45,6 +45,9 @@ use crate::{
 /// together have used up their share.
 const SMALL_PART: usize = 32;
 
+/// Size of a usual note, in bytes.
+const NOTE_BYTES: usize = 112;
+
 /// Identifier of a queue within a process; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct QueueKey(pub(crate) u64);
@@ -208,6 +211,23 @@ impl SharedQueue {
         result
     }
 
+    /// Runs `act` for each input as [`with`](Self::with) does, but locks once. Also passes the time of the wall clock.
+    pub(crate) fn with_each<I>(
+        self: &Arc<Self>,
+        inner: &Arc<Inner>,
+        inputs: impl IntoIterator<Item = I>,
+        mut act: impl FnMut(&mut QueueState, (u64, u64), I),
+    ) {
+        let (now_ms, unix_ms, mut wakers) = (inner.clock.now_ms(), inner.clock.unix_ms(), Vec::new());
+        let mut state = self.state.lock();
+        for input in inputs {
+            act(&mut state, (now_ms, unix_ms), input);
+            self.turn(inner, &mut state, now_ms, &mut wakers);
+        }
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
     /// Marks the queue as existing. From now on it is listed and recorded in the store.
     pub(crate) fn make_known(&self, inner: &Inner, state: &mut QueueState) {
         if !self.is_known.swap(true, Ordering::AcqRel) {
@@ -250,11 +270,12 @@ impl SharedQueue {
         let is_bounded = message.expires_at_ms() < expires_at_ms;
         extra.expires_unix_ms = inner.clock.to_steady_ms(message.expires_at_ms()).filter(|_| is_bounded);
         let time_unix_ms = offer.time_unix_ms.unwrap_or(offer.unix_ms);
-        let item = Item::new(message, at, time_unix_ms, priority, extra);
         let mut note = Vec::new();
         if state.kept.is_some() {
-            record::note(&mut note, &item, dot);
+            note.reserve(NOTE_BYTES);
+            record::note(&mut note, (priority, time_unix_ms), &extra, dot);
         }
+        let item = Item::new(message, at, time_unix_ms, priority, extra);
         let (machine, item) = (&mut state.machine, Shared(Arc::new(item)));
         let pushed = match offer.copy_of {
             Some((_, window_ms)) => Pushed::New(

@@ -36,15 +36,14 @@ const LOAD_MAX: usize = 1_000;
 
 /// Encodes a message for another node. Deadlines travel as the time left.
 pub(super) fn encode(inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) -> QueueMessage {
-    let due_ms =
-        item.extra.as_ref().and_then(|extra| extra.due_unix_ms).map(|due| inner.clock.from_steady_ms(Some(due)));
+    let due_ms = item.due_unix_ms().map(|due| inner.clock.from_steady_ms(Some(due)));
     let mut message = QueueMessage {
         delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms),
         note: Vec::with_capacity(64),
         window_ms: 0,
         content: Vec::with_capacity(item.message.len() + 16),
     };
-    record::note(&mut message.note, item, dot);
+    record::note(&mut message.note, (item.priority, item.time_unix_ms), &item.extra(), dot);
     Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, &mut message.content);
     message
 }
@@ -58,7 +57,7 @@ impl Peer {
     /// Returns the delay of a message of the peer. Evens out the time on the way, so that messages with equal delays
     /// stay in order. Never shortens a delay.
     fn delay_ms(&mut self, now_ms: u64, item: &Item, left_ms: u64) -> u64 {
-        let Some(theirs) = item.extra.as_ref().and_then(|extra| extra.due_unix_ms).filter(|_| left_ms > 0) else {
+        let Some(theirs) = item.due_unix_ms().filter(|_| left_ms > 0) else {
             return left_ms;
         };
         let offset = i128::from(now_ms) + i128::from(left_ms) - i128::from(theirs);
@@ -226,11 +225,8 @@ impl SharedQueue {
         if !is_home && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
-        let Item { message, time_unix_ms, priority, extra, .. } = item;
-        let (ticket, wishes) = (
-            journal.map(|_| Arc::default()),
-            Wishes { priority, delay_ms, ttl_ms: None, extra: extra.map(|extra| *extra).unwrap_or_default() },
-        );
+        let (extra, Item { message, time_unix_ms, priority, .. }) = (item.extra(), item);
+        let (ticket, wishes) = (journal.map(|_| Arc::default()), Wishes { priority, delay_ms, ttl_ms: None, extra });
         let offer = Offer {
             message: message.clone(),
             wishes,
