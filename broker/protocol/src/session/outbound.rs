@@ -3,7 +3,7 @@
 //!
 //! The caller keeps the messages in a queue; this module stores the positions of the messages in flight.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::RangeInclusive};
 
 use primer_core::backlog::Position;
 
@@ -284,6 +284,18 @@ impl Session {
     /// Makes new packet identifiers begin after `last`.
     pub const fn set_last_packet_id(&mut self, last: u16) {
         self.outbound.last_packet_id = last;
+    }
+
+    /// Makes the next new publish take a free packet identifier of `range` that is not reserved. Returns false, and
+    /// changes nothing, if there is none.
+    pub fn choose_packet_id(&mut self, range: RangeInclusive<u16>, is_reserved: impl Fn(PacketId) -> bool) -> bool {
+        let (first, len) = (usize::from(*range.start()), range.len());
+        // Counts on in a circle, also from an identifier outside of the range.
+        let next = usize::from(self.outbound.last_packet_id) + 1 + first * len.saturating_sub(1);
+        let mut ids = (next..next + len).filter_map(|number| PacketId::new((first + number % len) as u16));
+        let Some(id) = ids.find(|id| self.is_free(*id) && !is_reserved(*id)) else { return false };
+        self.outbound.last_packet_id = id.get() - 1;
+        true
     }
 
     /// Returns the next publish to retransmit, if the window allows one. Write it with

@@ -11,6 +11,7 @@ mod invitation;
 mod keys;
 pub(crate) mod notice;
 pub(crate) mod options;
+mod packet_ids;
 mod questions;
 pub(crate) mod replication;
 pub(crate) mod retained;

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::{BuildHasher, RandomState},
-    ops::Range,
+    ops::{Range, RangeInclusive},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -43,6 +43,7 @@ pub(crate) struct Replication {
     pub(super) clocks: Mutex<BTreeMap<NodeId, &'static str>>,
     /// True if at the last look all holders had their messages.
     pub(super) is_in_step: AtomicBool,
+    pub(super) packet_ids: RwLock<RangeInclusive<u16>>,
     view: RwLock<Arc<View>>,
     view_number: AtomicU64,
     times: Mutex<Times>,
@@ -109,6 +110,7 @@ impl Replication {
             conflicts: Mutex::default(),
             clocks: Mutex::default(),
             is_in_step: AtomicBool::new(true),
+            packet_ids: RwLock::new(1..=u16::MAX),
             view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
             view_number: AtomicU64::new(0),
             times: Mutex::default(),
@@ -117,6 +119,11 @@ impl Replication {
 
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.read())
+    }
+
+    /// Returns the packet identifiers that the local node may give to new publishes at QoS 2.
+    pub(crate) fn packet_ids(&self) -> RangeInclusive<u16> {
+        self.packet_ids.read().clone()
     }
 
     /// Returns a number that changes with the view.

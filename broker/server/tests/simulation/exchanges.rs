@@ -103,6 +103,52 @@ fn two_sides_do_not_begin_with_the_same_packet_identifier() {
     assert_ne!(first, second);
 }
 
+/// Restarts a node with all that its store has.
+fn restart(world: &mut World, at: usize) {
+    world.run(SECOND);
+    world.cut_power(at);
+    world.boot(at);
+    world.run(SECOND);
+}
+
+/// Regression: the client held an identifier of the other side, and its present home restarted. That home began with
+/// the same identifier, so the client took the new message for a repetition, and dropped it (decision 0051).
+#[test]
+fn a_home_never_uses_a_packet_identifier_of_a_former_home_that_is_out_of_reach() {
+    for (nodes, former, present) in [(2, 0, 1), (2, 1, 0), (3, 2, 1)] {
+        let (mut world, _at_the_first_node) = start(nodes);
+        world.all().for_each(|at| world.cut_off(at));
+        let [orphan, new] = [former, present].map(|at| {
+            world.connect(at, persistent("meter"), &[]);
+            restart(&mut world, at);
+            let mut meter = world.connect(at, persistent("meter"), &[]);
+            deliver(&mut world, at, &mut meter)
+        });
+        assert_ne!(new, orphan, "{nodes} nodes");
+    }
+}
+
+/// Regression: the follower on the far side repeated a message that the home had completed in the cut. The client held
+/// the identifier again, and the home took the identifier for free.
+#[test]
+fn a_home_does_not_reuse_a_packet_identifier_that_a_lost_follower_may_resume() {
+    let (mut world, _before_the_restart) = start(2);
+    restart(&mut world, 0);
+    world.await_whole();
+    let mut meter = world.connect(0, persistent("meter"), &[]);
+    let old = deliver(&mut world, 0, &mut meter);
+    world.cut_off(0);
+    meter.send(&wire::pubrec(old));
+    expect_release(&mut world, &mut meter, old);
+    meter.send(&wire::pubcomp(old));
+    restart(&mut world, 0);
+    let mut meter = world.connect(1, persistent("meter"), &[]);
+    let again = world.until("the repetition", |_| meter.next());
+    assert!(matches!(&again, Packet::Publish(message) if message.pid == Some(old)), "{again:?}");
+    let mut meter = world.connect(0, persistent("meter"), &[]);
+    assert_ne!(deliver(&mut world, 0, &mut meter), old);
+}
+
 #[test]
 fn an_exchange_that_has_moved_is_no_orphan() {
     let (mut world, mut meter) = start(3);

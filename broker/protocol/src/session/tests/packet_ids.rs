@@ -127,3 +127,15 @@ fn messages_that_are_too_large_do_not_confuse_those_that_are_not() {
     }
     assert_eq!(flights.rig.session.credit(), 1);
 }
+
+#[test]
+fn chosen_identifiers_circle_in_their_range_and_skip_open_and_reserved_ones() {
+    let mut flights = Flights::new(10);
+    let send = |flights: &mut Flights| {
+        let has_one = flights.rig.session.choose_packet_id(65_532..=65_535, |id| id.get() == 65_534);
+        has_one.then(|| flights.send(QoS::AtLeastOnce))
+    };
+    assert_eq!([(); 4].map(|()| send(&mut flights)), [Some(65_533), Some(65_535), Some(65_532), None]);
+    flights.ack(65_535);
+    assert_eq!([(); 2].map(|()| send(&mut flights)), [Some(65_535), None]);
+}

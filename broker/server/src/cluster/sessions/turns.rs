@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
 use crate::{
+    cluster::packet_ids::PacketIdRanges,
     hub::Hub,
     limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
 };
@@ -16,6 +17,7 @@ use crate::{
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
     reconcile::begin(&rows);
+    PacketIdRanges::new(hub).turn(hub, rows.cluster); // before the first client
     let (hub, cluster) = (Arc::clone(hub), rows.cluster.clone());
     tokio::spawn(async move {
         cluster.ready().await; // other nodes may have taken over since the last process
@@ -33,11 +35,12 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
     let (mut heals, mut last_failed) = (Heals::default(), None);
-    let mut alarm = ShortAlarm::default();
+    let (mut alarm, mut ranges) = (ShortAlarm::default(), PacketIdRanges::new(&hub));
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
         replication.note_turn(Some(now_ms));
         replication.look(&cluster, now_ms);
+        ranges.turn(&hub, &cluster);
         let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
             hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));

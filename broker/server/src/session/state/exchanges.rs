@@ -17,7 +17,10 @@ use primer::{
     journal::Change,
 };
 use primer_core::backlog::Position;
-use primer_mqtt::codec::packet::{PacketId, QoS};
+use primer_mqtt::{
+    codec::packet::{PacketId, QoS},
+    session::Session,
+};
 
 use super::{SessionState, orphans};
 use crate::{
@@ -81,8 +84,8 @@ impl SessionState {
         replica.foreign = Some(Box::new(new));
     }
 
-    /// Replaces the exchanges of this node by those of a later connection at another node. New packet identifiers come
-    /// from a distant part of the range, because the client may hold identifiers that the local node has not heard of.
+    /// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
+    /// because the client may hold some from an older build or from a node that has lost its disk.
     pub(crate) fn adopt_exchanges(&mut self, hub: &Hub) {
         let own_orphans = self.orphans();
         let foreign = self.replica.as_mut().and_then(|replica| replica.foreign.take()).unwrap_or_default();
@@ -166,6 +169,14 @@ impl SessionReplica {
         (self.told, self.settled) = (Some(Box::default()), exchanges.settled);
         self.resumed =
             exchanges.sent.into_iter().map(|one| (Dot { actor: one.actor, number: one.number }, one)).collect();
+    }
+
+    /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
+    /// (decision 0051). Returns false if all identifiers of the local node are in use.
+    pub(super) fn choose_id(&self, hub: &Hub, qos: QoS, machine: &mut Session) -> bool {
+        let is_resumed = |id: PacketId| self.resumed.values().any(|one| one.packet_id == u32::from(id.get()));
+        qos != QoS::ExactlyOnce && self.resumed.is_empty()
+            || machine.choose_packet_id(hub.replication.packet_ids(), is_resumed)
     }
 
     /// Records that a message is being sent. Returns the packet identifier if another node has sent the message before.

@@ -128,6 +128,10 @@ impl SessionState {
                     let out = if is_held { &mut held } else { &mut self.outbox };
                     self.machine.send_resumed(&delivery, (position, id), is_held, out)
                 }
+                // Without a free identifier, the message waits for the end of an exchange.
+                (qos, _) if self.replica.as_ref().is_some_and(|one| !one.choose_id(hub, qos, &mut self.machine)) => {
+                    Sent::Offline
+                }
                 _ if is_held => self.machine.send_held(&delivery, position, &mut held),
                 _ => self.machine.send(&delivery, position, &mut self.outbox),
             };
