@@ -9,6 +9,7 @@
 mod calls;
 mod client;
 mod exchanges;
+mod exclusive;
 mod faults;
 mod load;
 mod machine;

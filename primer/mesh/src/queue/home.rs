@@ -68,7 +68,8 @@ impl<W> QueueReplica<W> {
 
     /// Returns true if all nodes name the same home and keeper. No other node deals then, and all have told their
     /// state.
-    fn is_agreed(&self, now_ms: u64) -> bool {
+    #[must_use]
+    pub fn is_agreed(&self, now_ms: u64) -> bool {
         let own = Some((self.summary.home, self.summary.keeper));
         self.rounds.values().all(|round| round.agreed == own || round.is_stalled(now_ms))
     }

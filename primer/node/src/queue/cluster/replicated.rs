@@ -53,6 +53,8 @@ pub(crate) struct Replicated {
     pub(super) duplicates: BTreeMap<u64, BTreeSet<Dot>>,
     /// Home for which proxies and standby were last arranged; `None` after a change of consumers, groups or nodes.
     pub(super) arranged: Option<Tenure>,
+    /// True once all nodes in the view have told their state and their consumers, for the first time since the start.
+    pub(super) is_informed: bool,
     /// Home at the last turn of the task.
     pub(super) last_home: Option<NodeId>,
     /// Time of the next warning about groups waiting for the keeper.
@@ -111,6 +113,7 @@ impl Replicated {
             moving: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             arranged: None,
+            is_informed: false,
             last_home: None,
             warn_at_ms: 0,
             handed_over_below: 0,
