@@ -1,6 +1,7 @@
 //! Schedules of faults under load. Nothing that was acknowledged may be lost.
 
 use primer::cluster::{FEATURE_LEVEL, NodeId};
+use primer_harness::wire;
 
 use crate::{
     load::Load,
@@ -72,7 +73,11 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
         let mut load = Load::begin(world);
         load.run(world, SECOND / 2);
         for _ in 0..6 {
+            let at = world.any();
+            load.add_mortals(world, at);
+            load.run(world, SECOND / 4);
             fail(world, &mut load);
+            load.end_mortals();
             pause(world, &mut load);
             for at in world.all() {
                 if world.random.below(3) > 0 {
@@ -98,8 +103,10 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
         let (mut load, first) = (Load::begin(world), world.any());
         for at in world.all().cycle().skip(first).take(world.machines.len()) {
             load.await_ready(world);
+            load.add_mortals(world, at);
             load.run(world, SECOND / 2);
             cut_power(world, &mut load, vec![at]);
+            load.end_mortals();
             world.note("lost disks", at);
             (world.machines[at].id, world.machines[at].disk) = (NodeId(world.random.next()), SimDisk::new().record());
             pause(world, &mut load);
@@ -109,7 +116,8 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
     });
 }
 
-/// One node at a time loses its power or sleeps, and returns with its disk.
+/// One node at a time loses its power or sleeps, and returns with its disk. Wills count as messages at QoS 2, so
+/// each comes once.
 #[test]
 fn single_faults_repeat_nothing_at_qos_2() {
     simulate("single faults", 2, FEATURE_LEVEL, |world| {
@@ -117,16 +125,31 @@ fn single_faults_repeat_nothing_at_qos_2() {
         for _ in 0..4 {
             let at = world.any();
             load.await_ready(world);
-            load.run(world, SECOND / 2);
-            if world.random.below(2) == 0 {
-                cut_power(world, &mut load, vec![at]);
-            } else {
-                world.note("sleeps", at);
-                world.machines[at].process.as_mut().unwrap().slept.get_or_insert_default();
-            }
+            load.add_mortals(world, at);
+            let mut returned = load.outlive(world, at, |world, load| {
+                load.run(world, SECOND / 2);
+                if world.random.below(2) == 0 {
+                    cut_power(world, load, vec![at]);
+                } else {
+                    world.note("sleeps", at);
+                    world.machines[at].process.as_mut().unwrap().slept.get_or_insert_default();
+                }
+            });
+            load.end_mortals();
             load.run(world, SECOND);
             pause(world, &mut load);
+            // A node that has slept for less than 2 s is not dead, and publishes the will of a lost connection.
+            if world.machines[at]
+                .process
+                .as_ref()
+                .and_then(|process| process.slept)
+                .is_some_and(|slept| slept.as_secs() < 2)
+            {
+                load.allow_will();
+            }
             repair(world, at);
+            load.await_ready(world);
+            returned.send(&wire::disconnect());
         }
         assert_eq!(load.check(world), 0, "repetitions at QoS 2");
     });

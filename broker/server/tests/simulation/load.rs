@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_harness::wire::{self, Ack, Connect, Packet, Publish, Version};
+use primer_harness::wire::{self, Ack, Connect, Packet, Publish, Version, Will, prop};
 
 use crate::{
     client::Connection,
+    expiry::Expiring,
     machine::QUEUES,
     sim::Random,
     world::{PATIENCE, SECOND, World},
@@ -13,19 +14,29 @@ use crate::{
 
 /// Subscribers with persistent sessions: client identifier, filter, QoS, and the mean number of steps between two
 /// changes of the node. A subscriber with 0 stays away until the end, so that its messages have to outlive all faults.
-const SUBSCRIBERS: [(&str, &str, u8, u64); 5] = [
+const SUBSCRIBERS: [(&str, &str, u8, u64); 7] = [
     ("hopper", "n/#", 1, SECOND),
     ("exact", "n/#", 2, 5 * SECOND),
     ("sleeper", "n/#", 1, 0),
     ("worker", "$queue/jobs", 1, 2 * SECOND),
     ("archivist", "$queue/archive", 1, 0),
+    ("member 1", GROUP, 1, 2 * SECOND),
+    ("member 2", GROUP, 1, 5 * SECOND),
 ];
+
+/// Share group, whose members have to get each message between them.
+const GROUP: &str = "$share/g/n/#";
 
 /// Messages whose number is a multiple of this one are retained, each on a topic of its own.
 const RETAINED_EVERY: u16 = 8;
 
 pub(crate) fn persistent(id: &str) -> Connect {
     wire::connect(Version::V5, id).clean(false).session_expiry(3600)
+}
+
+fn with_will(number: u16, expiry_s: u32) -> Connect {
+    let will = Will::new(&format!("n/{number}"), number.to_string().as_bytes()).qos(2);
+    wire::connect(Version::V5, &format!("mortal{number}")).clean(false).session_expiry(expiry_s).will(will)
 }
 
 #[derive(Default)]
@@ -72,6 +83,13 @@ pub(crate) struct Load {
     subscribers: [Subscriber; SUBSCRIBERS.len()],
     sent: u16,
     acknowledged: BTreeSet<u16>,
+    /// Clients with a will, each with the number of the will.
+    mortals: Vec<(u16, Connection)>,
+    /// Wills that have to be published.
+    wills: BTreeSet<u16>,
+    /// Wills that must not be published.
+    unwanted: BTreeSet<u16>,
+    expiring: Expiring,
 }
 
 impl Load {
@@ -81,9 +99,52 @@ impl Load {
             let at = world.any();
             world.connect(at, persistent(id), &[(filter, qos)]);
         }
+        let expiring = Expiring::begin(world);
         world.run(SECOND / 2);
         let (random, publishers) = (Random(world.random.next()), world.all().map(|_| None).collect());
-        Self { random, publishers, subscribers: Default::default(), sent: 0, acknowledged: BTreeSet::new() }
+        let (subscribers, acknowledged, mortals, wills, unwanted) = Default::default();
+        Self { random, publishers, subscribers, sent: 0, acknowledged, mortals, wills, unwanted, expiring }
+    }
+
+    /// Connects two clients with wills to a node: one with a persistent session, and one without.
+    pub(crate) fn add_mortals(&mut self, world: &mut World, at: usize) {
+        world.note("pairs of clients with wills", at);
+        for expiry_s in [0, 3600] {
+            let number = self.next_will();
+            self.mortals.extend(world.dial(at, with_will(number, expiry_s)).map(|connection| (number, connection)));
+        }
+    }
+
+    /// Drops the connections of these clients. The will of each that has its CONNACK counts as acknowledged.
+    pub(crate) fn end_mortals(&mut self) {
+        for (number, mut connection) in self.mortals.drain(..) {
+            if connection.next().is_some_and(|connack| connack.reason() == Some(0)) {
+                self.wills.insert(number);
+            }
+        }
+    }
+
+    /// Lets a node fail under a client that connects to the next node at once, and whose will must therefore not come.
+    /// Returns the new connection.
+    pub(crate) fn outlive(
+        &mut self,
+        world: &mut World,
+        at: usize,
+        fail: impl FnOnce(&mut World, &mut Self),
+    ) -> Connection {
+        let number = self.next_will();
+        self.unwanted.insert(number);
+        let connect = || with_will(number, u32::from(number % 4 == 1) * 3600);
+        let before = world.connect(at, connect(), &[]);
+        fail(world, self);
+        drop(before);
+        world.count("wills of clients that were back in time", 1);
+        world.dial((at + 1) % world.machines.len(), connect()).unwrap()
+    }
+
+    /// Allows the will of the last client that has [outlived](Self::outlive) its node. It may still come only once.
+    pub(crate) fn allow_will(&mut self) {
+        self.unwanted.pop_last();
     }
 
     /// Lets time pass. The last steps are the busiest, so that the next fault meets messages on their way.
@@ -97,6 +158,9 @@ impl Load {
                 if stay > 0 && random.below(if subscriber.connection.is_some() { stay } else { 20 }) == 0 {
                     subscriber.connection = world.dial(random.below(world.all().end as u64) as usize, persistent(id));
                 }
+            }
+            if random.below(SECOND) == 0 {
+                self.expiring.visit(world, random.below(world.all().end as u64) as usize);
             }
             world.step();
             self.receive();
@@ -112,8 +176,14 @@ impl Load {
     }
 
     /// Checks a cluster without faults: each acknowledged message reaches each subscriber, nothing else does, all
-    /// queues become empty, and all nodes have the retained messages. Returns the repetitions at QoS 2.
+    /// queues become empty, and all nodes have the retained messages, and nothing outlives its expiry.
+    /// Returns the repetitions at QoS 2.
     pub(crate) fn check(mut self, world: &mut World) -> usize {
+        // A failing disk refuses a will like any publish, and nobody repeats it.
+        if !["full disks", "failed syncs"].iter().any(|fault| world.figures.contains_key(fault)) {
+            world.count("wills", self.wills.len());
+            self.acknowledged.append(&mut self.wills);
+        }
         let end = world.steps + PATIENCE;
         while let Some(flaw) = self.flaw(world) {
             assert!(world.steps < end, "{flaw}");
@@ -128,11 +198,20 @@ impl Load {
         }
         assert!(!self.acknowledged.is_empty(), "the run has shown nothing");
         assert!(self.subscribers.iter().all(|one| one.got.last() <= Some(&self.sent)), "ghosts");
+        let early: Vec<_> = self.subscribers[1].got.intersection(&self.unwanted).collect();
+        assert!(early.is_empty(), "the wills {early:?} have come although their clients were back in time");
         world.all().for_each(|at| self.check_retained(world, at));
+        self.expiring.check(world);
         world.count("acknowledged", self.acknowledged.len());
         world.count("repeated at QoS 2", self.subscribers[1].doubled);
         world.count("simulated seconds", (world.steps / SECOND) as usize);
         self.subscribers[1].doubled
+    }
+
+    /// Returns the number of a will, which is not retained.
+    fn next_will(&mut self) -> u16 {
+        self.sent += 1 + u16::from((self.sent + 1).is_multiple_of(RETAINED_EVERY));
+        self.sent
     }
 
     fn publish(&mut self, world: &World, at: usize) {
@@ -142,6 +221,9 @@ impl Load {
         self.sent += 1;
         let (topic, retain) = (format!("n/{}", self.sent), self.sent.is_multiple_of(RETAINED_EVERY));
         let message = wire::publish(Version::V5, &topic, self.sent.to_string().as_bytes()).qos(2, self.sent);
+        // A third of the messages has an expiry that no run reaches.
+        let expiry = [prop::message_expiry_interval(3600)];
+        let message = message.props(&expiry[..usize::from(self.sent.is_multiple_of(3))]);
         connection.send(&Publish { retain, ..message }.build());
     }
 
@@ -161,8 +243,11 @@ impl Load {
 
     /// Describes the first promise that does not hold yet.
     fn flaw(&self, world: &World) -> Option<String> {
-        for ((id, ..), subscriber) in SUBSCRIBERS.into_iter().zip(&self.subscribers) {
-            let lost: Vec<_> = self.acknowledged.difference(&subscriber.got).collect();
+        let all = || SUBSCRIBERS.into_iter().zip(&self.subscribers);
+        for ((id, filter, ..), subscriber) in all() {
+            let members = || all().filter(|((_, other, ..), _)| [filter, *other] == [GROUP; 2]);
+            let lost = self.acknowledged.difference(&subscriber.got);
+            let lost: Vec<_> = lost.filter(|number| members().all(|(_, one)| !one.got.contains(number))).collect();
             if !lost.is_empty() {
                 return Some(format!("{id} lacks the acknowledged messages {lost:?}"));
             }

@@ -10,6 +10,7 @@ mod calls;
 mod client;
 mod exchanges;
 mod exclusive;
+mod expiry;
 mod faults;
 mod load;
 mod machine;

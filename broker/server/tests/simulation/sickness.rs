@@ -51,3 +51,21 @@ fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     }
     assert!(has_hit_the_follower);
 }
+
+/// A sleeping node takes nothing, and a subscriber there is owed 24 MiB.
+#[test]
+fn messages_for_a_sleeping_node_stop_at_16_mib() {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
+    let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+    world.machines[1].process.as_mut().unwrap().slept.get_or_insert_default();
+    let mut most = 0;
+    for pid in 1..=96 {
+        publisher.send(&wire::publish(Version::V5, "pictures", &[7; 256 << 10]).qos(1, pid).build());
+        world.until("a PUBACK", |_| publisher.next());
+        let peers = world.with(0, |node| node.cluster().unwrap().peers());
+        most = most.max(peers[1].link.as_ref().unwrap().waiting_bytes);
+    }
+    // The last message that is accepted crosses the limit.
+    assert!((16 << 20..(16 << 20) + (257 << 10)).contains(&most), "{most} bytes have waited");
+}

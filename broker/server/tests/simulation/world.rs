@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::Connection,
-    machine::{Machine, Process},
+    machine::{Machine, Process, STEP},
     network::{Network, Socket},
     sim::{Random, SimDisk},
 };
@@ -69,6 +69,15 @@ impl World {
 
     pub(crate) fn run(&mut self, steps: u64) {
         (0..steps).for_each(|_| self.step());
+    }
+
+    /// Moves the clocks of all machines ahead, as if all had slept.
+    pub(crate) fn skip(&mut self, steps: u64) {
+        for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+            process.slept = Some(STEP * steps as u32);
+            process.wake_up();
+        }
+        self.step();
     }
 
     /// Lets time pass until `result` returns a value.

@@ -34,16 +34,19 @@ pub(crate) enum Mutant {
     NoExchange,
     /// A node that has lost its memory uses its old term.
     OldTerm,
+    /// A repeated message is answered before the host has answered the first one.
+    RepetitionAnsweredAtOnce,
 }
 
 impl Mutant {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::SubackAtOnce,
         Self::GapsAccepted,
         Self::NothingRepeated,
         Self::KnowsOnce,
         Self::NoExchange,
         Self::OldTerm,
+        Self::RepetitionAnsweredAtOnce,
     ];
 
     /// Changes a frame, or suppresses it by returning false. `highest` has the highest numbers that were sent.

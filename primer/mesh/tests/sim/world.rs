@@ -267,6 +267,11 @@ impl World {
         let arriving = self.network.arriving(now_ms, |node| nodes[node].asleep_until_ms <= now_ms);
         for (to, end, frame) in arriving {
             let now_ms = self.now_of(to);
+            if let (Some(Mutant::RepetitionAnsweredAtOnce), Frame::Forward(forward)) = (self.plan.mutant, &frame) {
+                let (sender, Node { mesh, unanswered, .. }) = (id_of(self.network.other_end(end)), &mut self.nodes[to]);
+                let known = unanswered.iter().filter(|one| (one.1.node, one.2) == (sender, forward.number));
+                known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, *answer)]));
+            }
             self.nodes[to].mesh.handle_frame(now_ms, ConnectionId(end), frame);
             self.carry_out(to);
         }
@@ -328,6 +333,11 @@ impl World {
             && !mutant.lets_pass(&mut self.highest, (from, self.network.other_end(end)), &mut frame)
         {
             return;
+        }
+        if let Frame::Answer { first, last, .. } = frame {
+            let to = self.nodes[self.network.other_end(end)].mesh.feed().origin();
+            let is_early = self.nodes[from].unanswered.iter().any(|one| one.1 == to && (first..=last).contains(&one.2));
+            assert!(!is_early, "seed {}: node {from} answers before its host", self.seed);
         }
         // A node between two others may lose what it passes on.
         let is_passed_on = matches!(&frame, Frame::Relay { from: sender, .. } if sender.node != id_of(from));

@@ -44,10 +44,11 @@ fn a_seed_determines_the_whole_state() {
 #[test]
 fn every_mutant_is_caught() {
     use Mutant::*;
-    let all: [(Faults, &[Mutant]); 3] = [
+    let all: [(Faults, &[Mutant]); 4] = [
         (Faults::None, &[NeverParks, ServesWithoutAsking, MergeOnlyAdds]),
         (Faults::OneLoss, &[AcknowledgesBeforeFollower, TakesLossForDone]),
         (Faults::Many, &[AcknowledgesBeforeDisk, NeverStandsIn, KeepsActorOverRestart, KeepsHoldersInNewView]),
+        (Faults::Many, &[DropsCopyEarly, IgnoresRestarts, IgnoresPlacement]),
     ];
     for (faults, mutants) in all {
         for mutant in mutants.iter().copied() {

@@ -22,6 +22,9 @@ pub(super) enum Mutant {
     MergeOnlyAdds,
     TakesLossForDone,
     KeepsHoldersInNewView,
+    IgnoresRestarts,
+    DropsCopyEarly,
+    IgnoresPlacement,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +62,7 @@ pub(super) struct World {
     /// Node of the client, and the nodes that have not answered its claim.
     client: Option<(usize, BTreeSet<usize>)>,
     is_served: bool,
+    dots: BTreeSet<Dot>,
     pub(super) acknowledged: BTreeSet<Content>,
     pub(super) delivered: Vec<Content>,
     pub(super) injected: u64,
@@ -81,6 +85,7 @@ impl World {
             unanswered: BTreeMap::new(),
             client: None,
             is_served: false,
+            dots: BTreeSet::new(),
             acknowledged: BTreeSet::new(),
             delivered: Vec::new(),
             injected: 0,
@@ -215,7 +220,7 @@ impl World {
             is_full: false,
             is_unsteady: false,
             node: NodeId(*to as u64),
-            term: self.nodes[*to].term,
+            term: if self.mutant == Some(Mutant::IgnoresRestarts) { 0 } else { self.nodes[*to].term },
             steady_since_ms: 0,
             zone: String::new(),
             is_draining: false,
@@ -249,6 +254,7 @@ impl World {
         self.counter += 1;
         let (dot, content) = (self.nodes[at].replica.next_dot(), (at, self.counter));
         let placement = self.nodes[at].replica.placement();
+        assert!(self.dots.insert(dot), "seed {}: {dot:?} names two messages", self.seed);
         self.unanswered.insert((content, at), (dot, false));
         for (rank, holder) in self.nodes[at].replica.holders().to_vec().into_iter().enumerate() {
             let (to, is_first) = (holder.0 as usize, rank == 0);
@@ -307,6 +313,9 @@ impl World {
             return;
         }
         let node = &mut self.nodes[at];
+        if self.mutant == Some(Mutant::DropsCopyEarly) && !node.holders().contains(&node.view.own) {
+            std::mem::take(&mut node.memory.queue).into_keys().for_each(|position| _ = node.replica.remove(position));
+        }
         let reports = node.replica.poll(self.now_ms, &node.view);
         node.tidy();
         reports.into_iter().for_each(|(to, report)| self.send(at, to.0 as usize, Frame::Report(report)));
@@ -329,7 +338,9 @@ impl World {
         match frame {
             Frame::Copy { message, supply, is_first, placement } => {
                 if supply == Supply::Published {
-                    node.replica.check_placement(self.now_ms, placement);
+                    if self.mutant != Some(Mutant::IgnoresPlacement) {
+                        node.replica.check_placement(self.now_ms, placement);
+                    }
                     self.send(at, from, Frame::Held(message.1));
                 }
                 self.hold(at, message, supply, is_first);
