@@ -17,7 +17,7 @@ fn create(nodes: &[Broker], options: &str) -> Vec<usize> {
     await_chain(&nodes[0], if options.contains("--copies 1") { 1 } else { 2 })
 }
 
-pub(super) fn await_voters(node: &Broker, count: usize) {
+pub(crate) fn await_voters(node: &Broker, count: usize) {
     eventually("all nodes know the voters", || {
         let status = json(node, &["cluster", "status"]);
         status["are_voters_known"] == true

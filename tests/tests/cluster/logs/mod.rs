@@ -1,6 +1,6 @@
 //! Logs, at one node and at several.
 
-mod chains;
+pub(crate) mod chains;
 mod faults;
 mod operating;
 mod reading;
@@ -20,7 +20,7 @@ fn log(node: &Broker, words: &str) -> Value {
 
 /// Returns offset and payload of all records of the log `l`.
 #[track_caller]
-fn records(node: &Broker) -> Vec<(u64, String)> {
+pub(crate) fn records(node: &Broker) -> Vec<(u64, String)> {
     let row =
         |one: Value| (one["offset"].as_u64().expect("an offset"), one["text"].as_str().expect("a text").to_owned());
     let ran = against(node, "log read l --json");
@@ -44,7 +44,7 @@ fn produce(node: &Broker, number: u64) -> u8 {
 
 /// Waits until the log `l` has `copies` complete replicas. Returns their nodes, the head first.
 #[track_caller]
-fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
+pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
     let mut chain = None;
     eventually("the chain is whole", || {
         let node_of =

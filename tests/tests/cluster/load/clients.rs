@@ -1,0 +1,206 @@
+//! Publishers and persistent subscribers of the load, and the tallies of what they have sent and received.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_harness::{
+    Raw, Received,
+    wire::{self, Ack, Packet, Publish, Version},
+};
+
+use crate::fixture::eventually;
+
+/// Number of the publisher, and of its message.
+pub(super) type Number = (usize, u64);
+
+/// Number of the publisher in wills.
+pub(super) const WILLS: usize = 99;
+
+/// Client identifier of the subscriber at the far end of the bridge.
+pub(super) const BRIDGE: &str = "bridge";
+
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) got: BTreeSet<Number>,
+    pub(super) doubled: Vec<Number>,
+    /// Messages that came after a later message of their publisher.
+    pub(super) late: BTreeSet<Number>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Run {
+    /// Nodes that are running.
+    pub(super) alive: Mutex<Vec<SocketAddr>>,
+    /// Broker at the far end of the bridge.
+    pub(super) far: Option<SocketAddr>,
+    /// Messages, each with the node at which it was published.
+    pub(super) sent: Mutex<BTreeMap<Number, SocketAddr>>,
+    pub(super) acknowledged: Mutex<BTreeSet<Number>>,
+    pub(super) tallies: Mutex<BTreeMap<&'static str, Tally>>,
+    /// Nodes that have refused a publish or have closed a connection, once for each time.
+    pub(super) setbacks: Mutex<Vec<SocketAddr>>,
+    /// Longest waits for a PUBACK or PUBREC, for a CONNACK, and from a fault until all subscribers get new messages.
+    pub(super) longest: Mutex<[Duration; 3]>,
+    /// Number of packets after which subscribers drop their connection and go to the next node; 0 for never.
+    pub(super) hop_after: AtomicUsize,
+    /// Number of connections that subscribers have made.
+    pub(super) connections: AtomicUsize,
+    /// True once a fault has allowed repetitions at QoS 2.
+    pub(super) may_repeat: AtomicBool,
+    /// True while the publishers are slow.
+    pub(super) is_calm: AtomicBool,
+    pub(super) has_enough: AtomicBool,
+    pub(super) is_over: AtomicBool,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// Returns the number in the payload of a message.
+pub(super) fn number_in(text: &str) -> Option<Number> {
+    let (publisher, number) = text.split_once(' ')?;
+    Some((publisher.parse().ok()?, number.parse().ok()?))
+}
+
+impl Run {
+    /// Returns the next packet; `None` once the node or the test is gone.
+    fn next(&self, (raw, node): &mut (Raw, SocketAddr)) -> Option<Packet> {
+        while (lock(&self.alive).contains(node) || self.far == Some(*node)) && !self.is_over.load(Relaxed) {
+            match raw.recv_within(Duration::from_millis(50)) {
+                Received::Packet(bytes) => return Some(wire::parse(&bytes, true)),
+                Received::Closed => {
+                    lock(&self.setbacks).push(*node);
+                    break;
+                }
+                Received::Silence => {}
+            }
+        }
+        None
+    }
+
+    fn connect(
+        &self,
+        (turn, far): (usize, Option<SocketAddr>),
+        connect: &wire::Connect,
+    ) -> Option<((Raw, SocketAddr), bool)> {
+        eventually("a node runs", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
+        let (alive, begun) = (lock(&self.alive), Instant::now());
+        let node = far.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
+        let mut link = (Raw::connect(node), node);
+        drop(alive);
+        link.0.try_send(&connect.build()).ok()?;
+        let Packet::Connack { session_present, code: 0, .. } = self.next(&mut link)? else { return None };
+        self.note_wait(1, begun);
+        Some((link, session_present))
+    }
+
+    pub(super) fn note_wait(&self, kind: usize, begun: Instant) {
+        let longest = &mut lock(&self.longest)[kind];
+        *longest = begun.elapsed().max(*longest);
+    }
+
+    /// Publishes on one connection. A message without an acknowledgement is not repeated.
+    pub(super) fn publish(&self, publisher: usize, turn: usize, number: &mut u64) -> Option<()> {
+        let (mut link, _) = self.connect((turn, None), &wire::connect(Version::V5, ""))?;
+        while !self.has_enough.load(Relaxed) {
+            *number += 1;
+            lock(&self.sent).insert((publisher, *number), link.1);
+            let (topic, retain) = (format!("n/{publisher}"), *number % 10 == 1);
+            let (begun, text) = (Instant::now(), format!("{publisher} {number}"));
+            link.0
+                .try_send(
+                    &Publish { qos: 2, retain, pid: Some(1), ..wire::publish(Version::V5, &topic, text.as_bytes()) }
+                        .build(),
+                )
+                .ok()?;
+            if let Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } = self.next(&mut link)? {
+                lock(&self.acknowledged).insert((publisher, *number));
+                self.note_wait(0, begun);
+            } else {
+                lock(&self.setbacks).push(link.1);
+            }
+            link.0.try_send(&wire::pubrel(1)).ok()?;
+            self.next(&mut link)?;
+            thread::sleep(Duration::from_millis(if self.is_calm.load(Relaxed) { 250 } else { 5 }));
+        }
+        Some(())
+    }
+
+    /// Receives on one connection. Messages at QoS 2 count at their PUBREL, as in most client libraries.
+    pub(super) fn receive(&self, id: &'static str, turn: usize, unreleased: &mut BTreeMap<u16, String>) -> Option<()> {
+        let place = (turn, self.far.filter(|_| id == BRIDGE));
+        let (mut link, is_present) =
+            self.connect(place, &wire::connect(Version::V5, id).clean(false).session_expiry(3600))?;
+        assert!(is_present, "{id} has lost its session");
+        self.connections.fetch_add(1, Relaxed);
+        let mut packets = 0;
+        while !(1..=packets).contains(&self.hop_after.load(Relaxed)) {
+            packets += 1;
+            let (text, answer) = match self.next(&mut link)? {
+                Packet::Publish(message) if message.qos == 1 => (Some(message.text()), wire::puback(message.pid?)),
+                Packet::Publish(message) => {
+                    unreleased.entry(message.pid?).or_insert(message.text());
+                    (None, wire::pubrec(message.pid?))
+                }
+                Packet::Ack { kind: Ack::Pubrel, pid, .. } => (unreleased.remove(&pid), wire::pubcomp(pid)),
+                _ => return None,
+            };
+            if let Some(number) = text.as_deref().and_then(number_in) {
+                let mut tallies = lock(&self.tallies);
+                let tally = tallies.entry(id.split(' ').next()?).or_default();
+                let is_late = tally.got.range(number..(number.0, u64::MAX)).next().is_some();
+                if tally.got.insert(number) {
+                    tally.late.extend(is_late.then_some(number));
+                } else {
+                    tally.doubled.push(number);
+                }
+            }
+            link.0.try_send(&answer).ok()?;
+        }
+        None
+    }
+
+    /// Runs a check beside slow publishers. At full speed they take all of a small machine, and each step takes long.
+    pub(super) fn calmly(&self, check: impl FnOnce()) {
+        self.is_calm.store(true, Relaxed);
+        check();
+        self.is_calm.store(false, Relaxed);
+    }
+
+    pub(super) fn await_messages(&self) {
+        let enough = lock(&self.acknowledged).len() + 60;
+        eventually("publishes are acknowledged", || lock(&self.acknowledged).len() >= enough);
+    }
+
+    pub(super) fn lost(&self) -> usize {
+        let (acknowledged, tallies) = (lock(&self.acknowledged), lock(&self.tallies));
+        tallies.values().map(|tally| acknowledged.difference(&tally.got).count()).sum()
+    }
+}
+
+/// Ends the clients and prints the figures, also if a check fails.
+pub(super) struct End<'r>(pub(super) &'r Run);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Relaxed);
+        let acknowledged = lock(&self.0.acknowledged).clone();
+        let (count, longest) = (acknowledged.len(), *lock(&self.0.longest));
+        println!("{count} acknowledged; longest PUBREC, CONNACK and take-over {longest:.2?}");
+        for (id, Tally { got, doubled, late }) in lock(&self.0.tallies).iter() {
+            let out_of_order = late.intersection(&acknowledged).count();
+            let lost: Vec<_> = acknowledged.difference(got).collect();
+            println!("{id}: {} lost, {} doubled, {out_of_order} out of order", lost.len(), doubled.len());
+            lost.iter().take(5).for_each(|number| println!("  {id} lacks {number:?}"));
+        }
+    }
+}

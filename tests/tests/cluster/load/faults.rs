@@ -1,0 +1,174 @@
+//! Faults of nodes, links and disks under the load, each with the checks that apply while it lasts.
+
+use std::{
+    path::Path,
+    sync::atomic::Ordering::Relaxed,
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_harness::{Broker, Client, TIMEOUT, wire};
+
+use super::{
+    clients::{Run, WILLS, lock},
+    probes::heals,
+};
+use crate::fixture::{Sites, eventually, json, status_of};
+
+/// Time after which a client may be too late to prevent its will, which is due 3 s after the last sign of its node.
+const IN_TIME: Duration = Duration::from_secs(2);
+
+/// Connects a client whose will has a number. The session is persistent after each second fault.
+fn with_will(node: &Broker, id: &str, fault: usize, number: u64) -> Client {
+    let will = wire::Will::new("n/will", format!("{WILLS} {number}").as_bytes()).qos(2);
+    let mut client = Client::v5_with(node.addr(), &format!("{id} {fault}"), |connect| {
+        connect.clean(false).session_expiry(fault as u32 % 2 * 3600).will(will)
+    });
+    client.ping();
+    client
+}
+
+impl Run {
+    /// Connects a member of a share group that does not come back. Its will counts like an acknowledged message.
+    ///
+    /// Regression: a node that woke up claimed such a client back, and published the will a second time.
+    fn doomed(&self, node: &Broker, fault: usize, group: &str) -> Client {
+        let mut client = with_will(node, "doomed", fault, fault as u64);
+        client.subscribe(group, 1);
+        lock(&self.sent).insert((WILLS, fault as u64), node.addr());
+        lock(&self.acknowledged).insert((WILLS, fault as u64));
+        client
+    }
+
+    /// Cuts the power of a node, lets it sleep, kills it, empties its disk, or stops it. Then brings the node back.
+    pub(super) fn fail(&self, nodes: &mut [Broker], at: usize, fault: usize) {
+        let (other, kind, group) = ((at + 1) % nodes.len(), fault % 5, format!("$share/fault{fault}/n/+"));
+        // The will of the client that returns is a ghost (5). A stop publishes all wills.
+        let unwanted = 1_000_000 + fault as u64;
+        let quick = (kind < 4).then(|| with_will(&nodes[at], "quick", fault, unwanted));
+        let doomed = self.doomed(&nodes[at], fault, &group);
+        let (mut alive, failed_at) = (lock(&self.alive), Instant::now());
+        match kind {
+            0 | 1 => nodes[at].pause(),
+            2 | 3 => nodes[at].kill9(),
+            _ => nodes[at].terminate(),
+        }
+        alive.retain(|node| *node != nodes[at].addr());
+        let living = alive.clone();
+        drop((alive, doomed));
+        let returned = quick.map(|_| with_will(&nodes[other], "quick", fault, unwanted));
+        if failed_at.elapsed() > IN_TIME {
+            println!("fault {fault}: the machine was too slow to bring a client back in time");
+            lock(&self.sent).insert((WILLS, unwanted), nodes[at].addr());
+        }
+        self.await_messages();
+        if kind < 2 {
+            self.await_take_over(failed_at);
+        }
+        eventually("the node is missed", || status_of(&nodes[other], at)["state"] != "connected");
+        self.witness(&nodes[other], &group, &living); // the dead member gets none of these (9)
+        match kind {
+            1 => thread::sleep(Duration::from_secs(4).saturating_sub(failed_at.elapsed())),
+            3 => std::fs::remove_dir_all(nodes[at].dir().join("data")).expect("a data directory"),
+            4 => assert!(nodes[at].wait(TIMEOUT).is_some()),
+            _ => {}
+        }
+        if kind == 1 {
+            nodes[at].resume()
+        } else {
+            nodes[at].restart()
+        }
+        super::await_copies(nodes);
+        returned.into_iter().for_each(Client::disconnect);
+    }
+
+    /// Cuts or slows the links of a node, or fills its disk. The node keeps its clients, and those of the other nodes
+    /// keep their connections, publish and receive (14).
+    pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
+        let (node, other) = (&sites.nodes[at], &sites.nodes[(at + 1) % sites.nodes.len()]);
+        let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|one| *one != node.addr()).collect();
+        let (setbacks, reports) = (lock(&self.setbacks).len(), [node, other].map(|node| heals(node).len()));
+        match fault % 4 {
+            0 => sites.split(&(0..sites.nodes.len()).map(|one| u8::from(one == at)).collect::<Vec<_>>()),
+            1 => {
+                sites.relays_of(at).for_each(|(relay, is_behind)| relay.cut_one_way(!is_behind));
+                eventually("nobody hears the node", || status_of(other, at)["state"] != "connected");
+            }
+            2 => sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(100)),
+            _ => {
+                json(node, &["queue", "create", "ballast", "--local"]);
+                let mut camera = Client::v5(node.addr(), "");
+                let refusal =
+                    (0..1_000).map(|_| camera.publish("$queue/ballast", vec![0; 200_000], 1)).find(|code| *code > 0);
+                assert_eq!(refusal, Some(0x97));
+                eventually("the disk is full", || status_of(other, at)["is_full"] == true);
+            }
+        }
+        self.await_messages();
+        self.witness(other, "n/+", &healthy);
+        if fault.is_multiple_of(4) {
+            self.witness(node, "n/+", &[node.addr()]); // both sides go on (11)
+        }
+        assert!(!lock(&self.setbacks)[setbacks..].iter().any(|node| healthy.contains(node)), "fault {fault} spreads");
+        if fault % 4 == 3 {
+            json(node, &["queue", "rm", "ballast"]);
+            eventually("the disk has room", || status_of(other, at)["is_full"] == false);
+        }
+        sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(0));
+        sites.heal();
+        if fault.is_multiple_of(4) {
+            self.calmly(|| check_reports(&sites.nodes, at, reports));
+        }
+    }
+
+    /// Stops a node as an operator does, and starts another build, or with `None` the one under test (15).
+    pub(super) fn replace_program(&self, node: &mut Broker, program: Option<&Path>) {
+        lock(&self.alive).retain(|other| *other != node.addr());
+        let stopped_at = Instant::now();
+        node.terminate();
+        assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
+        self.await_messages();
+        self.await_take_over(stopped_at);
+        node.set_program(program);
+        node.start_again();
+    }
+
+    /// Cuts the power of all nodes. Starts `first`, which has to serve alone, and then the others (2).
+    pub(super) fn start_cold(&self, nodes: &mut [Broker], first: usize) {
+        // A client that is served without the other holders can get a message again.
+        if !self.may_repeat.swap(true, Relaxed) {
+            self.check_exactly_once();
+        }
+        lock(&self.alive).clear();
+        nodes.iter_mut().for_each(Broker::pause);
+        nodes.iter_mut().for_each(Broker::kill9);
+        let started_at = Instant::now();
+        nodes[first].start_again();
+        lock(&self.alive).push(nodes[first].addr());
+        self.witness(&nodes[first], "n/+", &[nodes[first].addr()]);
+        self.await_take_over(started_at);
+        (1..nodes.len()).rev().for_each(|step| nodes[(first + step) % nodes.len()].start_again());
+    }
+}
+
+/// Checks the reports of both sides after the node `at` was cut off (11). `before` has the numbers of earlier reports
+/// at that node and the next one.
+fn check_reports(nodes: &[Broker], at: usize, before: [usize; 2]) {
+    let names = |is_cut_off: bool| -> Vec<String> {
+        (0..nodes.len()).filter(|one| (*one == at) == is_cut_off).map(|one| format!("node{one}")).collect()
+    };
+    for (step, before) in before.into_iter().enumerate() {
+        let node = &nodes[(at + step) % nodes.len()];
+        eventually("the node reports the merge", || heals(node).len() > before);
+        let report = heals(node).remove(before);
+        let side = |key: &str| {
+            let mut side: Vec<String> = serde_json::from_value(report[key].clone()).expect("names");
+            side.sort();
+            side
+        };
+        assert_eq!([side("this_side"), side("other_side")], [names(step == 0), names(step != 0)], "{report}");
+        // Each side has acknowledged 20 messages or more in the cut, and a lone node has had no copies of them.
+        assert!(report["is_complete"] == true && report["merged"].as_u64() >= Some(20), "{report}");
+        assert!(names(step == 0).len() > 1 || report["short"].as_u64() >= Some(20), "{report}");
+    }
+}

@@ -1,0 +1,144 @@
+//! Checks that run beside the load, during a fault or after it. The numbers are those of the table "Under load" in
+//! `docs/guides/cluster-promises.md`.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::atomic::Ordering::Relaxed,
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_harness::{Broker, Client, ran::against};
+
+use super::clients::{Number, Run, WILLS, lock, number_in};
+use crate::{
+    fixture::{eventually, json, resume},
+    logs::records,
+};
+
+impl Run {
+    /// Checks that a new subscriber gets each message that the nodes `from` acknowledge after its SUBACK (7, 8).
+    #[track_caller]
+    pub(super) fn witness(&self, node: &Broker, filter: &str, from: &[SocketAddr]) {
+        let mut subscriber = Client::v5(node.addr(), "");
+        // Without retained messages, which a share group never gets.
+        assert_eq!(subscriber.subscribe(filter, 0x21), 1);
+        let (before, mut got) = (lock(&self.sent).clone(), BTreeSet::new());
+        let mut receive = |due: &BTreeSet<Number>| {
+            let messages = std::iter::from_fn(|| subscriber.recv_publish(Duration::from_millis(2))).take(500);
+            got.extend(messages.filter_map(|message| number_in(&message.text())));
+            due.is_subset(&got)
+        };
+        let mut due: BTreeSet<Number> = BTreeSet::new();
+        eventually("publishes are acknowledged", || {
+            receive(&due);
+            due = lock(&self.acknowledged).clone();
+            let sent = lock(&self.sent);
+            due.retain(|number| !before.contains_key(number) && from.contains(&sent[number]));
+            due.len() >= 20
+        });
+        eventually(&format!("a new subscriber of {filter} gets {due:?}"), || receive(&due));
+    }
+
+    /// Checks new subscribers at each node, with new and with busy topics (7, 8).
+    pub(super) fn probe_routes(&self, nodes: &[Broker], round: usize) {
+        let all: Vec<_> = nodes.iter().map(Broker::addr).collect();
+        let probe = |at: usize| {
+            let mut subscriber = Client::v5(all[at], "");
+            for (from, node) in all.iter().enumerate() {
+                let (mut publisher, topic) = (Client::v5(*node, ""), format!("new/{round}/{at}/{from}"));
+                subscriber.subscribe(&topic, 1);
+                publisher.publish(&topic, "at once", (round % 2) as u8);
+                assert_eq!(subscriber.recv().topic, topic);
+            }
+        };
+        thread::scope(|scope| {
+            for (at, node) in nodes.iter().enumerate() {
+                let (probe, all) = (&probe, &all);
+                scope.spawn(move || probe(at));
+                scope.spawn(move || self.witness(node, ["n/+", "n/#"][round % 2], all));
+            }
+        });
+    }
+
+    /// Waits until each subscriber, also behind the queues, the rule and the bridge, has a message from now on (1, 10).
+    pub(super) fn await_take_over(&self, failed_at: Instant) {
+        let before = lock(&self.sent).clone();
+        let ids: Vec<_> = lock(&self.tallies).keys().copied().collect();
+        for id in ids {
+            let has_new = || lock(&self.tallies)[id].got.iter().any(|number| !before.contains_key(number));
+            self.calmly(|| eventually(&format!("{id} gets new messages"), has_new));
+        }
+        self.note_wait(2, failed_at);
+    }
+
+    /// Connects two devices with one client identifier to the nodes in turn. The later one stays, and no client of the
+    /// load loses its connection or a publish (3).
+    pub(super) fn probe_twins(&self, nodes: &[Broker]) {
+        let setbacks = lock(&self.setbacks).len();
+        let connects: [fn(&Broker) -> Client; 2] =
+            [|node| Client::v5(node.addr(), "twin"), |node| resume(node, "twin")];
+        for connect in connects {
+            let mut last = connect(&nodes[0]);
+            for node in nodes.iter().cycle().skip(1).take(3) {
+                assert_eq!(std::mem::replace(&mut last, connect(node)).expect_closed(), Some(0x8E));
+            }
+            self.await_messages();
+            last.ping();
+            last.disconnect();
+        }
+        assert_eq!(lock(&self.setbacks)[setbacks..], [], "nodes that have disturbed other clients");
+    }
+
+    /// Lets all subscribers change nodes in the middle of their exchanges. Needs a run without earlier faults (4).
+    pub(super) fn probe_hops(&self) {
+        self.hop_after.store(25, Relaxed);
+        for _ in 0..4 {
+            let enough = self.connections.load(Relaxed) + 10;
+            eventually("the subscribers hop", || self.connections.load(Relaxed) >= enough);
+        }
+        self.hop_after.store(0, Relaxed);
+        let due = lock(&self.acknowledged).clone();
+        for id in ["a", "b", "exact"] {
+            eventually(&format!("{id} has all messages"), || due.is_subset(&lock(&self.tallies)[id].got));
+            assert_eq!(lock(&self.tallies)[id].late, BTreeSet::new(), "steps back at {id}");
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn check_exactly_once(&self) {
+        let doubled = lock(&self.tallies)["exact"].doubled.clone();
+        assert_eq!(doubled, [], "twice at QoS 2, by publisher ({WILLS} for wills) and number");
+    }
+
+    /// Checks that each node reads the same log, with each acknowledged message, and with each publish once (13).
+    pub(super) fn check_log(&self, nodes: &[Broker]) {
+        let numbers = || records(&nodes[0]).iter().map(|(_, text)| number_in(text).expect("a number")).collect();
+        let (acknowledged, mut all): (_, Vec<Number>) = (lock(&self.acknowledged).clone(), Vec::new());
+        eventually("the log has all acknowledged messages", || {
+            all = numbers();
+            acknowledged.is_subset(&all.iter().copied().collect())
+        });
+        assert!(all.iter().all(|number| lock(&self.sent).contains_key(number)), "ghosts in the log");
+        all.retain(|number| number.0 != WILLS); // wills are appended at least once
+        assert_eq!(all.len(), all.iter().collect::<BTreeSet<_>>().len(), "records twice in the log");
+        eventually("all nodes read the same log", || nodes.iter().all(|node| records(node) == records(&nodes[0])));
+        println!("log: {} records", all.len());
+    }
+}
+
+/// Waits until exactly one node runs the bridge, and all nodes know that (10).
+pub(super) fn await_one_bridge(nodes: &[Broker]) {
+    let status = |node| serde_json::from_str(&against(node, "bridge show up --json").stdout).unwrap_or_default();
+    eventually("one node runs the bridge", || {
+        let all: Vec<serde_json::Value> = nodes.iter().map(status).collect();
+        all.iter().all(|one| one["is_connected"] == true)
+            && all.iter().filter(|one| one["state"] == "connected").count() == 1
+    });
+}
+
+/// Returns the reports of a node about healed cuts.
+pub(super) fn heals(node: &Broker) -> Vec<serde_json::Value> {
+    json(node, &["cluster", "heals"])["heals"].as_array().cloned().unwrap_or_default()
+}
