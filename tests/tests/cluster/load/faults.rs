@@ -74,9 +74,9 @@ impl Run {
             _ => {}
         }
         if kind == 1 {
-            nodes[at].resume()
+            nodes[at].resume();
         } else {
-            nodes[at].restart()
+            nodes[at].restart();
         }
         super::await_copies(nodes);
         returned.into_iter().for_each(Client::disconnect);

@@ -118,10 +118,8 @@ impl SessionState {
                 break;
             };
             let at_most_once = item.qos == QoS::AtMostOnce;
-            let resumed = self
-                .replica
-                .as_mut()
-                .and_then(|replica| replica.sends(position, item.qos).filter(|id| self.machine.is_free(*id)));
+            let resumed = self.replica.as_mut().and_then(|replica| replica.sends(position, item.qos));
+            let (resumed, replica) = (resumed.filter(|id| self.machine.is_free(*id)), self.replica.as_ref());
             let sent = match (item.qos, resumed) {
                 (QoS::AtMostOnce, _) => self.machine.send_at_most_once(&delivery, &mut self.outbox),
                 (_, Some(id)) => {
@@ -129,9 +127,7 @@ impl SessionState {
                     self.machine.send_resumed(&delivery, (position, id), is_held, out)
                 }
                 // Without a free identifier, the message waits for the end of an exchange.
-                (qos, _) if self.replica.as_ref().is_some_and(|one| !one.choose_id(hub, qos, &mut self.machine)) => {
-                    Sent::Offline
-                }
+                _ if replica.is_some_and(|one| !one.choose_id(hub, item.qos, &mut self.machine)) => Sent::Offline,
                 _ if is_held => self.machine.send_held(&delivery, position, &mut held),
                 _ => self.machine.send(&delivery, position, &mut self.outbox),
             };
