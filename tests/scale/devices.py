@@ -120,7 +120,9 @@ def main(folder):
         added = primer("device", "add", "--group", "sensors", "--file", "-", given="\n".join(names))
         devices = [line.split("\t") for line in added.splitlines()]
         print(f"add {len(devices)}: {time.monotonic() - begun:.1f} s")
-        storm("secrets", broker, devices)
+        # A device that is online at the stop and back within the grace would have one event less in the next storm.
+        are_gone = lambda: not json.loads(primer("device", "ls", "--online", "--json"))["devices"]
+        storm("secrets", broker, devices, are_gone)
         print(f"memory afterwards: {broker.megabytes() - empty:.0f} MB above an empty broker")
     with Broker(f"{folder}/on") as broker:
         print(f"start: {broker.seconds:.2f} s; memory: {broker.megabytes() - empty:.0f} MB above an empty broker")
