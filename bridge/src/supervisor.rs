@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use primer::{Consumer, Group, error::QueueError};
+use primer::{Consumer, Group, cluster::Peer, error::QueueError};
 use primer_broker::bridging::{Bridging, Outlet, OutletRoute};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
@@ -13,7 +13,7 @@ use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 use crate::{
     bridge::{Bridge, Dialer, Orders, Wish},
     lanes,
-    limits::LANE_GRACE,
+    limits::{HEAL_RETRIES, LANE_GRACE},
     plan::Plan,
     runner::Runner,
     status::Phase,
@@ -59,6 +59,10 @@ pub(crate) struct Supervisor {
     /// True if the retained messages of all mappings are copied.
     is_synced: bool,
     applied_at: Instant,
+    /// Number of steady nodes at the last tick.
+    nodes: usize,
+    /// Times at which a pause after a failure ends early.
+    retries_at: Vec<Instant>,
 }
 
 impl Supervisor {
@@ -90,6 +94,8 @@ impl Supervisor {
             syncing,
             is_synced: false,
             applied_at: Instant::now(),
+            nodes: 0,
+            retries_at: Vec::new(),
         };
         supervisor.apply(plan, is_local)?;
         Ok(supervisor)
@@ -154,6 +160,7 @@ impl Supervisor {
         if wish != before {
             self.bridge.orders.send_modify(|orders| orders.wish = wish);
         }
+        self.retry_after_heal();
         for index in 0..plan.definition.connections {
             let start = || tokio::spawn(Runner::new(&self.bridge, index, seed).run());
             match self.runners.get_mut(index) {
@@ -191,6 +198,19 @@ impl Supervisor {
         self.bridge.outlet.is_connected.store(false, Ordering::Relaxed);
         self.syncing.take().inspect(JoinHandle::abort);
         std::mem::take(&mut self.runners)
+    }
+
+    /// Ends the pause of the elected node after a split, in which the other side has taken the session at the remote.
+    fn retry_after_heal(&mut self) {
+        let Some(cluster) = self.bridge.broker.node().cluster() else { return };
+        let (nodes, now) = (cluster.peers().into_iter().filter(Peer::is_steady).count(), Instant::now());
+        if nodes > std::mem::replace(&mut self.nodes, nodes) {
+            self.retries_at = HEAL_RETRIES.map(|delay| now + delay).into();
+        }
+        let is_due = self.retries_at.extract_if(.., |at| *at <= now).count() > 0;
+        if is_due && self.bridge.links.lock().values().any(|link| link.phase == Phase::Disconnected) {
+            self.bridge.orders.send_modify(|orders| orders.retries += 1);
+        }
     }
 
     fn is_elected(&mut self, plan: &Plan) -> bool {

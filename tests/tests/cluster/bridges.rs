@@ -4,15 +4,15 @@ use std::time::Instant;
 
 use primer_harness::{Broker, Client};
 
-use crate::fixture::{Cluster, DATA, eventually, expect_numbers, json, primer, publish_numbers, worker};
+use crate::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker};
 
 /// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
-fn create(cluster: &Cluster, far: &Broker, keys: &[&str]) -> usize {
+fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {
     let address = format!("mqtt://{}", far.addr());
-    json(&cluster.nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], keys].concat());
+    json(&nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], keys].concat());
     let status =
         |node| serde_json::from_slice(&primer(node, &["bridge", "show", "up", "--json"]).stdout).unwrap_or_default();
-    let all = || cluster.nodes.iter().map(status).collect::<Vec<serde_json::Value>>();
+    let all = || nodes.iter().map(status).collect::<Vec<serde_json::Value>>();
     eventually("all nodes see the connection", || all().iter().all(|one| one["is_connected"] == true));
     let states: Vec<_> = all().iter().map(|one| one["state"] == "connected").collect();
     assert_eq!(states.iter().filter(|is| **is).count(), 1);
@@ -22,7 +22,7 @@ fn create(cluster: &Cluster, far: &Broker, keys: &[&str]) -> usize {
 #[test]
 fn the_messages_of_all_nodes_cross_one_connection_once() {
     let (cluster, far) = (Cluster::start(3), Broker::start());
-    create(&cluster, &far, &[]);
+    create(&cluster.nodes, &far, &[]);
     let mut there = worker(&far, "a/#");
     for node in &cluster.nodes {
         publish_numbers(node, "a/1", 0..100);
@@ -38,7 +38,7 @@ fn the_messages_of_all_nodes_cross_one_connection_once() {
 fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     let (mut cluster, far) = (Cluster::start_with(2, DATA), Broker::start());
     // MQTT 3.1.1 has no marks, by which the remote would drop the repetitions.
-    let first = create(&cluster, &far, &["version=3.1.1", "receive_maximum=50", "rate=1000"]);
+    let first = create(&cluster.nodes, &far, &["version=3.1.1", "receive_maximum=50", "rate=1000"]);
     let (mut there, mut here) = (worker(&far, "a/#"), worker(&cluster.nodes[1 - first], "do/#"));
     publish_numbers(&cluster.nodes[first], "a/1", 0..3_000);
     expect_numbers(&mut there, 0..1_000);
@@ -56,4 +56,23 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     println!("take-over after {took:.1?}: 3,000 acknowledged, 0 lost, {twice} twice");
     assert!(twice <= 50, "{twice} twice");
     cluster.nodes[first].kill9();
+}
+
+/// Regression: the node that won the election after the heal sat out its pause of up to a minute.
+#[test]
+fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
+    let (sites, far) = (Sites::start(2), Broker::start());
+    let first = create(&sites.nodes, &far, &["retry=[1,600]"]);
+    let is = |at: usize, state: &str| json(&sites.nodes[at], &["bridge", "show", "up"])["state"] == state;
+    let mut there = worker(&far, "a/#");
+    sites.split(&[0, 1]);
+    eventually("the other side has taken the session", || is(1 - first, "connected") && is(first, "disconnected"));
+    json(&sites.nodes[first], &["bridge", "retry", "up"]);
+    eventually("the first side has it back", || is(first, "connected") && is(1 - first, "disconnected"));
+    sites.heal();
+    eventually("one node rests", || is(0, "standby") || is(1, "standby"));
+    for node in &sites.nodes {
+        publish_numbers(node, "a/1", 0..10);
+        expect_numbers(&mut there, 0..10);
+    }
 }
