@@ -153,11 +153,15 @@ mod tests {
 
     use super::*;
 
+    fn lengths() -> impl Strategy<Value = usize> {
+        prop_oneof![0..3_usize, 0..400_usize, 0..5_000_usize]
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn behaves_like_a_btree_map(
-            steps in vec((vec(0..4_u8, 0..4), option::of(prop_oneof![0..3_usize, 0..400_usize, 0..5_000_usize])), 0..200),
+            steps in vec((vec(0..4_u8, 0..4), option::of(lengths())), 0..200),
         ) {
             let (mut map, mut model) = (PackedMap::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
             for (step, (key, len)) in steps.into_iter().enumerate() {
