@@ -6,8 +6,8 @@ use primer_broker::Options;
 pub(crate) const TICK_MS: u64 = 1_000;
 
 /// Interval of the saves that nobody waits for, in milliseconds: in a broker with registered devices or readers of
-/// presence, and in any other broker. A commit writes some 20 KB, so the second interval costs 0.5 MB a day.
-pub(crate) const SAVE_INTERVAL_MS: (u64, u64) = (60_000, 3_600_000);
+/// presence, and in any other broker. A save writes 49 KB, so the second interval costs 0.4 MB a day.
+pub(crate) const SAVE_INTERVAL_MS: (u64, u64) = (60_000, 3 * 3_600_000);
 
 /// Number of such saves that may follow each other at once, after a quiet time.
 pub(crate) const SAVE_BURST: u64 = 10;

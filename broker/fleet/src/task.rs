@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn clients_that_come_and_go_cannot_wear_out_the_flash() {
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 24);
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB, at 49 KB each");
         assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
         assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, true), 1_440, "one sign of life a minute");
         assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, false), 0);
