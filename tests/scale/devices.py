@@ -104,7 +104,7 @@ def storm(title, broker, devices, is_over=lambda: True):
 
 def median_ms(*words):
     times = []
-    for _ in range(5):
+    for _ in range(1 if "--all" in words else 21):
         begun = time.monotonic()
         primer(*words)
         times.append(time.monotonic() - begun)
