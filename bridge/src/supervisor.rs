@@ -160,7 +160,9 @@ impl Supervisor {
         if wish != before {
             self.bridge.orders.send_modify(|orders| orders.wish = wish);
         }
-        self.retry_after_heal();
+        if !plan.is_http() {
+            self.retry_after_heal(); // an HTTP remote has no session, and may have asked for the pause
+        }
         for index in 0..plan.definition.connections {
             let start = || tokio::spawn(Runner::new(&self.bridge, index, seed).run());
             match self.runners.get_mut(index) {
