@@ -6,7 +6,7 @@ use primer_harness::{certificates::write, peers, ran::against};
 
 use crate::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
 
-/// Each of these tests fills a core or two.
+/// Each browser fills a core or two.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn play(script: &str) {
@@ -54,7 +54,7 @@ fn the_pages_use_the_types_of_the_document() {
 /// `PRIMER_EXAMPLES=N` sets the number of random requests for each operation and role.
 #[test]
 fn schemathesis_gets_only_documented_answers() {
-    let (examples, _alone) = (std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "10".to_owned()), ALONE.lock());
+    let examples = std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "10".to_owned());
     let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
     let existing =
         "[parameters]\nname = 'x'\nid = 'x'\nclientid = 'x'\nclient = 'x'\ntopic = 'x'\nthing = 'x'\nnode = 'primer'";

@@ -249,6 +249,11 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let mut batch = Batch::begin(hub);
     spoil(&mut batch);
     handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());
+    until("the refusal is noticed", || hub.uncommitted.is_settled()).await;
+    // The message is loaded again, and no move is open meanwhile. The loader does its work in order.
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    store.load(Vec::new(), move |_| sender.send(()).unwrap());
+    receiver.recv().unwrap();
     until("it is handed on", || hub.uncommitted.is_settled()).await;
     stop(broker).await;
     let broker = start(&place);
