@@ -52,7 +52,7 @@ pub use self::{
     draft::Draft,
     folder::{Disk, Folder},
     intervals::Intervals,
-    loader::{Loaded, Want},
+    loader::{Loaded, LoadedMessage, Want},
     recover::{OpenError, Report, Stored},
     room::{Held, Reach, Room},
     state::{QueueState, StoreState},

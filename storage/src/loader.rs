@@ -7,11 +7,11 @@ use parking_lot::{Condvar, Mutex};
 use crate::{
     change::QueueId,
     limits::{READ_ROWS_MAX, REREAD_PAUSE, REREADS},
-    message::{Body, NEVER_UNIX_MS},
+    message::{self, NEVER_UNIX_MS},
     record::Kind,
     segment::{Part, Segment, SegmentError},
     stats::Stats,
-    store::Shared,
+    store::{Shared, Store},
 };
 
 /// A request for a stored message.
@@ -27,31 +27,44 @@ pub struct Want {
 
 /// Result of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loaded {
+pub struct Loaded<M = LoadedMessage> {
     /// The request.
     pub want: Want,
     /// The message. `None` if the record is damaged or lost, or if `is_unreadable` is true.
-    pub message: Option<LoadedMessage>,
+    pub message: Option<M>,
     /// True if the file could not be opened or read. The message may be readable later.
     pub is_unreadable: bool,
 }
 
 /// A message as submitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoadedMessage {
+pub struct LoadedMessage<B = Vec<u8>> {
     /// The note of the destination.
-    pub note: Vec<u8>,
+    pub note: B,
     /// Content of the message.
-    pub content: Vec<u8>,
+    pub content: B,
     /// Expiry in steady milliseconds; `None` if the message does not expire.
     pub expires_unix_ms: Option<u64>,
 }
 
-type Take = Box<dyn FnOnce(Vec<Loaded>) + Send>;
+impl LoadedMessage<&[u8]> {
+    fn copy(&self) -> LoadedMessage {
+        LoadedMessage {
+            note: self.note.to_vec(),
+            content: self.content.to_vec(),
+            expires_unix_ms: self.expires_unix_ms,
+        }
+    }
+}
+
+/// Function that gets the index of a request, and its message in the memory of the file's cache.
+type Decode<'d, M> = &'d mut dyn FnMut(usize, LoadedMessage<&[u8]>) -> M;
+
+type Job = Box<dyn FnOnce(&Shared) + Send>;
 
 #[derive(Default)]
 struct Waiting {
-    jobs: VecDeque<(Vec<Want>, Take)>,
+    jobs: VecDeque<Job>,
     is_stopped: bool,
 }
 
@@ -85,8 +98,7 @@ impl Loader {
                     to_load.wait(&mut guard);
                 };
                 drop(guard);
-                let (wants, take) = job;
-                take(read(&shared, wants));
+                job(&shared);
             }
         };
         let thread = std::thread::Builder::new().name("primer-load".to_owned()).spawn(run)?;
@@ -94,9 +106,9 @@ impl Loader {
     }
 
     /// Queues a request. The owner has at most one request per queue, so the number of waiting requests is bounded.
-    pub(crate) fn load(&self, wants: Vec<Want>, take: Take) {
+    fn load(&self, job: Job) {
         let (waiting, to_load) = &*self.waiting;
-        waiting.lock().jobs.push_back((wants, take));
+        waiting.lock().jobs.push_back(job);
         to_load.notify_one();
     }
 
@@ -113,17 +125,35 @@ impl Loader {
     }
 }
 
-fn read(shared: &Shared, wants: Vec<Want>) -> Vec<Loaded> {
-    let mut loaded: Vec<Loaded> =
+impl Store {
+    /// Reads messages on the store's own thread and passes them to `take`, in the order of `wants`.
+    pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
+        self.load_with(wants, |_, message| message.copy(), take);
+    }
+
+    /// Like [`load`](Self::load), without copies: `decode` gets the index of each want with its message, in any order.
+    /// `decode` runs within a read transaction, and must not wait.
+    pub fn load_with<M>(
+        &self,
+        wants: Vec<Want>,
+        mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
+        take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
+    ) {
+        self.loader.load(Box::new(move |shared| take(read(shared, wants, &mut decode))));
+    }
+}
+
+fn read<M>(shared: &Shared, wants: Vec<Want>, decode: Decode<'_, M>) -> Vec<Loaded<M>> {
+    let mut loaded: Vec<Loaded<M>> =
         wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
-    for some in loaded.chunks_mut(READ_ROWS_MAX) {
+    for (some, first) in loaded.chunks_mut(READ_ROWS_MAX).zip((0..).step_by(READ_ROWS_MAX)) {
         let (mut looks, mut rereads) = (0, 0);
         loop {
             let missing: Vec<usize> = (0..some.len()).filter(|index| some[*index].message.is_none()).collect();
             if missing.is_empty() {
                 break;
             }
-            let has_erred = read_some(shared, some, &missing);
+            let has_erred = read_some(shared, some, &missing, &mut |index, one| decode(first + index, one));
             if has_erred && rereads < REREADS {
                 // A segment has returned errors and is being reopened. Its messages are not lost.
                 rereads += 1;
@@ -145,11 +175,11 @@ fn read(shared: &Shared, wants: Vec<Want>) -> Vec<Loaded> {
 
 /// Reads each record from its original segment, or from the segment to which cleaning has moved it. Returns true if a
 /// segment could not be read.
-fn read_some(shared: &Shared, loaded: &mut [Loaded], which: &[usize]) -> bool {
+fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], decode: Decode<'_, M>) -> bool {
     let segments: Vec<Arc<Segment>> = shared.segments.read().values().map(Arc::clone).collect();
     let mut has_erred = shared.is_any_broken();
-    let mut look = |segment: &Segment, part, loaded: &mut [Loaded], which: &[usize]| {
-        if let Err(error) = read_from(segment, part, loaded, which) {
+    let mut look = |segment: &Segment, part, loaded: &mut [Loaded<M>], which: &[usize]| {
+        if let Err(error) = read_from(segment, part, loaded, which, decode) {
             tracing::warn!(%error, segment = segment.about.number, "messages could not be read");
             shared.report_broken(segment.about.number);
             has_erred = true;
@@ -176,7 +206,13 @@ fn read_some(shared: &Shared, loaded: &mut [Loaded], which: &[usize]) -> bool {
     has_erred
 }
 
-fn read_from(segment: &Segment, part: Part, loaded: &mut [Loaded], which: &[usize]) -> Result<(), SegmentError> {
+fn read_from<M>(
+    segment: &Segment,
+    part: Part,
+    loaded: &mut [Loaded<M>],
+    which: &[usize],
+    decode: Decode<'_, M>,
+) -> Result<(), SegmentError> {
     let keys: Vec<u64> = which.iter().map(|index| loaded[*index].want.sequence).collect();
     let mut heads: Vec<(usize, Vec<u8>)> = Vec::new();
     segment.get_each(part, &keys, |at, bytes| {
@@ -184,7 +220,7 @@ fn read_from(segment: &Segment, part: Part, loaded: &mut [Loaded], which: &[usiz
         let want = loaded[index].want;
         let Some(row) = bytes.and_then(|bytes| segment.seal.read(bytes, want.sequence)) else { return };
         match row.kind {
-            Kind::Message => loaded[index].message = message_of(row.body, &want),
+            Kind::Message => loaded[index].message = message_of(row.body, &want).map(|one| decode(index, one)),
             Kind::Head => heads.push((index, row.body.to_vec())),
             _ => {}
         }
@@ -192,7 +228,7 @@ fn read_from(segment: &Segment, part: Part, loaded: &mut [Loaded], which: &[usiz
     for (index, head) in heads {
         let want = loaded[index].want;
         if let Some(body) = assemble(segment, part, want.sequence, &head)? {
-            loaded[index].message = message_of(&body, &want);
+            loaded[index].message = message_of(&body, &want).map(|one| decode(index, one));
         }
     }
     Ok(())
@@ -219,9 +255,11 @@ pub(crate) fn assemble(
     Ok(is_whole.then_some(body))
 }
 
-fn message_of(body: &[u8], want: &Want) -> Option<LoadedMessage> {
-    let body = Body::decode(body)?;
-    let note = body.note(want.queue, want.position)?.to_vec();
-    let expires_unix_ms = (body.expires_unix_ms != NEVER_UNIX_MS).then_some(body.expires_unix_ms);
-    Some(LoadedMessage { note, content: body.content.to_vec(), expires_unix_ms })
+fn message_of<'b>(body: &'b [u8], want: &Want) -> Option<LoadedMessage<&'b [u8]>> {
+    let mut note = None;
+    let (expires_unix_ms, content) = message::split(body, |one| {
+        note = note.or(((one.queue, one.position) == (want.queue, want.position)).then_some(one.note));
+    })?;
+    let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+    Some(LoadedMessage { note: note?, content, expires_unix_ms })
 }

@@ -54,22 +54,22 @@ pub(crate) fn put_head(out: &mut Vec<u8>, expires_unix_ms: u64, count: u32, dest
     out.extend_from_slice(destinations);
 }
 
+/// Passes the destinations of a body to `take`. Returns the expiry and the content, or `None` for a malformed body.
+pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) -> Option<(u64, &'a [u8])> {
+    let mut reader = VarintReader::new(bytes);
+    let flags = reader.byte()?;
+    let expires_unix_ms = if flags & EXPIRES == 0 { NEVER_UNIX_MS } else { reader.number()? };
+    for _ in 0..reader.number()? {
+        let queue = QueueId(reader.small()?);
+        take(Destination { queue, position: reader.number()?, note: reader.bytes()? });
+    }
+    Some((expires_unix_ms, reader.rest()))
+}
+
 impl<'a> Body<'a> {
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut reader = VarintReader::new(bytes);
-        let flags = reader.byte()?;
-        let expires_unix_ms = if flags & EXPIRES == 0 { NEVER_UNIX_MS } else { reader.number()? };
-        let count = usize::try_from(reader.number()?).ok()?;
-        let mut destinations = Vec::with_capacity(count.min(bytes.len() / 3));
-        for _ in 0..count {
-            let queue = QueueId(reader.small()?);
-            destinations.push(Destination { queue, position: reader.number()?, note: reader.bytes()? });
-        }
-        Some(Self { expires_unix_ms, destinations, content: reader.rest() })
-    }
-
-    /// Returns the note for one destination.
-    pub(crate) fn note(&self, queue: QueueId, position: u64) -> Option<&'a [u8]> {
-        self.destinations.iter().find(|one| one.queue == queue && one.position == position).map(|one| one.note)
+        let mut destinations = Vec::new();
+        let (expires_unix_ms, content) = split(bytes, |one| destinations.push(one))?;
+        Some(Self { expires_unix_ms, destinations, content })
     }
 }

@@ -23,7 +23,7 @@ use crate::{
         BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, GROUP_BYTES_MAX, GROUP_MESSAGES_MAX,
         PENDING_BYTES_HARD, PENDING_BYTES_SOFT, SEGMENTS_PER_BUDGET, segment_bytes,
     },
-    loader::{Loader, Want},
+    loader::Loader,
     recover::{self, OpenError, Report, Stored},
     room::Room,
     segment::{Segment, try_file as try_segment},
@@ -349,7 +349,7 @@ impl Shared {
 #[derive(Debug)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
-    loader: Loader,
+    pub(crate) loader: Loader,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -531,11 +531,6 @@ impl Store {
             None => std::task::Poll::Ready(self.outcome(commit).unwrap_or(false)),
         })
         .await
-    }
-
-    /// Reads messages on the store's own thread and passes them to `take`, in the order of `wants`.
-    pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<crate::Loaded>) + Send + 'static) {
-        self.loader.load(wants, Box::new(take));
     }
 
     /// Releases one destination of a message. If the writer has not taken the message yet, the release is

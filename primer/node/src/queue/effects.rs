@@ -129,7 +129,10 @@ impl SharedQueue {
                     if let (Fate::Void, Left::Item(item)) = (fate, &left) {
                         state.unremember(&item.0, position);
                     }
-                    if let Some(group) = group.filter(|_| attempts > 1 || state.is_restored(position)) {
+                    // The last process may have stored deliveries of a message that this one has never dealt.
+                    let is_counted =
+                        state.stores_attempt(position, attempts) || attempts == 0 && state.is_restored(position);
+                    if let Some(group) = group.filter(|_| is_counted) {
                         state.group_is_done(group, position); // the stored number of deliveries is deleted as well
                     }
                     if let Some(kept) = state.kept.as_ref().filter(|_| fate != Fate::Void) {
@@ -158,10 +161,15 @@ impl SharedQueue {
 }
 
 impl QueueState {
-    /// Stores the number of deliveries from the second one on, because the limit applies across restarts.
+    /// Returns true if the number of a delivery is stored: from the second one on, because the limit applies across
+    /// restarts. After a start, the first one counts towards a limit too: the message may have ended the process.
+    fn stores_attempt(&self, position: Position, attempt: u32) -> bool {
+        attempt > 1 || self.definition.deliveries_max > 0 && self.is_restored(position)
+    }
+
     fn note_attempt(&mut self, group: GroupId, position: Position, attempt: u32) {
         let Some(kept) = &self.kept else { return };
-        if attempt > 1 || self.is_restored(position) {
+        if self.stores_attempt(position, attempt) {
             let Some(queue) = kept.groups.get(&group) else { return };
             let tag = u16::try_from(attempt).unwrap_or(u16::MAX);
             self.draft.change(Change::Lease { queue: *queue, position: position.0, tag });

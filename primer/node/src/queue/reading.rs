@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer_core::queue::Stub;
+use primer_core::queue::{Position, Stub};
 
 use super::{
     item::{Item, Shared},
@@ -31,36 +31,44 @@ impl SharedQueue {
         state.is_loading = true;
         let want = |stub: &Stub| Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
         let wants: Vec<Want> = stubs.iter().map(want).collect();
-        let (me, inner) = (Arc::clone(self), Arc::clone(inner));
-        journal.store().load(wants, move |loaded| {
-            // Decoded before the lock is taken, so that the consumers can go on meanwhile.
-            let decode = |(stub, one): (&Stub, Loaded)| (read(&one, stub).map(Arc::new), one.is_unreadable);
-            let items: Vec<_> = stubs.iter().zip(loaded).map(decode).collect();
-            me.with(&inner, |state, now_ms| {
-                state.is_loading = false;
-                let mut is_unreadable = false;
-                for (stub, item) in stubs.iter().zip(items) {
-                    match item {
-                        (Some(item), _) => state.machine.fill(stub.position, Shared(item)),
-                        (None, true) => is_unreadable = true,
-                        (None, false) => state.machine.lose(stub.position),
+        let (me, inner, mut last) = (Arc::clone(self), Arc::clone(inner), None);
+        // Decoded before the lock is taken, so that the consumers can go on meanwhile.
+        journal.store().load_with(
+            wants,
+            move |index, one| decode((one.note, one.content), &stubs[index], &mut last).map(Arc::new),
+            move |loaded| {
+                me.with(&inner, |state, now_ms| {
+                    state.is_loading = false;
+                    let mut is_unreadable = false;
+                    for one in loaded {
+                        let position = Position(one.want.position);
+                        match one.message.flatten() {
+                            Some(item) => state.machine.fill(position, Shared(item)),
+                            None if one.is_unreadable => is_unreadable = true,
+                            None => state.machine.lose(position),
+                        }
                     }
-                }
-                if is_unreadable {
-                    // Delays the next read, which the machine requests when it deals.
-                    state.is_loading = true;
-                    inner.timers.arm(now_ms + READ_AGAIN_MS, me.key);
-                }
-            });
-        });
+                    if is_unreadable {
+                        // Delays the next read, which the machine requests when it deals.
+                        state.is_loading = true;
+                        inner.timers.arm(now_ms + READ_AGAIN_MS, me.key);
+                    }
+                });
+            },
+        );
     }
 }
 
 /// Decodes a message that was read from the store.
 pub(crate) fn read(loaded: &Loaded, stub: &Stub) -> Option<Item> {
     let message = loaded.message.as_ref()?;
-    let note = record::read_note(&message.note)?;
-    let message = content::message(&message.content, stub.expires_at_ms)?;
+    decode((&message.note, &message.content), stub, &mut None)
+}
+
+/// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
+fn decode((note, content): (&[u8], &[u8]), stub: &Stub, last: &mut Option<Arc<str>>) -> Option<Item> {
+    let note = record::read_note_after(note, last)?;
+    let message = content::message(content, stub.expires_at_ms)?;
     let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
     Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))
 }

@@ -204,6 +204,11 @@ pub struct Note {
 /// Decodes a note. Returns `None` if the note is malformed.
 #[must_use]
 pub fn read_note(bytes: &[u8]) -> Option<Note> {
+    read_note_after(bytes, &mut None)
+}
+
+/// Like [`read_note`]. Shares the name of the `last` publisher, or replaces it.
+pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<Note> {
     let mut reader = RecordReader(bytes);
     let (priority, flags, time_unix_ms) = (reader.u8()?, reader.u8()?, reader.u64()?);
     let mut extra = Extra::default();
@@ -214,7 +219,11 @@ pub fn read_note(bytes: &[u8]) -> Option<Note> {
         extra.expires_unix_ms = Some(reader.u64()?);
     }
     if flags & PUBLISHER != 0 {
-        extra.publisher = Some(text(reader.bytes()?)?);
+        let name = reader.bytes()?;
+        if last.as_ref().is_none_or(|last| last.as_bytes() != name) {
+            *last = Some(text(name)?);
+        }
+        extra.publisher.clone_from(last);
     }
     if flags & KEY != 0 {
         extra.key = Some(reader.bytes()?.into());
