@@ -96,6 +96,10 @@ impl Writer {
             // A reader may keep the old handle, and with it the file lock, for a moment.
             std::thread::park_timeout(REOPEN_PAUSE);
         }
+        // redb writes to a file when it opens the file. Until that works, the messages can at least be read.
+        if let Ok(segment) = self.opener.open_to_read(number) {
+            self.shared.segments.write().insert(number, Arc::new(segment));
+        }
         self.reopen_at = Some(Instant::now() + RETRY_PAUSE);
         result
     }

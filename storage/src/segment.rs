@@ -5,18 +5,19 @@
 //! kept    u64 -> row   records that cleaning has moved here from older segments, by sequence number
 //! state   u32 -> row   0: description of the segment; from 1 on: snapshot of the state at the start of the segment
 //! ```
-//!
-//! redb may panic on a damaged file. This module catches each panic and returns an error.
+
+mod error;
 
 use std::{
     io,
     ops::ControlFlow,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
+pub(crate) use self::error::{FORMAT, SegmentError, of_io};
+use self::error::{Failure, guarded};
 use crate::{
     backend::{Counting, FileSize},
     cost::row_cost,
@@ -30,9 +31,6 @@ use crate::{
 const STREAM: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
 const KEPT: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("kept");
 const STATE: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new("state");
-
-/// Format that this build writes, and the newest format that it reads.
-pub(crate) const FORMAT: u8 = 1;
 
 /// Upper limit for the doublings of any file.
 const DOUBLINGS_EVER: u32 = 40;
@@ -57,26 +55,6 @@ impl Part {
             Self::Kept => KEPT,
         }
     }
-}
-
-/// Error of an operation on a segment.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SegmentError {
-    /// The file has reached its maximum length. The next segment takes over.
-    #[error("the segment is full")]
-    Bound,
-    /// The disk is full.
-    #[error("the disk is full")]
-    DiskFull,
-    /// A newer version has written the segment.
-    #[error("format {found} is newer than {FORMAT}, which this version reads: use a newer version of Primer")]
-    Newer { found: u8 },
-    /// The new segment was created, but may be missing after a crash. The previous segment must not grow any more.
-    #[error("a new segment may or may not be there: {0}")]
-    Unsure(io::Error),
-    /// Any other failure: I/O errors, damage, panics.
-    #[error("{0}")]
-    Failed(String),
 }
 
 /// Description of a segment, stored in the segment itself.
@@ -178,6 +156,15 @@ pub(crate) struct Segment {
     size: Arc<FileSize>,
 }
 
+/// Way in which a file is opened.
+#[derive(Debug, Clone, Copy)]
+enum Access {
+    Create,
+    /// For writing, unless the file system is read-only.
+    Write,
+    Read,
+}
+
 /// Rows of one commit, for the tables `stream` and `kept`.
 pub(crate) struct Rows<S, K> {
     pub(crate) stream: S,
@@ -204,20 +191,25 @@ impl Opener {
     fn database(
         &self,
         name: &str,
-        create: bool,
+        access: Access,
         cache_bytes: usize,
         parts: u32,
     ) -> Result<(Database, Arc<FileSize>), SegmentError> {
         let size = Arc::new(FileSize::default());
         size.bound.store(self.bound(parts), Relaxed);
         guarded(|| {
-            let inner = match self.disk.open(name, create) {
-                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem && !create => {
-                    size.is_read_only.store(true, Relaxed);
-                    self.disk.open_to_read(name)?
-                }
-                opened => opened?,
+            let to_read = || {
+                size.is_read_only.store(true, Relaxed);
+                self.disk.open_to_read(name)
             };
+            let inner = match access {
+                Access::Create => self.disk.open(name, true),
+                Access::Write => match self.disk.open(name, false) {
+                    Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => to_read(),
+                    opened => opened,
+                },
+                Access::Read => to_read(),
+            }?;
             let backend = Counting::new(inner, Arc::clone(&self.stats), Arc::clone(&size));
             let mut builder = Database::builder();
             builder.set_cache_size(cache_bytes);
@@ -239,7 +231,7 @@ impl Opener {
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
         let _none_was_left = self.disk.remove(&unfinished);
-        let made = self.database(&unfinished, true, cache_bytes, about.parts).and_then(|(database, size)| {
+        let made = self.database(&unfinished, Access::Create, cache_bytes, about.parts).and_then(|(database, size)| {
             let segment = Segment { about, seal: self.seal(), database: Some(database), size };
             segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
@@ -254,13 +246,19 @@ impl Opener {
 
     /// Opens a segment.
     pub(crate) fn open(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        let (database, size) = self.database(&name_of(number), false, cache_bytes, 0)?;
+        let (database, size) = self.database(&name_of(number), Access::Write, cache_bytes, 0)?;
+        self.named(database, size)
+    }
+
+    /// Opens a segment without a write to the disk. The segment refuses commits.
+    pub(crate) fn open_to_read(&self, number: u64) -> Result<Segment, SegmentError> {
+        let (database, size) = self.database(&name_of(number), Access::Read, crate::limits::READ_CACHE_BYTES, 0)?;
         self.named(database, size)
     }
 
     /// Opens a segment and verifies all of its pages. redb itself verifies checksums only after an unclean shutdown.
     pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        let (mut database, size) = self.database(&name_of(number), false, cache_bytes, 0)?;
+        let (mut database, size) = self.database(&name_of(number), Access::Write, cache_bytes, 0)?;
         if !guarded(|| Ok(database.check_integrity()?))? {
             return Err(SegmentError::Failed("its pages are not as they were written".to_owned()));
         }
@@ -525,35 +523,4 @@ fn snapshot_body(part: u32, changes: &[u8]) -> Vec<u8> {
 pub(crate) fn snapshot_part(body: &[u8]) -> Option<(u32, &[u8])> {
     let mut reader = VarintReader::new(body);
     Some((reader.small()?, reader.rest()))
-}
-
-/// A redb error, converted to a [`SegmentError`].
-struct Failure(SegmentError);
-
-impl<E: Into<redb::Error>> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self(match error.into() {
-            redb::Error::Io(error) => of_io(&error),
-            other => SegmentError::Failed(other.to_string()),
-        })
-    }
-}
-
-pub(crate) fn of_io(error: &io::Error) -> SegmentError {
-    match error.kind() {
-        io::ErrorKind::StorageFull if error.raw_os_error().is_none() => SegmentError::Bound,
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SegmentError::DiskFull,
-        _ => SegmentError::Failed(error.to_string()),
-    }
-}
-
-fn guarded<T>(work: impl FnOnce() -> Result<T, Failure>) -> Result<T, SegmentError> {
-    match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(result) => result.map_err(|failure| failure.0),
-        Err(panic) => {
-            let says = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            let says = says.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-            Err(SegmentError::Failed(format!("redb gave up: {says}")))
-        }
-    }
 }

@@ -45,6 +45,7 @@ use crate::{
         keep_alive::{KeepAliveCheck, KeepAlives},
         party::Parties,
         registry::Registry,
+        will::WaitingWills,
     },
     sys::{
         counters::{Counters, Gauge},
@@ -103,6 +104,7 @@ pub(crate) struct Hub {
     pub(crate) keep_alives: Mutex<KeepAlives>,
     /// Moves of data that depend on pending commits.
     pub(crate) uncommitted: Uncommitted,
+    pub(crate) waiting_wills: WaitingWills,
     /// Notes about the retained messages of the cluster.
     pub(crate) retained_notes: RetainedNotes,
     /// State of the replicated sessions.
@@ -166,6 +168,7 @@ impl Hub {
             timers: Mutex::new(Deadlines::new()),
             keep_alives: Mutex::default(),
             uncommitted: Uncommitted::default(),
+            waiting_wills: WaitingWills::default(),
             retained_notes: RetainedNotes::default(),
             outlets: Outlets::default(),
             devices: DevicePort::default(),

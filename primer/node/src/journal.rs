@@ -179,6 +179,17 @@ impl Journal {
         self.store.admits().map_err(refused)
     }
 
+    /// Checks the disk itself. Neither the disk limit nor a backlog of writes counts.
+    ///
+    /// # Errors
+    /// The disk has failed, or its file system has no free space.
+    pub fn takes_writes(&self) -> Result<(), Refused> {
+        match self.admits() {
+            Err(why @ (Refused::DiskFailed | Refused::DiskFull)) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, retained messages
     /// and delayed messages. Together they have one share of the disk, which leaves room for all other messages.
     ///

@@ -104,7 +104,8 @@ struct Pushed {
 type Entry = (Table, String, Option<Vec<u8>>);
 
 /// Error of a transaction that the store could not make durable. The transaction had no effect. Contains the deliveries
-/// again; when they are dropped, the messages are delivered again.
+/// again; when they are dropped, the messages are delivered again. Left out are messages that the disk has refused
+/// after their delivery. Their publishers repeat them, or other nodes do.
 ///
 /// ```
 /// # async fn work(step: primer::Transaction) {
@@ -257,7 +258,7 @@ impl Transaction {
         let node = self.node.clone();
         if !await_sources(&node, &self.acked).await || append(std::mem::take(&mut self.along.records)).await.is_err() {
             // Dropping the transaction removes the pushed messages.
-            return Err(NotCommitted { deliveries: std::mem::take(&mut self.acked) });
+            return Err(NotCommitted { deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
         }
         if let Err(why) = node.show(&std::mem::take(&mut self.published), Some(&mut self.along)) {
             node.inner.drops.add(reason_of(why), 1);
@@ -298,6 +299,17 @@ impl Transaction {
         node.inner.drops.add(Reason::RejectedByConsumer, self.ended);
         Ok(())
     }
+}
+
+/// Returns the messages that the store could not write to their queues, which drop them. No transaction with such a
+/// message can succeed. An acknowledgement would be wrong, because another node may have stored the message.
+fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
+    let is_withdrawn =
+        |one: &mut Delivery| one.in_store().and(one.envelope().ticket()).is_some_and(Ticket::is_withdrawn);
+    for delivery in deliveries.extract_if(.., is_withdrawn) {
+        let _the_lease_may_be_over = delivery.release();
+    }
+    deliveries
 }
 
 /// Waits until the consumed messages are durable. Otherwise their results could be durable without them, and the

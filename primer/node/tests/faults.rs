@@ -91,6 +91,32 @@ async fn a_consumer_of_messages_that_come_once_survives_the_disk() {
     node.shutdown(Duration::ZERO).await;
 }
 
+/// Regression: a failed transaction returned a message that the disk had refused. A rule tried that message again for
+/// ever, and got no other one.
+#[tokio::test]
+async fn a_failed_transaction_does_not_return_a_message_that_the_disk_has_refused() {
+    let disk = SimDisk::new();
+    let node = open(&disk).await;
+    let jobs = node.queue("jobs").unwrap();
+    let mut worker = jobs.consume(2).unwrap();
+    jobs.push("stored").await.unwrap();
+    let mut step = node.transaction();
+    step.ack(worker.next().await.unwrap());
+    disk.set_stalled(true);
+    let (pushed, ()) = tokio::join!(jobs.push("refused"), async {
+        step.ack(worker.next().await.unwrap());
+        break_disk(&disk);
+        disk.set_stalled(false);
+    });
+    pushed.unwrap_err();
+    let again = step.commit().await.unwrap_err().deliveries;
+    assert_eq!(again.iter().map(|one| one.text().unwrap()).collect::<Vec<_>>(), ["stored"]);
+    disk.set_fault(None);
+    insist(&jobs, &Message::new("next")).await;
+    assert_eq!(tokio::time::timeout(LONG, worker.next()).await.unwrap().unwrap().text(), Some("next"));
+    node.shutdown(Duration::ZERO).await;
+}
+
 /// Regression: after a failure, a publisher confirmed a number although an earlier message was missing.
 #[tokio::test]
 async fn a_publisher_confirms_nothing_beyond_a_gap() {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use primer_scratch::ScratchDir;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use crate::port::{free_port, is_listening};
 use crate::{TIMEOUT, peers, program, twin};
@@ -272,6 +272,27 @@ impl Broker {
     #[track_caller]
     pub fn resume(&mut self) {
         self.signal(Signal::CONT);
+    }
+
+    /// Makes all writes of the process to files fail, as on a worn card, or lets them work again. Its log is lost too.
+    ///
+    /// # Panics
+    /// Panics if the process has exited.
+    #[track_caller]
+    pub fn fail_writes(&self, fails: bool) {
+        let limit = Rlimit { current: fails.then_some(0), maximum: None };
+        prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit).expect("a limit for the broker");
+    }
+
+    /// Returns the resident memory of the process, in bytes.
+    ///
+    /// # Panics
+    /// Panics if the process has exited.
+    #[must_use]
+    pub fn resident_bytes(&self) -> u64 {
+        let status = read_lossy(Path::new(&format!("/proc/{}/status", self.pid())));
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the broker runs");
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
     /// Sends SIGHUP, which makes the broker reload its configuration. Does nothing if the process has exited.

@@ -131,7 +131,7 @@ fn run<C>(
     if !run.may_repeat.load(Relaxed) {
         run.check_exactly_once();
     }
-    if extras.has_log {
+    if extras.has_log && !run.may_trim_log.load(Relaxed) {
         run.check_log(nodes(cluster));
     }
 }
@@ -144,11 +144,12 @@ fn fail_nodes(count: usize) {
     run(&mut Cluster::start_with(count, DATA), |cluster| &cluster.nodes, (5, extras), fail);
 }
 
-/// Runs splits, one-way cuts, slow links and full disks in turn.
+/// Runs splits, one-way cuts, slow links, failed disks and full disks in turn.
 fn fail_links_and_disks(count: usize) {
-    // With `drop-oldest`, a full disk may evict acknowledged messages of sessions. Logs always give way.
+    // With `drop-oldest`, a full disk may evict acknowledged messages of sessions.
     let mut sites = Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--overflow", "reject"]));
-    run(&mut sites, |sites| &sites.nodes, (4, Extras::default()), |run, sites, at, fault| run.harm(sites, at, fault));
+    let harm = |run: &Run, sites: &mut Sites, at, fault| run.harm(sites, at, fault);
+    run(&mut sites, |sites| &sites.nodes, (5, Extras { has_bridge: true, has_log: true }), harm);
 }
 
 /// Runs hops and equal client identifiers, a rolling restart, and a cold start that begins with the last node. With two

@@ -12,6 +12,7 @@ mod http;
 mod load;
 mod logs;
 mod members;
+mod memory;
 mod messages;
 mod moves;
 mod operating;

@@ -1,16 +1,19 @@
 //! Tests of a storage card that has become read-only: the broker still delivers stored messages, also after a restart,
 //! and refuses requests that need the disk with an error.
 
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, Version, eventually};
 
-use crate::fixture::{NOBODY, QUOTA_EXCEEDED, Stop, broker_with, end, fetch, lasting, settle, sleeper, texts};
+use crate::fixture::{NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, end, fetch, lasting, settle, sleeper, texts};
 use crate::mount::Mount;
 
 /// Number of messages; more than a session keeps in memory.
 const MESSAGES: usize = 600;
 
 fn filled(card: &Mount) -> (Broker, Vec<String>) {
-    let broker = broker_with(&["--data", &card.path().join("data").to_string_lossy()]);
+    fill(broker_with(&["--data", &card.path().join("data").to_string_lossy()]))
+}
+
+fn fill(broker: Broker) -> (Broker, Vec<String>) {
     for (id, qos) in [("away-1", 1), ("away-2", 2), ("away-3", 1)] {
         sleeper(broker.addr(), Version::V5, id, "in", qos);
     }
@@ -71,4 +74,23 @@ fn a_disk_that_becomes_read_only_is_read_from() {
     end(&mut broker, Stop::Kill);
     broker.start_again();
     assert_serves(&broker, "away-3", &sent);
+}
+
+/// Regression: after write errors on a file system that stayed writable, the last file did not open again, and its
+/// messages were not delivered. A limit on the size of files even ended the process.
+#[test]
+fn a_disk_whose_writes_fail_is_read_from() {
+    let (broker, sent) = fill(broker());
+    broker.fail_writes(true);
+    let mut publisher = Client::v5(broker.addr(), "");
+    assert_eq!(publisher.publish("in", "refused", 1), 0x83);
+    for id in ["away-1", "away-2"] {
+        assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
+    }
+    broker.fail_writes(false);
+    eventually("the disk takes messages again", || publisher.publish("in", "last", 1) == 0);
+    assert_eq!(
+        texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES + 1)),
+        [sent, vec!["last".to_owned()]].concat()
+    );
 }

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Version, publish};
 use primer_harness::{Broker, Client, Raw};
 
-use crate::neighbour::{Neighbour, memory};
+use crate::neighbour::Neighbour;
 
 /// Each message of a burst kept the read buffer of the whole burst: 5 MB of delayed messages took 577 MB.
 #[test]
@@ -11,13 +11,13 @@ fn delayed_messages_keep_what_they_have_and_no_more() {
     let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "greedy");
     let neighbour = Neighbour::of(&broker);
-    let before = memory(&broker);
+    let before = broker.resident_bytes();
     let one = publish(Version::V311, "$delayed/3600/x", b"x").build();
     for _ in 0..50 {
         client.send(&one.repeat(1_000));
         client.ping();
     }
-    let grown = memory(&broker).saturating_sub(before);
+    let grown = broker.resident_bytes().saturating_sub(before);
     assert!(grown < 50_000 * 1_000, "50,000 messages of two bytes take {grown} bytes");
     neighbour.leave("50,000 delayed messages");
 }
@@ -27,7 +27,7 @@ fn delayed_messages_keep_what_they_have_and_no_more() {
 fn unfinished_connects_take_their_share_and_no_more() {
     let broker = Broker::with_args(&["--memory-limit", "64M"]);
     let neighbour = Neighbour::of(&broker);
-    let before = memory(&broker);
+    let before = broker.resident_bytes();
     // A CONNECT that announces 400 kB and sends 300 kB.
     let mut connect = vec![0x10, 0x80, 0xb5, 0x18, 0, 4, b'M', b'Q', b'T', b'T', 4, 0x06, 0, 60, 0, 1, b'c'];
     connect.resize(300_000, 0);
@@ -37,7 +37,7 @@ fn unfinished_connects_take_their_share_and_no_more() {
     }
     let mut newcomer = Client::v5(broker.addr(), "newcomer");
     newcomer.ping();
-    let grown = memory(&broker).saturating_sub(before);
+    let grown = broker.resident_bytes().saturating_sub(before);
     assert!(grown < 40_000_000, "90 MB that nobody stands for take {grown} bytes");
     drop(strangers);
     neighbour.leave("300 unfinished CONNECTs");

@@ -79,10 +79,3 @@ pub(crate) fn assert_idle(broker: &Broker) {
     let spent = cpu_time(broker) - before;
     assert!(spent < Duration::from_millis(500), "it took {spent:?} of CPU in a second without anything to do");
 }
-
-/// Returns the resident memory of the broker, in bytes.
-pub(crate) fn memory(broker: &Broker) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("its memory");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
-}

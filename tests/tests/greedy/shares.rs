@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, Connect, Version, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw, ScratchDir, sys::await_sys};
 
-use crate::neighbour::{Neighbour, memory};
+use crate::neighbour::Neighbour;
 
 /// Temporary folder with a configuration file.
 struct Folder(ScratchDir);
@@ -173,7 +173,7 @@ fn names_that_somebody_makes_up_leave_room_for_others() {
     assert_eq!(other.publish("$queue/jobs", "print", 1), 0);
     assert_eq!(other.subscribe("$queue/jobs", 1), 1);
     assert_eq!(other.recv().text(), "print");
-    println!("{refused} of 50,000 names were refused, with {} bytes of memory", memory(&broker));
+    println!("{refused} of 50,000 names were refused, with {} bytes of memory", broker.resident_bytes());
     neighbour.leave("50,000 made-up names of queues");
 }
 

@@ -78,6 +78,9 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
+    // Otherwise a limit on the size of files (`ulimit -f`) ends the process. Now the write fails, as on a bad disk.
+    let too_large = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
+    let _ignored = signal(too_large).context("cannot listen for SIGXFSZ")?;
     let memory = &HookMemory::default();
     let guard = guard(&settings.access, memory).context("the broker did not start")?;
     let authority = authority(&settings).context("the broker did not start")?;

@@ -32,7 +32,8 @@ use crate::{
         ack_collector::Acks,
         batch::Batch,
         bridged,
-        pipeline::{self, Arrival, Publisher},
+        pipeline::{Arrival, Publisher},
+        refusal,
     },
     session::SharedSession,
 };
@@ -132,7 +133,7 @@ impl Inlet {
     /// Returns the reason code for a refusal.
     #[must_use]
     pub fn code_of(&self, why: Refused) -> ReasonCode {
-        pipeline::code_of(&self.hub, why)
+        refusal::code_of(&self.hub, why)
     }
 
     /// Applies the answers of the store and of other nodes. Returns false if the task has to wait for the next answer.

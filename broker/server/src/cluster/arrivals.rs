@@ -17,7 +17,7 @@ use crate::{
     hub::Hub,
     publish::{
         batch::{Batch, Burst, Publication, qos_of},
-        fanout, pipeline,
+        fanout, refusal,
     },
     session::delivery::Delivered,
 };
@@ -83,6 +83,8 @@ struct Taken {
     refused: Option<ReasonCode>,
     /// True if the answer waits until the message is durable.
     awaits_store: bool,
+    /// True if the sender holds the message itself when this node cannot store it.
+    has_stand_in: bool,
     /// Answers of further nodes that the answer waits for.
     elsewhere: Vec<Arc<Confirmation>>,
 }
@@ -97,8 +99,8 @@ impl Taken {
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
-    let refused = holding.answer().err().map(|why| pipeline::code_of(hub, why));
-    Taken { refused, awaits_store: holding.awaits_store, elsewhere: Vec::new() }
+    let refused = holding.answer().err().map(|why| refusal::code_of(hub, why));
+    Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, elsewhere: Vec::new() }
 }
 
 /// Handles a message from the other node itself, and not from one of its clients.
@@ -127,7 +129,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         let Some(taken) = taken.get_mut(index).filter(|_| !matches!(delivered, Delivered::Gone)) else { return };
         let taken = taken.get_or_insert_default();
         match delivered {
-            Delivered::Queued(Err(why)) => taken.refused = taken.refused.or(Some(pipeline::code_of(hub, why))),
+            Delivered::Queued(Err(why)) => taken.refused = taken.refused.or(Some(refusal::code_of(hub, why))),
             Delivered::Stored => taken.awaits_store = true,
             Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}
@@ -157,10 +159,14 @@ async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>,
         journal.store().ended(commit).await;
         stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
     }
-    let code = |why| pipeline::code_of(&hub, why).0;
+    let code = |why| refusal::code_of(&hub, why).0;
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
-    let answer_here =
-        |taken: &Taken| if taken.awaits_store { stored.map_err(code) } else { Ok(()) }.and(taken.answer());
+    let answer_here = |taken: &Taken| match stored {
+        Err(why) if taken.awaits_store => {
+            taken.answer().and(Err(code(if taken.has_stand_in { copies::NOT_HELD } else { why })))
+        }
+        _ => taken.answer(),
+    };
     answers.extend(here.iter().map(|(to, taken)| (*to, answer_here(taken))));
     cluster.answer(&answers);
     for (to, taken) in further {

@@ -23,7 +23,7 @@ use crate::{
         ack_collector::{AckCollector, Acks},
         batch::{Batch, Burst, Publication},
         pipeline::{self, Arrival, Publisher},
-        retaining, targets,
+        refusal, retaining, targets,
     },
     session::SharedSession,
 };
@@ -172,7 +172,7 @@ fn outcome(
         match acks.release().expect("every destination has answered") {
             Outcome::Committed(proof) => Ok(proof.reached()),
             Outcome::Refused { why, .. } => {
-                Err(PublishError { code: pipeline::code_of(&hub, why), text: why.to_string() })
+                Err(PublishError { code: refusal::code_of(&hub, why), text: why.to_string() })
             }
         }
     }

@@ -60,6 +60,8 @@ pub(crate) enum Refusal {
     Refused(ReasonCode, &'static str),
     #[error("others who are not let in yet take all the memory that there is for large packets")]
     NoRoom,
+    #[error("the client has given up while this node was starting or frozen")]
+    Abandoned,
     #[error("a newer connection of the client has the session")]
     Overtaken,
 }
@@ -101,8 +103,8 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
     if let Some(name) = &origin.certified {
         request.username = Some(Arc::clone(name));
     }
-    if let Some(cluster) = hub.plane.node.cluster() {
-        cluster.ready().await; // the first publishes of a client have to reach the subscribers at other nodes
+    if hub.plane.node.cluster().is_some() && !Box::pin(connecting::await_nodes(hub, stream, &mut buffer)).await {
+        return Err(Refusal::Abandoned);
     }
     let asked_at = hub.access_changes();
     let has_method = request.terms.authentication_method.is_some();

@@ -9,6 +9,7 @@ pub(crate) mod fanout;
 mod ingress;
 pub(crate) mod pipeline;
 pub(crate) mod recovery;
+pub(crate) mod refusal;
 pub(crate) mod retaining;
 mod served;
 mod share_dispatch;

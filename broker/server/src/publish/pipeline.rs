@@ -2,7 +2,7 @@
 //!
 //! Only [`write_acks`] writes acknowledgements, for the outcomes that the notifier releases.
 
-use std::{borrow::Cow, fmt::Display, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 
 use primer::{
     cluster::Forwarded,
@@ -15,7 +15,7 @@ use primer_core::{
     message::NEVER_MS,
 };
 use primer_mqtt::{
-    ReasonCode, Version, Violation,
+    Version, Violation,
     codec::packet::QoS,
     session::{Incoming, PublishToken},
 };
@@ -24,13 +24,14 @@ use crate::{
     access::{self, Identity},
     control,
     hub::{Hub, Later},
-    inspect::{incidents::Event, model::Kind},
     loops::{BrokerName, is_marked},
     publish::{
         ack_collector::{AckCollector, Acks},
         append,
         batch::{Batch, Burst, Publication, expires_at_ms},
-        bridged, enqueue, fanout, ingress, retaining, served,
+        bridged, enqueue, fanout, ingress,
+        refusal::{code_of, note_refusal, tell_denied},
+        retaining, served,
         targets::{target, undelayed},
     },
     schema,
@@ -156,20 +157,6 @@ pub(crate) fn route(
     collector.why.is_some()
 }
 
-#[cold]
-fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
-    let (topic, count) = (burst.first().topic, count.clamp(1, burst.len()) as u64);
-    hub.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
-}
-
-/// Logs a refused publish in mosquitto's format, for tools that search for it.
-fn tell_denied(hub: &Hub, now_ms: u64, identity: &Identity, publication: &Publication<'_>, why: &dyn Display) {
-    let Publication { topic, qos, retain, .. } = publication;
-    let (client, topic) = (identity.client_id.escape_debug(), topic.escape_debug());
-    let (qos, retain) = (*qos as u8, u8::from(*retain));
-    hub.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
-}
-
 fn is_v5(session: &SharedSession) -> bool {
     session.lock().machine.version().is_some_and(Version::is_v5)
 }
@@ -285,27 +272,35 @@ pub(crate) enum Via {
     Program,
 }
 
-/// Publishes for a sender without an acknowledgement. Refusals are counted.
-pub(crate) fn publish_unacknowledged(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, via: Via) {
+/// Publishes for a sender without an acknowledgement. Refusals are counted. Returns true if a destination at this node
+/// has refused the message.
+pub(crate) fn publish_unacknowledged(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    via: Via,
+) -> bool {
     let mut nobody = Acks::default();
     let mut collector = AckCollector::of_nobody(&mut nobody);
     match via {
         Via::Ingress => pass_on(hub, batch, std::slice::from_ref(publication), &mut collector, None),
         Via::Destinations => commit(hub, batch, Burst::one(publication), &mut collector),
         Via::Program => {
-            let Ok(Target { topic, address, delay_s }) = target(publication.topic) else { return };
+            let Ok(Target { topic, address, delay_s }) = target(publication.topic) else { return false };
             if address == Address::Control {
-                return; // the program calls the node directly
+                return false; // the program calls the node directly
             }
             if let Some(seconds) = delay_s {
                 let later = Publication { topic, ..*publication };
-                let _it_was_counted = hold(hub, batch, &later, Delay { seconds, by: None });
-                return;
+                let answers = hold(hub, batch, &later, Delay { seconds, by: None });
+                answers.into_iter().for_each(|answer| collector.count(0, answer));
+            } else {
+                batch.next_burst();
+                give_to_all(hub, batch, Burst::one(publication), &mut collector, |one| !one.is_of_node);
             }
-            batch.next_burst();
-            give_to_all(hub, batch, Burst::one(publication), &mut collector, |destination| !destination.is_of_node);
         }
     }
+    collector.why.is_some()
 }
 
 /// Publishes a message of the broker itself, at QoS 0.
@@ -515,16 +510,4 @@ pub(crate) fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
         return Cow::Borrowed(incoming.properties.as_bytes());
     }
     Cow::Owned(incoming.properties.forwardable().flatten().copied().collect())
-}
-
-/// Returns the reason code for a refusal.
-pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
-    match why {
-        Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
-        Refused::NotAuthorized => hub.denial(),
-        Refused::RecordTooLarge | Refused::InvalidProducer => ReasonCode::PAYLOAD_FORMAT_INVALID,
-        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog => ReasonCode::TOPIC_NAME_INVALID,
-        Refused::Stopping | Refused::DiskFailed => ReasonCode::IMPLEMENTATION_SPECIFIC,
-        _ => ReasonCode::QUOTA_EXCEEDED,
-    }
 }

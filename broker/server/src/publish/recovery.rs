@@ -7,7 +7,7 @@ use primer::{
 use primer_core::commit::Refused;
 
 use crate::{
-    cluster::retained,
+    cluster::{retained, sessions::rows::Rows},
     hub::{Hub, Later},
     publish::{
         batch::{Batch, Publication},
@@ -102,6 +102,25 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
+    publish_waiting_wills(hub, batch);
+}
+
+/// Publishes the wills again that came while the store refused messages, up to the work of one turn.
+fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
+    for _ in 0..TURN_MAX {
+        if batch.is_heavy() {
+            break;
+        }
+        let Some((client_id, will)) = may_publish(hub).then(|| hub.waiting_wills.take()).flatten() else { return };
+        Due { client_id, will: Some(will), store: StoredWill::Nothing }.again(hub, batch);
+    }
+    hub.timers_changed.notify_one();
+}
+
+/// Returns true if a client is connected to any node.
+fn is_connected(hub: &Hub, client_id: &str) -> bool {
+    Rows::lock(hub).is_some_and(|rows| rows.is_connected_elsewhere(client_id))
+        || hub.registry.get(client_id).is_some_and(|session| session.is_online())
 }
 
 fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
@@ -157,12 +176,15 @@ impl Replaced {
 impl Due {
     /// Publishes the will, and removes the stored will or session in the same commit.
     pub(crate) fn publish(mut self, hub: &Hub, batch: &mut Batch<'_>) {
-        let len = batch.draft.len();
+        let (len, was_admitting, mut is_refused) = (batch.draft.len(), may_publish(hub), false);
         if let Some(will) = &self.will {
             // No Local applies to wills as well.
             let from = hub.registry.get(&self.client_id).map(|session| session.key);
             let publication = will.publication(from, &self.client_id, batch.now_ms);
-            pipeline::publish_unacknowledged(hub, batch, &publication, Via::Ingress);
+            is_refused = pipeline::publish_unacknowledged(hub, batch, &publication, Via::Ingress);
+        }
+        if let Some(will) = self.will.take_if(|_| is_refused && !(was_admitting && may_publish(hub))) {
+            hub.waiting_wills.add(&self.client_id, will);
         }
         if batch.draft.len() == len {
             self.will = None; // nothing was stored, so nothing can be refused later
@@ -187,6 +209,7 @@ impl Due {
                 self.store = StoredWill::Nothing; // a new will has replaced the old will in the store
             }
         }
+        self.will.take_if(|_| is_connected(hub, &self.client_id)); // the will would now be the last word, and wrong
         if self.will.is_some() {
             tracing::warn!(client_id = %self.client_id, "a will could not be published and is published again");
         }

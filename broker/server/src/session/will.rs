@@ -1,8 +1,9 @@
 //! Wills of clients. A will is kept in the session while the client is connected, and published unless the client
 //! disconnects cleanly.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use primer::{drops::reason_of, face::SubscriberKey, journal::QueueId};
 use primer_core::{
     commit::Refused,
@@ -13,6 +14,7 @@ use primer_mqtt::codec::packet::{self, QoS};
 use crate::{
     access::Identity,
     hub::Hub,
+    limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publish::{
         batch::{Publication, expires_at_ms},
         targets,
@@ -28,6 +30,39 @@ pub(crate) enum StoredWill {
     Will(QueueId),
     /// The whole queue of the session.
     Session(QueueId),
+}
+
+/// Wills that the store has refused, and that are published again when it has recovered. Their clients cannot repeat
+/// them. Only the last will of each client waits.
+#[derive(Debug, Default)]
+pub(crate) struct WaitingWills(Mutex<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    by_client: BTreeMap<Arc<str>, Box<Will>>,
+    bytes: usize,
+}
+
+impl WaitingWills {
+    /// Adds a will, unless [`WAITING_WILLS_BYTES_MAX`] is reached. The refusal has been counted in any case.
+    pub(crate) fn add(&self, client_id: &Arc<str>, will: Box<Will>) {
+        let mut waiting = self.0.lock();
+        waiting.bytes -= waiting.by_client.remove(client_id).map_or(0, |older| cost(client_id, &older));
+        if waiting.bytes < WAITING_WILLS_BYTES_MAX {
+            waiting.bytes += cost(client_id, &will);
+            waiting.by_client.insert(Arc::clone(client_id), will);
+        }
+    }
+
+    /// Takes one will, with the identifier of its client.
+    pub(crate) fn take(&self) -> Option<(Arc<str>, Box<Will>)> {
+        let mut waiting = self.0.lock();
+        waiting.by_client.pop_first().inspect(|(client_id, will)| waiting.bytes -= cost(client_id, will))
+    }
+}
+
+fn cost(client_id: &str, will: &Will) -> usize {
+    client_id.len() + will.bytes() + QUEUED_OVERHEAD_BYTES
 }
 
 /// Will that is ready to be published.

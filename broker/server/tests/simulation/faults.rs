@@ -27,7 +27,7 @@ fn cut_power(world: &mut World, load: &mut Load, mut machines: Vec<usize>) {
 }
 
 fn fail(world: &mut World, load: &mut Load) {
-    let (at, kind) = (world.any(), world.random.below(13));
+    let (at, kind) = (world.any(), world.random.below(14));
     let mut fail_disk = |name, what, times, error| {
         world.note(name, at);
         let after = world.random.below(4);
@@ -36,6 +36,7 @@ fn fail(world: &mut World, load: &mut Load) {
     match kind {
         0 => fail_disk("full disks", What::Write, u64::MAX, Error::NoSpace),
         1 => fail_disk("failed syncs", What::Sync, 1, Error::Eio),
+        13 => fail_disk("worn cards", What::Write, u64::MAX, Error::Eio),
         2 | 3 => world.cut_off(at),
         4 => {
             world.note("one-way cuts", at);
@@ -71,6 +72,7 @@ fn repair(world: &mut World, at: usize) {
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
     simulate("faults", 6, FEATURE_LEVEL, |world| {
         let mut load = Load::begin(world);
+        load.has_overlaps = true;
         load.run(world, SECOND / 2);
         for _ in 0..6 {
             let at = world.any();

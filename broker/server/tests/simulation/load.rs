@@ -90,6 +90,8 @@ pub(crate) struct Load {
     /// Wills that must not be published.
     unwanted: BTreeSet<u16>,
     expiring: Expiring,
+    /// True if a fault may begin before the last one is over.
+    pub(crate) has_overlaps: bool,
 }
 
 impl Load {
@@ -102,8 +104,19 @@ impl Load {
         let expiring = Expiring::begin(world);
         world.run(SECOND / 2);
         let (random, publishers) = (Random(world.random.next()), world.all().map(|_| None).collect());
-        let (subscribers, acknowledged, mortals, wills, unwanted) = Default::default();
-        Self { random, publishers, subscribers, sent: 0, acknowledged, mortals, wills, unwanted, expiring }
+        let (subscribers, acknowledged, mortals, wills, unwanted, has_overlaps) = Default::default();
+        Self {
+            random,
+            publishers,
+            subscribers,
+            sent: 0,
+            acknowledged,
+            mortals,
+            wills,
+            unwanted,
+            expiring,
+            has_overlaps,
+        }
     }
 
     /// Connects two clients with wills to a node: one with a persistent session, and one without.
@@ -179,10 +192,10 @@ impl Load {
     /// queues become empty, and all nodes have the retained messages, and nothing outlives its expiry.
     /// Returns the repetitions at QoS 2.
     pub(crate) fn check(mut self, world: &mut World) -> usize {
-        // A failing disk refuses a will like any publish, and nobody repeats it.
-        if !["full disks", "failed syncs"].iter().any(|fault| world.figures.contains_key(fault)) {
+        // A will waits for a failing disk in memory, where a power cut ends it.
+        if !["full disks", "failed syncs", "worn cards"].iter().any(|fault| world.figures.contains_key(fault)) {
             world.count("wills", self.wills.len());
-            self.acknowledged.append(&mut self.wills);
+            self.acknowledged.extend(&self.wills);
         }
         let end = world.steps + PATIENCE;
         while let Some(flaw) = self.flaw(world) {
@@ -246,7 +259,9 @@ impl Load {
         let all = || SUBSCRIBERS.into_iter().zip(&self.subscribers);
         for ((id, filter, ..), subscriber) in all() {
             let members = || all().filter(|((_, other, ..), _)| [filter, *other] == [GROUP; 2]);
-            let lost = self.acknowledged.difference(&subscriber.got);
+            // A will on its way to a member at a dead node ends with a second power cut.
+            let may_lack = |number: &&u16| filter == GROUP && self.has_overlaps && self.wills.contains(number);
+            let lost = self.acknowledged.difference(&subscriber.got).filter(|number| !may_lack(number));
             let lost: Vec<_> = lost.filter(|number| members().all(|(_, one)| !one.got.contains(number))).collect();
             if !lost.is_empty() {
                 return Some(format!("{id} lacks the acknowledged messages {lost:?}"));

@@ -7,11 +7,13 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod calls;
+mod cards;
 mod client;
 mod exchanges;
 mod exclusive;
 mod expiry;
 mod faults;
+mod groups;
 mod load;
 mod machine;
 mod network;

@@ -69,3 +69,23 @@ fn messages_for_a_sleeping_node_stop_at_16_mib() {
     // The last message that is accepted crosses the limit.
     assert!((16 << 20..(16 << 20) + (257 << 10)).contains(&most), "{most} bytes have waited");
 }
+
+/// Regression: the CONNECT had waited in the socket of the frozen node. It took the session from the node to which the
+/// client had gone meanwhile, and messages at QoS 2 came twice.
+#[test]
+fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    world.connect(0, persistent("van"), &[("orders", 2)]).send(&wire::disconnect());
+    world.run(SECOND);
+    world.machines[0].process.as_mut().unwrap().slept.get_or_insert_default();
+    let first_attempt = world.dial(0, persistent("van"));
+    let mut patient = world.dial(0, persistent("patient")).unwrap();
+    world.run(4 * SECOND);
+    world.machines[0].process.as_mut().unwrap().wake_up();
+    world.run(SECOND / 4); // the node still listens to the others
+    drop(first_attempt);
+    let mut van = world.connect(1, persistent("van"), &[]);
+    assert_eq!(world.until("a CONNACK", |_| patient.next()).reason(), Some(0));
+    world.run(3 * SECOND);
+    assert_eq!(van.next(), None);
+}

@@ -67,8 +67,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         Some(None)
     }
 
-    /// Gives the messages for share groups at a lost node to other members. Messages stay with the lost node if there
-    /// are none.
+    /// Returns true if an unanswered message is for a share group. No other node has a copy of such a message.
+    #[must_use]
+    pub fn is_for_group(&self, to: NodeId, number: u64) -> bool {
+        self.outgoing(to).and_then(|outgoing| outgoing.get(number)).is_some_and(|one| !one.audience.groups.is_empty())
+    }
+
+    /// Gives the messages for share groups at a quiet or lost node to other members. Messages stay with that node if
+    /// there are none.
     pub(super) fn redirect_all(&mut self, lost: NodeId) {
         let numbers = self.peers.get(&lost).map(|peer| peer.outgoing.of_groups()).unwrap_or_default();
         for number in numbers {

@@ -63,8 +63,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if presence == Presence::Lost {
             (peer.sending, peer.life.receiving) = (None, None);
             self.close_all_of(node);
-            self.redirect_all(node);
             self.catch_up_elsewhere(node);
+        }
+        if presence != Presence::Steady {
+            // Before the event, which ends the waits for the node. Publishers then wait for the next member instead.
+            self.redirect_all(node);
         }
         self.tell(Event::Presence(node, presence));
         self.tell_known();

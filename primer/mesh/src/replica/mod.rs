@@ -325,7 +325,7 @@ impl Replica {
         self.done.contains(dot)
     }
 
-    /// Returns the nodes that get new messages. The first node decides whether a message is accepted.
+    /// Returns the nodes that get new messages. [One of them](View::first_holder) accepts or refuses each message.
     #[must_use]
     pub fn holders(&self) -> &[NodeId] {
         &self.holders

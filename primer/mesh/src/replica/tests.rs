@@ -16,6 +16,7 @@ fn home(messages: u64) -> (Replica, View) {
         zone: String::new(),
         is_draining: false,
         is_full: false,
+        is_unwritable: false,
         is_unsteady: false,
     };
     let view = View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2 };

@@ -17,6 +17,8 @@ pub struct Candidate {
     pub is_draining: bool,
     /// True if the disk of the node is nearly full, or has failed. Other nodes are preferred.
     pub is_full: bool,
+    /// True if the disk of the node takes no writes. Another holder then decides about new messages.
+    pub is_unwritable: bool,
     /// True if the node has fallen silent twice of late.
     pub is_unsteady: bool,
 }
@@ -60,6 +62,13 @@ impl View {
         if chosen.is_empty() { vec![self.own] } else { chosen.into_iter().map(|one| one.node).collect() }
     }
 
+    /// Returns the holder that accepts or refuses a new message: the first one that can store the message.
+    #[must_use]
+    pub fn first_holder(&self, holders: &[NodeId]) -> Option<NodeId> {
+        let can_store = |node: &&NodeId| self.get(**node).is_some_and(|one| !one.is_unwritable);
+        holders.iter().find(can_store).or(holders.first()).copied()
+    }
+
     /// Returns a checksum of some nodes, their order and their terms.
     pub(super) fn checksum(&self, nodes: &[NodeId]) -> u32 {
         let all = nodes.iter().filter_map(|node| self.get(*node)).flat_map(|one| [one.node.0, one.term]);
@@ -91,6 +100,7 @@ mod tests {
     fn view(zones: &[&str]) -> View {
         let candidate = |(zone, node): (&&str, u64)| Candidate {
             is_full: false,
+            is_unwritable: false,
             is_unsteady: false,
             node: NodeId(node),
             term: 0,

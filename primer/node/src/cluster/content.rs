@@ -81,6 +81,8 @@ pub struct Member {
     pub is_draining: bool,
     /// True if the disk of the node is nearly full, or has failed.
     pub is_full: bool,
+    /// True if the disk of the node takes no writes, because it has failed or has no free space.
+    pub is_unwritable: bool,
     /// The [`FEATURE_LEVEL`] of the node.
     pub level: u32,
     /// True if the node only votes, and stores no messages.

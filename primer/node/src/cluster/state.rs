@@ -190,7 +190,7 @@ impl State {
     }
 
     fn limit_wait(&mut self, to: NodeId, number: u64) {
-        if self.mesh.unsteady().any(|node| node == to) {
+        if self.mesh.unsteady().any(|node| node == to) && !self.mesh.is_for_group(to, number) {
             self.impatient[0].push((to, number));
         }
     }

@@ -35,6 +35,15 @@ pub(super) struct Tally {
     pub(super) late: BTreeSet<Number>,
 }
 
+/// Refused publish or closed connection.
+#[derive(Debug)]
+pub(super) struct Setback {
+    node: SocketAddr,
+    /// Time of the publish, or of the close.
+    begun: Instant,
+    what: String,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Run {
     /// Nodes that are running.
@@ -45,8 +54,7 @@ pub(super) struct Run {
     pub(super) sent: Mutex<BTreeMap<Number, SocketAddr>>,
     pub(super) acknowledged: Mutex<BTreeSet<Number>>,
     pub(super) tallies: Mutex<BTreeMap<&'static str, Tally>>,
-    /// Nodes that have refused a publish or have closed a connection, once for each time.
-    pub(super) setbacks: Mutex<Vec<SocketAddr>>,
+    pub(super) setbacks: Mutex<Vec<Setback>>,
     /// Longest waits for a PUBACK or PUBREC, for a CONNACK, and from a fault until all subscribers get new messages.
     pub(super) longest: Mutex<[Duration; 3]>,
     /// Number of packets after which subscribers drop their connection and go to the next node; 0 for never.
@@ -55,6 +63,8 @@ pub(super) struct Run {
     pub(super) connections: AtomicUsize,
     /// True once a fault has allowed repetitions at QoS 2.
     pub(super) may_repeat: AtomicBool,
+    /// True once a full disk has allowed the log to drop records.
+    pub(super) may_trim_log: AtomicBool,
     /// True while the publishers are slow.
     pub(super) is_calm: AtomicBool,
     pub(super) has_enough: AtomicBool,
@@ -78,7 +88,11 @@ impl Run {
             match raw.recv_within(Duration::from_millis(50)) {
                 Received::Packet(bytes) => return Some(wire::parse(&bytes, true)),
                 Received::Closed => {
-                    lock(&self.setbacks).push(*node);
+                    lock(&self.setbacks).push(Setback {
+                        node: *node,
+                        begun: Instant::now(),
+                        what: "closed".to_owned(),
+                    });
                     break;
                 }
                 Received::Silence => {}
@@ -122,11 +136,12 @@ impl Run {
                         .build(),
                 )
                 .ok()?;
-            if let Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } = self.next(&mut link)? {
-                lock(&self.acknowledged).insert((publisher, *number));
-                self.note_wait(0, begun);
-            } else {
-                lock(&self.setbacks).push(link.1);
+            match self.next(&mut link)? {
+                Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } => {
+                    lock(&self.acknowledged).insert((publisher, *number));
+                    self.note_wait(0, begun);
+                }
+                refusal => lock(&self.setbacks).push(Setback { node: link.1, begun, what: format!("{refusal:?}") }),
             }
             link.0.try_send(&wire::pubrel(1)).ok()?;
             self.next(&mut link)?;
@@ -179,6 +194,14 @@ impl Run {
     pub(super) fn await_messages(&self) {
         let enough = lock(&self.acknowledged).len() + 60;
         eventually("publishes are acknowledged", || lock(&self.acknowledged).len() >= enough);
+    }
+
+    /// Checks that none of some nodes has refused a publish or has closed a connection since a time.
+    #[track_caller]
+    pub(super) fn check_no_setbacks(&self, nodes: &[SocketAddr], since: Instant) {
+        for Setback { node, begun, what } in lock(&self.setbacks).iter() {
+            assert!(*begun < since || !nodes.contains(node), "a client of {node} was disturbed: {what}");
+        }
     }
 
     pub(super) fn lost(&self) -> usize {

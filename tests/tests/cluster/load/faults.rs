@@ -82,20 +82,31 @@ impl Run {
         returned.into_iter().for_each(Client::disconnect);
     }
 
-    /// Cuts or slows the links of a node, or fills its disk. The node keeps its clients, and those of the other nodes
-    /// keep their connections, publish and receive (14).
+    /// Cuts or slows the links of a node, or breaks or fills its disk. The node keeps its clients, and those of the
+    /// other nodes keep their connections, publish and receive (14).
     pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
         let (node, other) = (&sites.nodes[at], &sites.nodes[(at + 1) % sites.nodes.len()]);
         let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|one| *one != node.addr()).collect();
-        let (setbacks, reports) = (lock(&self.setbacks).len(), [node, other].map(|node| heals(node).len()));
-        match fault % 4 {
+        let (mut since, reports) = (Instant::now(), [node, other].map(|node| heals(node).len()));
+        let kind = fault % 5;
+        match kind {
             0 => sites.split(&(0..sites.nodes.len()).map(|one| u8::from(one == at)).collect::<Vec<_>>()),
             1 => {
                 sites.relays_of(at).for_each(|(relay, is_behind)| relay.cut_one_way(!is_behind));
                 eventually("nobody hears the node", || status_of(other, at)["state"] != "connected");
             }
             2 => sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(100)),
+            3 => {
+                node.fail_writes(true);
+                eventually("the disk has failed", || status_of(other, at)["is_full"] == true);
+                self.await_take_over(since); // also for the subscribers at that node
+                since = Instant::now(); // publishes that were under way may have been refused
+            }
             _ => {
+                // A log gives way to other messages when the disk is full.
+                if !self.may_trim_log.swap(true, Relaxed) {
+                    self.calmly(|| self.check_log(&sites.nodes));
+                }
                 json(node, &["queue", "create", "ballast", "--local"]);
                 let mut camera = Client::v5(node.addr(), "");
                 let refusal =
@@ -106,17 +117,18 @@ impl Run {
         }
         self.await_messages();
         self.witness(other, "n/+", &healthy);
-        if fault.is_multiple_of(4) {
+        if kind == 0 {
             self.witness(node, "n/+", &[node.addr()]); // both sides go on (11)
         }
-        assert!(!lock(&self.setbacks)[setbacks..].iter().any(|node| healthy.contains(node)), "fault {fault} spreads");
-        if fault % 4 == 3 {
+        self.check_no_setbacks(&healthy, since);
+        if kind == 4 {
             json(node, &["queue", "rm", "ballast"]);
-            eventually("the disk has room", || status_of(other, at)["is_full"] == false);
         }
+        node.fail_writes(false);
+        eventually("the disk has room", || status_of(other, at)["is_full"] == false);
         sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(0));
         sites.heal();
-        if fault.is_multiple_of(4) {
+        if kind == 0 {
             self.calmly(|| check_reports(&sites.nodes, at, reports));
         }
     }

@@ -76,7 +76,7 @@ impl Run {
     /// Connects two devices with one client identifier to the nodes in turn. The later one stays, and no client of the
     /// load loses its connection or a publish (3).
     pub(super) fn probe_twins(&self, nodes: &[Broker]) {
-        let setbacks = lock(&self.setbacks).len();
+        let since = Instant::now();
         let connects: [fn(&Broker) -> Client; 2] =
             [|node| Client::v5(node.addr(), "twin"), |node| resume(node, "twin")];
         for connect in connects {
@@ -88,7 +88,7 @@ impl Run {
             last.ping();
             last.disconnect();
         }
-        assert_eq!(lock(&self.setbacks)[setbacks..], [], "nodes that have disturbed other clients");
+        self.check_no_setbacks(&nodes.iter().map(Broker::addr).collect::<Vec<_>>(), since);
     }
 
     /// Lets all subscribers change nodes in the middle of their exchanges. Needs a run without earlier faults (4).
@@ -112,18 +112,20 @@ impl Run {
         assert_eq!(doubled, [], "twice at QoS 2, by publisher ({WILLS} for wills) and number");
     }
 
-    /// Checks that each node reads the same log, with each acknowledged message, and with each publish once (13).
+    /// Checks that each node reads the same log, with each message that is acknowledged by now, and with each publish
+    /// once (13).
     pub(super) fn check_log(&self, nodes: &[Broker]) {
-        let numbers = || records(&nodes[0]).iter().map(|(_, text)| number_in(text).expect("a number")).collect();
-        let (acknowledged, mut all): (_, Vec<Number>) = (lock(&self.acknowledged).clone(), Vec::new());
+        let acknowledged = lock(&self.acknowledged).clone();
+        let (mut log, mut all): (Vec<_>, Vec<Number>) = Default::default();
         eventually("the log has all acknowledged messages", || {
-            all = numbers();
+            log = records(&nodes[0]);
+            all = log.iter().map(|(_, text)| number_in(text).expect("a number")).collect();
             acknowledged.is_subset(&all.iter().copied().collect())
         });
         assert!(all.iter().all(|number| lock(&self.sent).contains_key(number)), "ghosts in the log");
         all.retain(|number| number.0 != WILLS); // wills are appended at least once
         assert_eq!(all.len(), all.iter().collect::<BTreeSet<_>>().len(), "records twice in the log");
-        eventually("all nodes read the same log", || nodes.iter().all(|node| records(node) == records(&nodes[0])));
+        eventually("all nodes read the same log", || nodes.iter().all(|node| records(node).starts_with(&log)));
         println!("log: {} records", all.len());
     }
 }

@@ -16,16 +16,33 @@ use primer::cluster::{
 };
 use primer_core::address::SHARE;
 use primer_mqtt::session::Terms;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    time::{Instant, timeout},
+};
 
 use super::{reconcile, reports, rows::Rows};
 use crate::{
     access::Identity,
     cluster::client_ids,
     hub::Hub,
-    limits::MOVE_PATIENCE,
+    limits::{MOVE_PATIENCE, REPLICA_TURN},
     session::{SessionState, SharedSession, replica::Moving, will::Will},
 };
+
+/// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
+///
+/// Returns false if the client has closed its connection meanwhile. Such a client is probably at another node, and its
+/// old CONNECT would take the session away from there. `rest` has the bytes behind the CONNECT.
+pub(crate) async fn await_nodes(hub: &Hub, stream: &mut (impl AsyncRead + Unpin), rest: &mut Vec<u8>) -> bool {
+    let begun = Instant::now();
+    if let Some(cluster) = hub.plane.node.cluster() {
+        cluster.ready().await;
+    }
+    hub.replication.awake(&hub.plane.clock).await;
+    let may_be_gone = rest.is_empty() && begun.elapsed() >= REPLICA_TURN;
+    !(may_be_gone && matches!(timeout(REPLICA_TURN, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
+}
 
 /// Moves the persistent session of a client to the local node, if there is such a session elsewhere.
 pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
-const NOT_HELD: Refused = Refused::ByNode(0x11);
+pub(crate) const NOT_HELD: Refused = Refused::ByNode(0x11);
 
 /// Result of holding one message for several sessions.
 #[derive(Debug, Default)]
@@ -169,6 +169,8 @@ fn hold_all(
 ) -> Holding {
     let publication = Publication::of_message(message, QoS::ExactlyOnce, false, batch.now_ms);
     let (burst, mut holding) = (Burst::one(&publication), Holding::default());
+    // The sender may not know yet that the disk has failed, and will hold the message itself.
+    let may_decide = stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
     batch.next_burst();
     for one in addressees {
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
@@ -180,7 +182,7 @@ fn hold_all(
         }
         let (ids, share) = (note.ids.as_slice(), note.share.as_ref());
         let wish = Wish { qos: note.qos, retain: note.retain, ids, share, is_direct: false };
-        let (dot, is_first) = (Dot { actor: one.actor, number: one.number }, one.is_first);
+        let (dot, is_first) = (Dot { actor: one.actor, number: one.number }, one.is_first && may_decide);
         let mut state = session.lock();
         state.place(hub);
         let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {

@@ -54,6 +54,11 @@ impl<'h> Rows<'h> {
         Some((value.and_then(|value| SessionRow::decode(&*value).ok()), stamp))
     }
 
+    /// Returns true if a client with a row is connected to another node.
+    pub(crate) fn is_connected_elsewhere(&self, client_id: &str) -> bool {
+        matches!(self.session(client_id), Some((Some(row), _)) if row.is_connected && row.home != self.own.0)
+    }
+
     /// Returns a stamp that replaces every known row.
     pub(super) fn new_claim(&self) -> Stamp {
         let claim = claim::of(self.cluster.next_stamp());

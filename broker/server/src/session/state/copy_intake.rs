@@ -116,7 +116,13 @@ impl SessionState {
             self.count_drops(hub, Reason::TooFewCopies, 1);
             return Delivered::Queued(Err(Refused::TooFewCopies));
         }
-        let (dot, is_first) = (replica.messages.next_dot(), holders.first() == Some(&own));
+        // A message that needs all its copies cannot do without the home's disk.
+        let first = if short == Short::Accept {
+            hub.replication.view().first_holder(&holders)
+        } else {
+            holders.first().copied()
+        };
+        let (dot, is_first) = (replica.messages.next_dot(), first == Some(own));
         let mut delivered = Delivered::Live;
         if holders.contains(&own) {
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
@@ -129,35 +135,49 @@ impl SessionState {
             (delivered, is_short) = (Delivered::Live, true);
         }
         hub.counters.short.add(u64::from(is_short && short == Short::Accept));
-        for (rank, node) in holders.into_iter().enumerate().filter(|(_, node)| *node != own) {
+        for node in holders.into_iter().filter(|node| *node != own) {
             let Dot { actor, number } = dot;
-            batch.address(index, node, Addressee { actor, number, is_first: rank == 0, ..addressee.clone() });
+            batch.address(index, node, Addressee { actor, number, is_first: first == Some(node), ..addressee.clone() });
         }
         delivered
     }
 
     /// Adds a message to the queue, unless the message is held or done.
+    ///
+    /// If the disk takes no writes, a connected client still gets the message, from memory. The result is a refusal
+    /// nevertheless, because such a message is no copy.
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
+        let decides = held.is_first && held.supply == Supply::Published;
+        let unwritable = self.durable.as_ref().and_then(|_| hub.plane.journal()?.takes_writes().err());
+        let is_volatile = unwritable.is_some() && !decides && self.connected.is_some();
+        let room =
+            self.check_room(hub, held).and_then(|()| if is_volatile { Ok(()) } else { self.check_disk(hub, held) });
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         if std::mem::take(&mut replica.may_lack) && hub.replication.is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
-        let admission = replica.messages.admit(batch.now_ms, held.dot, held.supply);
-        if admission == Admission::Known {
+        let refusal = unwritable.map(|why| Delivered::Queued(Err(why)));
+        if replica.messages.has_seen(held.dot) {
             // The first copy may still be on its way to the disk.
-            return if self.durable.is_some() { Delivered::Stored } else { Delivered::Live };
+            return refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live });
         }
         batch.dot = Some(held.dot);
-        let decides = held.is_first && held.supply == Supply::Published;
-        let delivered = match self.check_room(hub, held) {
-            Ok(()) if !decides || admission != Admission::Append => self.hold_copy(hub, batch, held, admission),
+        let delivered = match room {
+            // Not admitted, so that later messages see the gap and wait behind it.
             Err(why) if !decides => {
-                if let Some(replica) = self.replica.as_mut().filter(|_| held.supply == Supply::Published) {
+                if held.supply == Supply::Published {
                     replica.messages.miss(batch.now_ms, held.dot);
                 }
                 Delivered::Queued(Err(why))
             }
-            _ => self.hold_by_policy(hub, batch, held),
+            _ => match replica.messages.admit(batch.now_ms, held.dot, held.supply) {
+                admission if room.is_ok() && (!decides || admission != Admission::Append) => {
+                    let is_stored = self.durable.is_some() && !is_volatile;
+                    let delivered = self.hold_copy(hub, batch, held, (admission, is_stored));
+                    refusal.filter(|_| is_volatile).unwrap_or(delivered)
+                }
+                _ => self.hold_by_policy(hub, batch, held),
+            },
         };
         batch.dot = None;
         if !decides && self.connected.is_some() {
@@ -178,12 +198,13 @@ impl SessionState {
         if messages / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
             return Err(Refused::QueueFull);
         }
-        if self.has_no_memory(hub) {
-            return Err(Refused::MemoryFull);
-        }
-        let Some(journal) = hub.plane.journal() else { return Ok(()) };
-        // A copy that makes the store evict other messages is worse than a copy that is known to be missing.
+        if self.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
+    }
 
+    /// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
+    /// known to be missing.
+    fn check_disk(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
+        let Some(journal) = hub.plane.journal() else { return Ok(()) };
         let is_awaited = held.is_first || self.connected.is_some() && !self.queue.has_ready();
         if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
             return Err(Refused::DiskLimit);
@@ -211,14 +232,20 @@ impl SessionState {
     }
 
     /// Appends or parks a message for which there is room.
-    fn hold_copy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>, admission: Admission) -> Delivered {
+    fn hold_copy(
+        &mut self,
+        hub: &Hub,
+        batch: &mut Batch<'_>,
+        held: &Held<'_>,
+        (admission, is_stored): (Admission, bool),
+    ) -> Delivered {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         let Held { burst, index, wish, dot, .. } = *held;
         let (publication, ids) = (burst.get(index), Ids::from_slice(wish.ids));
         let (cost, expires_at_ms) = (delivery::cost(publication.len(), &ids), publication.expires_at_ms);
         let (qos, retain, share) = (wish.qos, wish.retain, wish.share.map(Arc::clone));
         let mut item = Queued { qos, retain, ids, share, cost, expires_at_ms, ..Queued::blank() };
-        if self.durable.is_some() {
+        if is_stored {
             let ticket = batch.ticket(index);
             ticket.add();
             item.at = Whereabouts::With(ticket);
@@ -235,7 +262,9 @@ impl SessionState {
         if self.queue.ready_len() > READY_KEPT_MAX || self.connected.is_none() {
             self.queue.chill();
         }
-        let Some(durable) = &self.durable else { return Delivered::Queued(Ok(self.queue.confirm())) };
+        let Some(durable) = self.durable.as_ref().filter(|_| is_stored) else {
+            return Delivered::Queued(Ok(self.queue.confirm()));
+        };
         batch.destination(index, durable.queue, position.0, (qos, &wish));
         Delivered::Stored
     }

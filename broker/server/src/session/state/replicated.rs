@@ -200,7 +200,8 @@ impl SessionState {
                 Left::Item(item) => item.expires_at_ms,
                 Left::Stub(stub) => stub.expires_at_ms,
             };
-            let is_first = replica.messages.holders().first() == Some(&hub.replication.view().own);
+            let view = hub.replication.view();
+            let is_first = view.first_holder(replica.messages.holders()) == Some(view.own);
             match is_first && !is_evicted {
                 true => replica.messages.finish(position.0),
                 // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].

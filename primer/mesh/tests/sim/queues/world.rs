@@ -141,6 +141,7 @@ impl World {
             zone: String::new(),
             is_draining: false,
             is_full: false,
+            is_unwritable: false,
             is_unsteady: false,
         };
         Node {

@@ -218,6 +218,7 @@ impl World {
         let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
         let candidate = |to: &usize| Candidate {
             is_full: false,
+            is_unwritable: false,
             is_unsteady: false,
             node: NodeId(*to as u64),
             term: if self.mutant == Some(Mutant::IgnoresRestarts) { 0 } else { self.nodes[*to].term },

@@ -134,13 +134,15 @@ impl Task {
     /// Updates the view, and the local node's part in the views of the others.
     fn look(&mut self, inner: &Inner, now_ms: u64) {
         let (replicator, peers) = (&inner.replicator, self.cluster.peers());
-        let was_full = peers.first().is_some_and(|own| own.member.is_full);
+        let (was_full, was_unwritable) =
+            peers.first().map_or((false, false), |own| (own.member.is_full, own.member.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
         let is_full = inner
             .journal()
             .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
-        if is_full != was_full {
-            self.cluster.change_member(|member| member.is_full = is_full);
+        let is_unwritable = inner.journal().is_some_and(|one| one.takes_writes().is_err());
+        if (is_full, is_unwritable) != (was_full, was_unwritable) {
+            self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
         }
         self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
         replicator.lacks_nodes.store(peers.len() < 2 || peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);

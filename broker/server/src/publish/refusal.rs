@@ -1,0 +1,46 @@
+//! Refused publishes: their reason codes, incidents and log lines.
+
+use std::fmt::Display;
+
+use primer::drops::reason_of;
+use primer_core::commit::Refused;
+use primer_mqtt::ReasonCode;
+
+use crate::{
+    access::Identity,
+    hub::Hub,
+    inspect::{incidents::Event, model::Kind},
+    publish::batch::{Burst, Publication},
+};
+
+/// Returns the reason code for a refusal.
+pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
+    match why {
+        Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
+        Refused::NotAuthorized => hub.denial(),
+        Refused::RecordTooLarge | Refused::InvalidProducer => ReasonCode::PAYLOAD_FORMAT_INVALID,
+        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog => ReasonCode::TOPIC_NAME_INVALID,
+        Refused::Stopping | Refused::DiskFailed => ReasonCode::IMPLEMENTATION_SPECIFIC,
+        _ => ReasonCode::QUOTA_EXCEEDED,
+    }
+}
+
+#[cold]
+pub(super) fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
+    let (topic, count) = (burst.first().topic, count.clamp(1, burst.len()) as u64);
+    hub.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
+}
+
+/// Logs a refused publish in mosquitto's format, for tools that search for it.
+pub(super) fn tell_denied(
+    hub: &Hub,
+    now_ms: u64,
+    identity: &Identity,
+    publication: &Publication<'_>,
+    why: &dyn Display,
+) {
+    let Publication { topic, qos, retain, .. } = publication;
+    let (client, topic) = (identity.client_id.escape_debug(), topic.escape_debug());
+    let (qos, retain) = (*qos as u8, u8::from(*retain));
+    hub.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
+}

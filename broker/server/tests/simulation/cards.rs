@@ -1,0 +1,160 @@
+//! The card of one node wears out, or its file system fills up. The node stays in the cluster, and hurts nobody else.
+
+use std::ops::Range;
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Ack, Packet, Publish, Version, Will};
+
+use crate::{
+    client::Connection,
+    load::persistent,
+    sim::{Error, Fault, What},
+    world::{SECOND, World},
+};
+
+/// Number of the node with the bad card.
+const SICK: usize = 0;
+
+/// Runs a scenario for each size of the cluster and each error of the disk.
+fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
+    for (nodes, error) in sizes.iter().flat_map(|nodes| [(*nodes, Error::Eio), (*nodes, Error::NoSpace)]) {
+        println!("{nodes} nodes, {error:?}");
+        scenario(&mut World::start(0, &vec![FEATURE_LEVEL; nodes]), error);
+    }
+}
+
+/// Breaks the card, and lets the node notice.
+fn break_card(world: &mut World, error: Error) {
+    let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+    world.run(SECOND);
+    world.machines[SICK].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
+    publisher.send(&Publish { retain: true, ..wire::publish(Version::V5, "other", b"x") }.build());
+    world.until("the store has failed", |world| (!world.process(SICK).is_store_well()).then_some(()));
+}
+
+fn mend_card(world: &mut World) {
+    world.machines[SICK].disk.set_fault(None);
+    world.await_stores();
+}
+
+/// Publishes numbers at QoS 2, some of them retained. Each has to be acknowledged.
+#[track_caller]
+fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
+    let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
+    for number in numbers {
+        let message = wire::publish(Version::V5, "n/1", number.to_string().as_bytes()).qos(2, number);
+        publisher.send(&Publish { retain: number % 5 == 0, ..message }.build());
+        assert_eq!(world.until("a PUBREC", |_| publisher.next()).reason(), Some(0), "message {number}");
+    }
+}
+
+/// Receives and acknowledges messages, and returns their texts.
+#[track_caller]
+fn receive(world: &mut World, subscriber: &mut Connection, count: usize) -> Vec<String> {
+    let mut texts = Vec::new();
+    while texts.len() < count {
+        match world.until(&format!("a message after {texts:?}"), |_| subscriber.next()) {
+            Packet::Publish(message) => {
+                let pid = message.pid.unwrap();
+                subscriber.send(&if message.qos == 1 { wire::puback(pid) } else { wire::pubrec(pid) });
+                texts.push(message.text());
+            }
+            Packet::Ack { kind: Ack::Pubrel, pid, .. } => subscriber.send(&wire::pubcomp(pid)),
+            Packet::Suback { .. } => {}
+            other => panic!("{other:?}"),
+        }
+    }
+    texts
+}
+
+/// Checks that the numbers come once each, and those of each node in order. 11 to 20 may come from another node.
+#[track_caller]
+fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
+    let mut got: Vec<u16> =
+        receive(world, subscriber, numbers.len()).iter().map(|text| text.parse().unwrap()).collect();
+    got.sort_by_key(|number| (11..21).contains(number));
+    let mut numbers: Vec<u16> = numbers.collect();
+    numbers.sort_by_key(|number| (11..21).contains(number));
+    assert_eq!(got, numbers);
+}
+
+/// Regression: a home with a bad card refused the messages for its sessions, so that the publishers at all nodes were
+/// refused, and its connected clients got nothing.
+#[test]
+fn the_sessions_of_a_node_with_a_bad_card_go_on() {
+    each(&[2, 3], |world, error| {
+        // On a full disk, exchanges at QoS 2 need the reserve of the store, which the simulated disk refuses too.
+        let qualities = [1, if matches!(error, Error::Eio) { 2 } else { 1 }];
+        let mut present =
+            [0, 1].map(|one| world.connect(SICK, persistent(&format!("{one}")), &[("n/1", qualities[one])]));
+        for id in ["moves", "stays"] {
+            world.connect(SICK, persistent(id), &[("n/1", 1)]).send(&wire::disconnect());
+        }
+        let mut worker = world.connect(1, persistent("worker"), &[("$queue/jobs", 1)]);
+        break_card(world, error);
+        let last = world.all().end - 1;
+        publish(world, 1, 1..11);
+        world.run(SECOND);
+        publish(world, last, 11..21);
+        let mut moved = world.connect(last, persistent("moves"), &[]);
+        for subscriber in present.iter_mut().chain([&mut moved, &mut worker]) {
+            expect(world, subscriber, 1..21);
+        }
+        world.connect(1, persistent("new"), &[("more", 1)]);
+        mend_card(world);
+        publish(world, 1, 21..31);
+        for subscriber in &mut present {
+            expect(world, subscriber, 21..31);
+        }
+        let mut stayed = world.connect(SICK, persistent("stays"), &[]);
+        expect(world, &mut stayed, 1..31);
+    });
+}
+
+/// A message that a node has only in memory is no copy, and must not count as done after the node's restart.
+#[test]
+fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
+    each(&[2, 3], |world, error| {
+        let silent = world.connect(SICK, persistent("meter"), &[("n/1", 1)]);
+        break_card(world, error);
+        publish(world, world.all().end - 1, 1..11);
+        world.run(SECOND);
+        publish(world, 1, 11..21);
+        world.all().for_each(|at| world.cut_power_keeping(at, 0));
+        drop(silent);
+        world.machines[SICK].disk.set_fault(None);
+        world.all().for_each(|at| world.boot(at));
+        world.await_whole();
+        let mut meter = world.connect(SICK, persistent("meter"), &[]);
+        expect(world, &mut meter, 1..21);
+    });
+}
+
+/// Regression: the store refused the will, and the retained state of a dead device stayed "online" for ever.
+#[test]
+fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
+    each(&[1, 2], |world, error| {
+        let device = |world: &mut World, at, id: &str| {
+            let will = Will::new(&format!("n/{id}"), id.as_bytes()).qos(1).retain();
+            world.connect(at, wire::connect(Version::V5, id).will(will), &[])
+        };
+        let devices = ["back", "dead"].map(|id| device(world, SICK, id));
+        let mut watcher = world.connect(SICK, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
+        break_card(world, error);
+        drop(devices);
+        assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers do not wait for the disk");
+        let _back = device(world, world.all().end - 1, "back");
+        world.run(SECOND);
+        mend_card(world);
+        for at in world.all() {
+            world.run(2 * SECOND);
+            let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("n/#", 1)]);
+            assert_eq!(receive(world, &mut reader, 1), ["dead"]);
+            world.run(SECOND / 4);
+            assert_eq!(reader.next(), None, "the will of a client that is back");
+        }
+        let mut worker = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+        worker.send(&wire::subscribe(Version::V5, 1, &[("$queue/jobs", 1)]));
+        assert_eq!(receive(world, &mut worker, 1), ["dead"]);
+    });
+}

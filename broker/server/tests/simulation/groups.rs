@@ -1,0 +1,36 @@
+//! Share groups whose members have persistent sessions.
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Packet, Version};
+
+use crate::{
+    load::persistent,
+    world::{SECOND, World},
+};
+
+/// Regression: a message on its way to the member at a dead node was acknowledged, and waited for 3 s in the memory of
+/// the publisher's node alone. Publishers waited even less for an unsteady node.
+#[test]
+fn an_acknowledged_message_for_a_member_at_a_dead_node_is_on_a_disk() {
+    for stalls in [0, 2] {
+        let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+        let _member = world.connect(0, persistent("member"), &[("$share/g/orders", 1)]);
+        let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
+        for _ in 0..stalls {
+            world.cut_off(0);
+            world.run(3 * SECOND / 2);
+            world.heal();
+            world.await_whole();
+        }
+        world.run(SECOND);
+        world.cut_power(0);
+        publisher.send(&wire::publish(Version::V5, "orders", b"paid").qos(1, 1).build());
+        assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
+        world.cut_power_keeping(1, 0);
+        world.all().for_each(|at| world.boot(at));
+        world.await_whole();
+        let mut member = world.connect(0, persistent("member"), &[]);
+        let message = world.until("the message", |_| member.next());
+        assert!(matches!(&message, Packet::Publish(message) if message.text() == "paid"), "{message:?}");
+    }
+}
