@@ -107,7 +107,10 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
             expect(world, subscriber, 21..31);
         }
         let mut stayed = world.connect(SICK, persistent("stays"), &[]);
-        expect(world, &mut stayed, 1..31);
+        // In any order: messages from the moment of the recovery can overtake the missed ones (decision 0052).
+        let mut got: Vec<u16> = receive(world, &mut stayed, 30).iter().map(|text| text.parse().unwrap()).collect();
+        got.sort_unstable();
+        assert_eq!(got, Vec::from_iter(1..31));
     });
 }
 
