@@ -149,7 +149,9 @@ impl SessionState {
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
         let decides = held.is_first && held.supply == Supply::Published;
         let unwritable = self.durable.as_ref().and_then(|_| hub.plane.journal()?.takes_writes().err());
-        let is_volatile = unwritable.is_some() && !decides && self.connected.is_some();
+        // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
+        let accepts_short = || hub.options.cluster.short(held.burst.first().topic) == Short::Accept;
+        let is_volatile = unwritable.is_some() && !decides && self.connected.is_some() && accepts_short();
         let room =
             self.check_room(hub, held).and_then(|()| if is_volatile { Ok(()) } else { self.check_disk(hub, held) });
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
