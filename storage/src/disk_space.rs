@@ -10,7 +10,7 @@ use crate::{
     clean::{Cleaning, Moving},
     cost::row_cost,
     draft::Draft,
-    limits::{CLEAN_ATTEMPTS, RESERVE_BYTES, ROOM_REST, SEGMENTS_RESERVED},
+    limits::{CLEAN_ATTEMPTS, CLEAN_REST, RESERVE_SHARE_BYTES, ROOM_REST, SEGMENTS_RESERVED},
     room::Room,
     segment::{Rows, Segment, SegmentError, name_of, none},
     stats::Stats,
@@ -37,7 +37,9 @@ impl Writer {
         if needs_next {
             self.drop_dead();
         }
-        let is_refused = is_too_large || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
+        // Messages that were admitted before the disk was full would use up the reserve.
+        let has_no_room = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
+        let is_refused = is_too_large || has_no_room;
         if is_refused {
             tracing::warn!(cost, is_too_large, "messages are refused: there is no room for them");
             drafts.iter_mut().for_each(Draft::refuse_messages);
@@ -80,6 +82,20 @@ impl Writer {
                 }
                 Err(error) => tracing::debug!(%error, "the next segment cannot be begun"), // the next commit retries
             }
+        }
+    }
+
+    /// On a full disk, starts a new segment after each share of the reserve. Only a segment that was left can be
+    /// removed, whether it holds a backlog or outdated changes.
+    fn leave_on_full_disk(&mut self) {
+        let has_grown = self.active_bytes > self.begun_bytes + RESERVE_SHARE_BYTES;
+        if !(has_grown && self.reserve.lacks_room() && self.retry_at.is_none()) {
+            return;
+        }
+        self.begun_bytes = self.active_bytes; // a failed attempt is repeated after the next share
+        match self.begin_next() {
+            Ok(()) | Err(SegmentError::DiskFull | SegmentError::Bound) => {}
+            Err(error) => self.fail(&error),
         }
     }
 
@@ -130,6 +146,7 @@ impl Writer {
     /// Manages the disk space: removes segments, selects one to clean, requests evictions, and updates the health.
     pub(crate) fn tend(&mut self) {
         self.leave_oversized();
+        self.leave_on_full_disk();
         self.drop_dead();
         let live = self.ledger.total();
         self.shared.stats.live_bytes.store(live.bytes, Ordering::Relaxed);
@@ -164,7 +181,9 @@ impl Writer {
     fn worth_cleaning(&self, numbers: &[u64]) -> Option<u64> {
         let room = self.rotate_at().saturating_sub(self.active_bytes) + self.free_slots() * self.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
-        let room = if self.reserve.lacks_room() { room.min(RESERVE_BYTES / 4) } else { room };
+        let room = if self.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
+        let too_large = self.too_large_to_clean.filter(|(_, at)| at.elapsed() < CLEAN_REST);
+        let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
         let may_be = |number: &&u64| {
             let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
             **number != self.active_number && !has_failed && self.ledger.cost(**number) < room
@@ -296,7 +315,11 @@ impl Writer {
             Ok(()) => self.cleaning = step.next,
             Err(error) => {
                 tracing::warn!(%error, number, "a segment could not be cleaned");
-                *self.clean_failures.entry(number).or_default() += 1;
+                if matches!(error, SegmentError::DiskFull) {
+                    self.too_large_to_clean = Some((self.ledger.cost(number), Instant::now()));
+                } else {
+                    *self.clean_failures.entry(number).or_default() += 1;
+                }
                 self.fail(&error);
             }
         }

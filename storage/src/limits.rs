@@ -40,6 +40,9 @@ pub const SEGMENTS_RESERVED: u64 = 1;
 /// commits (28 kB each, with reused pages).
 pub const RESERVE_BYTES: u64 = 256 << 10;
 
+/// Bytes of the reserve that changes may take in one segment, and also the bytes that cleaning may move there.
+pub(crate) const RESERVE_SHARE_BYTES: u64 = RESERVE_BYTES / 4;
+
 /// Bytes of the budget for other files than segments: the reserve, the manifest, and the store's identity.
 pub const BESIDE_BYTES: u64 = RESERVE_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
 
@@ -109,6 +112,9 @@ const _: () = assert!(
 
 /// Failed attempts to clean a segment before it is left alone until the next start.
 pub const CLEAN_ATTEMPTS: u32 = 3;
+
+/// Time after a cleaning that did not fit on the disk, in which only segments with half as much to move are cleaned.
+pub(crate) const CLEAN_REST: Duration = Duration::from_secs(600);
 
 /// Maximum number of cleaning steps after one group.
 pub const CLEAN_STEPS: usize = 4;

@@ -21,11 +21,14 @@ impl Writer {
     pub(crate) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
         self.look_at_syncs();
+        let was_given_up = self.reserve.lacks_room();
         if matches!(error, SegmentError::DiskFull) {
             self.reserve.give_up(&*self.opener.disk);
+            self.cleaning = None; // the rest of the segment may not fit into the reserve
         }
         self.retry_at = Some(Instant::now() + RETRY_PAUSE);
         self.shared.set_health(match error {
+            SegmentError::DiskFull if was_given_up => Health::ReserveUsedUp,
             SegmentError::DiskFull => Health::DiskFull,
             SegmentError::Bound => Health::BudgetUsedUp,
             SegmentError::Newer { .. } | SegmentError::Unsure(_) | SegmentError::Failed(_) => Health::DiskFailed,

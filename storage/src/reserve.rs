@@ -32,11 +32,14 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    /// Looks for the reserve of an earlier process. If there is none, schedules its creation.
-    pub(crate) fn find(disk: &dyn Disk) -> Self {
+    /// Looks for the reserve of an earlier process. If there is none, tries to create the file, so that the writer
+    /// knows of a full disk before its first write.
+    pub(crate) fn open(disk: &dyn Disk) -> Self {
         let is_there = disk.open(NAME, false).is_ok_and(|file| file.len().is_ok_and(|len| len == RESERVE_BYTES));
         let try_at = (!is_there).then(Instant::now);
-        Self { is_there, lacks_room: false, try_at, pause: RETRY_PAUSE }
+        let mut reserve = Self { is_there, lacks_room: false, try_at, pause: RETRY_PAUSE };
+        reserve.refill(disk);
+        reserve
     }
 
     /// Returns true while messages are refused, because they would use the space of the reserve.

@@ -127,13 +127,15 @@ pub(crate) enum Health {
     BudgetUsedUp = 1,
     DiskFull = 2,
     DiskFailed = 3,
+    /// The disk is full, and has no room for changes either.
+    ReserveUsedUp = 4,
 }
 
 impl Health {
     const fn refusal(word: u8) -> Option<Refusal> {
         match word {
             1 => Some(Refusal::BudgetUsedUp),
-            2 => Some(Refusal::DiskFull),
+            2 | 4 => Some(Refusal::DiskFull),
             3 => Some(Refusal::DiskFailed),
             _ => None,
         }
@@ -406,6 +408,12 @@ impl Store {
             return Err(Refusal::Overloaded);
         }
         Ok(())
+    }
+
+    /// Returns true while not even changes can be written: the disk has failed, or is full including the reserve.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        [Health::DiskFailed as u8, Health::ReserveUsedUp as u8].contains(&self.shared.health.load(Ordering::Acquire))
     }
 
     /// Returns true if publishers should be read more slowly.

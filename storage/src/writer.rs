@@ -53,8 +53,12 @@ pub(crate) struct Writer {
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Failed attempts to clean, by segment.
     pub(crate) clean_failures: BTreeMap<u64, u32>,
+    /// Bytes that the last cleaning without room on the disk had to move, and the time of its failure.
+    pub(crate) too_large_to_clean: Option<(u64, Instant)>,
     /// Bytes that the rows of the active segment take.
     pub(crate) active_bytes: u64,
+    /// Value of `active_bytes` after the last attempt to start a segment.
+    pub(crate) begun_bytes: u64,
     /// Bytes that the largest recent commit took. Decays with every commit.
     pub(crate) large_commit: u64,
     /// Capacity of a segment file in bytes of rows, as learned from files that were full too early.
@@ -106,7 +110,7 @@ impl Writer {
         let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
         let active_number = active.about.number;
         *shared.segments.write() = segments;
-        let reserve = Reserve::find(&*opener.disk);
+        let reserve = Reserve::open(&*opener.disk);
         let mut writer = Self {
             shared,
             seal: opener.seal(),
@@ -122,7 +126,9 @@ impl Writer {
             cleaning: None,
             suspects,
             clean_failures: BTreeMap::new(),
+            too_large_to_clean: None,
             active_bytes,
+            begun_bytes: 0,
             large_commit: 0,
             learned_room: u64::MAX,
             is_ahead: false,
@@ -433,6 +439,7 @@ impl Writer {
         self.reopen_at = None;
         self.unlearn_room();
         self.active_bytes = snapshot.iter().map(|body| row_cost(body.len())).sum();
+        self.begun_bytes = self.active_bytes;
         (self.is_ahead, self.is_superseded, self.is_doubtful) = (false, false, false);
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         tracing::debug!(number, base, "a segment begins");

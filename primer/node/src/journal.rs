@@ -211,7 +211,7 @@ impl Journal {
     /// be withheld.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.admits() == Err(Refused::DiskFailed)
+        self.store.is_read_only()
     }
 
     /// Converts a deadline of the node for the store; see [`Clock::to_steady_ms`].

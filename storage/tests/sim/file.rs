@@ -65,6 +65,19 @@ impl Pages {
         }
     }
 
+    /// Returns the number of stored pages.
+    pub fn stored(&self) -> usize {
+        self.pages.iter().flatten().count()
+    }
+
+    /// Returns the number of bytes at the start of a write that need at most `free` new pages.
+    pub fn fitting(&self, offset: u64, len: usize, free: usize) -> usize {
+        let offset = offset as usize;
+        let is_hole = |page: &usize| self.pages.get(*page).is_none_or(Option::is_none);
+        let mut holes = (offset / PAGE..(offset + len).div_ceil(PAGE)).filter(is_hole);
+        holes.nth(free).map_or(len, |page| (page * PAGE).saturating_sub(offset))
+    }
+
     pub fn flip(&mut self, bit: u64) {
         let at = bit as usize / 8;
         let page = self.pages[at / PAGE].get_or_insert_with(|| Arc::new([0; PAGE]));

@@ -135,6 +135,10 @@ struct Inner {
     lies: bool,
     /// Signal for the syncs that wait while the disk is stalled.
     stall: Option<Arc<Condvar>>,
+    /// Number of pages that all files together may store; `None` for a disk that never becomes full.
+    capacity: Option<usize>,
+    /// Number of handles by open file. A removed file keeps its pages until its last handle is dropped.
+    handles: BTreeMap<usize, usize>,
 }
 
 /// A simulated disk.
@@ -148,6 +152,13 @@ impl SimDisk {
 
     pub fn of(folder: Folder) -> Self {
         Self(Arc::new(Mutex::new(Inner { folder, ..Inner::default() })))
+    }
+
+    /// Limits the number of stored pages. As on most file systems, a hole takes no space, and a write that does not fit
+    /// is made in part.
+    pub fn with_capacity(self, pages: usize) -> Self {
+        self.0.lock().capacity = Some(pages);
+        self
     }
 
     /// Starts the log.
@@ -242,6 +253,15 @@ impl Inner {
         }
     }
 
+    /// Returns the number of bytes of a write for which the disk has room.
+    fn room_for(&self, file: usize, offset: u64, len: usize) -> usize {
+        let Some(capacity) = self.capacity else { return len };
+        let Folder { files, names } = &self.folder;
+        let unnamed = self.handles.keys().filter(|open| !names.values().any(|named| named == *open));
+        let used: usize = names.values().chain(unnamed).map(|file| files[*file].stored()).sum();
+        files[file].fitting(offset, len, capacity.saturating_sub(used))
+    }
+
     fn pass(&mut self, what: What) -> io::Result<()> {
         let Some(fault) = &mut self.fault else { return Ok(()) };
         if fault.what != what && !(fault.what == What::Any && what != What::Read) {
@@ -285,7 +305,13 @@ impl Disk for SimDisk {
             }
             None => return Err(io::ErrorKind::NotFound.into()),
         };
+        *inner.handles.entry(file).or_default() += 1;
         Ok(Box::new(SimFile { disk: self.clone(), file }))
+    }
+
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+        self.0.lock().pass(What::Read)?;
+        Self::of(self.snapshot()).open(name, false)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -323,6 +349,15 @@ impl Disk for SimDisk {
 struct SimFile {
     disk: SimDisk,
     file: usize,
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        self.disk.0.lock().handles.retain(|file, handles| {
+            *handles -= usize::from(*file == self.file);
+            *handles > 0
+        });
+    }
 }
 
 impl StorageBackend for SimFile {
@@ -364,10 +399,11 @@ impl StorageBackend for SimFile {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut inner = self.disk.0.lock();
         inner.pass(What::Write)?;
-        inner.folder.files[self.file].write(offset, data);
         let file = self.file;
+        let (data, rest) = data.split_at(inner.room_for(file, offset, data.len()));
+        inner.folder.files[file].write(offset, data);
         inner.note(|| Op::Write { file, offset, data: data.into() });
-        Ok(())
+        if rest.is_empty() { Ok(()) } else { Err(Error::NoSpace.make()) }
     }
 }
 

@@ -4,10 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use primer_harness::sys::await_sys;
+use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Version};
 
 use crate::disk_limit::{drain, fill, numbered};
-use crate::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, lasting, sleeper};
+use crate::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, end, lasting, sleeper};
 use crate::mount::Mount;
 
 /// Disk of 64 MB that is partly filled with other data, and a broker with a disk limit of 1 GB.
@@ -28,6 +29,18 @@ impl Small {
         let broker = broker_with(&[&["--data", data, "--overflow", overflow], &limit[..]].concat());
         sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
         Some(Self { broker, mount })
+    }
+
+    fn segments(&self) -> usize {
+        let files = fs::read_dir(self.mount.path().join("data")).expect("the data directory").flatten();
+        files.filter(|file| file.path().extension().is_some_and(|extension| extension == "redb")).count()
+    }
+
+    /// Fills the disk to the last byte, like another program with a growing log.
+    fn take_all_room(&self) {
+        let file = fs::OpenOptions::new().append(true).open(self.mount.path().join("ballast"));
+        let written = std::io::copy(&mut std::io::repeat(1), &mut file.expect("the ballast"));
+        assert_eq!(written.map_err(|error| error.kind()), Err(std::io::ErrorKind::StorageFull));
     }
 
     fn drop_ballast(&self) {
@@ -112,6 +125,33 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
     bounce(&mut small.broker, Stop::Kill);
     assert_eq!(drain(&small.broker, "sleeper"), [vec![7], again].concat());
     await_that("the reserve is there again", Duration::from_secs(10), || reserve.exists());
+}
+
+/// Regression: after another program had taken the reserve, a client with a will was refused, and one at QoS 2 was
+/// disconnected. Their messages could have made room.
+#[test]
+fn a_disk_without_any_room_is_read_from() {
+    for stop in Stop::BOTH {
+        let Some(mut small) = Small::new("reject", 50 << 20) else { return };
+        sleeper(small.broker.addr(), Version::V5, "exact", "exact", 2);
+        let mut publisher = Client::v5(small.broker.addr(), "publisher");
+        assert_eq!(publisher.publish("exact", "once", 2), 0);
+        fill(&mut publisher, "full", 0);
+        await_that("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
+        end(&mut small.broker, stop);
+        small.take_all_room();
+        small.broker.start_again();
+        let will = Will::new("gone", &vec![1; 30_000]);
+        let mut client = Client::connect_with(small.broker.addr(), Version::V5, "exact", |connect| {
+            connect.clean(false).session_expiry(60).will(will)
+        });
+        assert_eq!(client.recv().text(), "once");
+        client.ping();
+        small.drop_ballast();
+        let mut publisher = Client::v5(small.broker.addr(), "publisher");
+        await_that("there is room again", Duration::from_secs(10), || publisher.publish("exact", "next", 2) == 0);
+        assert_eq!(client.recv().text(), "next");
+    }
 }
 
 /// If the full disk refused a new retained message, the old message of the topic was lost after the next start. The

@@ -83,10 +83,7 @@ fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
 #[test]
 fn the_sessions_of_a_node_with_a_bad_card_go_on() {
     each(&[2, 3], |world, error| {
-        // On a full disk, exchanges at QoS 2 need the reserve of the store, which the simulated disk refuses too.
-        let qualities = [1, if matches!(error, Error::Eio) { 2 } else { 1 }];
-        let mut present =
-            [0, 1].map(|one| world.connect(SICK, persistent(&format!("{one}")), &[("n/1", qualities[one])]));
+        let mut present = [1, 2].map(|qos| world.connect(SICK, persistent(&format!("{qos}")), &[("n/1", qos)]));
         for id in ["moves", "stays"] {
             world.connect(SICK, persistent(id), &[("n/1", 1)]).send(&wire::disconnect());
         }
@@ -107,10 +104,7 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
             expect(world, subscriber, 21..31);
         }
         let mut stayed = world.connect(SICK, persistent("stays"), &[]);
-        // In any order: messages from the moment of the recovery can overtake the missed ones (decision 0052).
-        let mut got: Vec<u16> = receive(world, &mut stayed, 30).iter().map(|text| text.parse().unwrap()).collect();
-        got.sort_unstable();
-        assert_eq!(got, Vec::from_iter(1..31));
+        expect(world, &mut stayed, 1..31);
     });
 }
 

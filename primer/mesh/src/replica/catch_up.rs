@@ -70,7 +70,7 @@ impl CatchUp {
 
     /// Returns the place of a message among the parked messages; `None` for a message that goes before all of them.
     /// `before` is the highest lower number of the actor that the replica has seen.
-    pub(super) fn park(&mut self, dot: Dot, before: u64, is_new: bool) -> Option<u64> {
+    pub(super) fn park(&mut self, now_ms: u64, dot: Dot, before: u64, is_new: bool) -> Option<u64> {
         let (missing, is_behind) = ((dot.number - before).saturating_sub(1), self.parked.run_up_to(dot).is_some());
         let free = self
             .free
@@ -81,6 +81,10 @@ impl CatchUp {
         let fits = free.is_some() || self.parked.run_up_to(dot.with(u64::MAX)).is_none();
         if !(is_behind || fits && (is_new || missing > 0)) {
             return None;
+        }
+        if self.parked.is_empty() {
+            // The search so far may have failed for lack of room, and has delayed no message.
+            self.gaps_until_ms = now_ms + GAP_PATIENCE_MS;
         }
         self.parked.insert(dot);
         if free.is_some() {

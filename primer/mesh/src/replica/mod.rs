@@ -164,7 +164,8 @@ impl Replica {
         if expected < dot.number {
             self.catch_up.get_or_insert_default().add_gap(now_ms, dot.with(expected), dot.number - 1);
         }
-        self.catch_up.as_mut().and_then(|one| one.park(dot, seen, is_new)).map_or(Admission::Append, Admission::Park)
+        let place = self.catch_up.as_mut().and_then(|one| one.park(now_ms, dot, seen, is_new));
+        place.map_or(Admission::Append, Admission::Park)
     }
 
     /// Records that the host holds a message. Returns false, and records nothing, if the message is held or done.

@@ -74,6 +74,24 @@ fn a_copy_that_is_lost_after_its_receipt_is_owed_again() {
     assert!(!home.is_in_step());
 }
 
+/// Regression: a node without room had searched in vain for a missed message. The search was about to end when the room
+/// came back, and a new message overtook the missed ones.
+#[test]
+fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
+    let (mut replica, view) = home(0);
+    let view = View { nodes: view.nodes[..1].to_vec(), ..view }; // no answer is awaited
+    let missed = Dot { actor: 1, number: 1 };
+    replica.miss(0, missed);
+    replica.poll(OFFER_PAUSE_MS_MIN, &view);
+    let end_ms = OFFER_PAUSE_MS_MIN + crate::limits::GAP_PATIENCE_MS;
+    assert_eq!(replica.admit(end_ms - 1, missed.with(3), Supply::Published), Admission::Park(2));
+    replica.insert(2, missed.with(3));
+    replica.poll(end_ms, &view);
+    assert!(replica.is_catching_up());
+    replica.poll(end_ms + crate::limits::GAP_PATIENCE_MS, &view);
+    assert!(!replica.is_catching_up(), "the wait is bounded");
+}
+
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..12_u64, Just(7), u64::MAX - 2..=u64::MAX]
 }

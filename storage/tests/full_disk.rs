@@ -1,0 +1,181 @@
+//! A disk that is full before the budget is spent. The store has to start on it, keep all durable messages, and accept
+//! new ones after the old ones are acknowledged, without help from an operator.
+
+mod sim;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use primer_storage::{
+    Change, Draft, Options, QueueId, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
+};
+use sim::{
+    Random, SimDisk,
+    drive::{content, identify, small},
+};
+
+/// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.
+const AT_ONCE: u64 = 12;
+
+/// Owner of a store with one queue, on a disk of limited capacity.
+struct Owner {
+    disk: SimDisk,
+    pages: usize,
+    options: Options,
+    store: Store,
+    queue: QueueId,
+    /// Durable messages that are not acknowledged, by position.
+    held: BTreeMap<u64, Whereabouts>,
+    /// Positions of small messages that stay, like retained messages between those of a backlog.
+    pinned: BTreeSet<u64>,
+    next_position: u64,
+    seed: u64,
+}
+
+impl Owner {
+    fn new(seed: u64, pages: usize, options: Options) -> Self {
+        let disk = SimDisk::new().with_capacity(pages);
+        let (store, ..) = Store::open(Arc::new(disk.clone()), options.clone(), &mut |_, _| {}).expect("an empty disk");
+        let queue = store.new_queue();
+        let mut draft = Draft::default();
+        draft.change(Change::Define { queue, name: b"queue".as_slice().into() });
+        let (held, pinned) = Default::default();
+        let owner = Self { disk, pages, options, store, queue, held, pinned, next_position: 0, seed };
+        assert!(owner.wait(owner.store.submit(draft)));
+        owner
+    }
+
+    /// Waits without a busy loop, which would take the cores from the other schedules.
+    fn wait(&self, commit: primer_storage::CommitId) -> bool {
+        self.until("a commit ends", || self.store.next() > commit);
+        sim::drive::wait(&self.store, commit)
+    }
+
+    fn until(&self, what: &str, is_so: impl Fn() -> bool) {
+        let end = Instant::now() + Duration::from_secs(20);
+        while !is_so() {
+            let files = || {
+                let folder = self.disk.snapshot();
+                folder.names.iter().map(|(name, file)| (name.clone(), folder.files[*file].stored())).collect::<Vec<_>>()
+            };
+            assert!(Instant::now() < end, "seed {}: {what}: {} pages, {:?}", self.seed, self.pages, files());
+            std::thread::park_timeout(Duration::from_micros(500));
+        }
+    }
+
+    /// Submits messages and returns true if they are durable.
+    fn publish(&mut self, messages: u64, len: usize) -> bool {
+        let (mut draft, mut tickets) = (Draft::default(), Vec::new());
+        for position in self.next_position..self.next_position + messages {
+            let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+            ticket.add();
+            destinations.push(self.queue, position, b"");
+            draft.message(Arc::clone(&ticket), &destinations, None, &[&content(position, len)]);
+            tickets.push((position, Whereabouts::With(ticket)));
+        }
+        self.next_position += messages;
+        let is_durable = self.wait(self.store.submit(draft));
+        if is_durable {
+            self.held.extend(tickets);
+        }
+        is_durable
+    }
+
+    /// Publishes until a commit fails. Then submits messages that were admitted before the failure was known.
+    fn fill(&mut self, random: &mut Random) {
+        let len = [500, 4_000, 20_000, 60_000][random.below(4) as usize];
+        let pins = random.below(3) > 0;
+        while self.publish(1 + random.below(200_000 / len as u64), len) {
+            if pins && self.publish(1, 50) {
+                self.pinned.insert(self.next_position - 1);
+            }
+        }
+        for _ in 0..random.below(4) {
+            self.publish(1 + random.below(150_000 / len as u64), len);
+        }
+    }
+
+    /// Writes changes that are together larger than the reserve, like clients that come and go for days.
+    fn churn(&self) {
+        for round in 0..100 {
+            let mut draft = Draft::default();
+            draft.change(Change::Put { queue: self.queue, key: [0].into(), value: [round; 3_000].into() });
+            self.wait(self.store.submit(draft));
+        }
+    }
+
+    /// Acknowledges the oldest messages that are not pinned, in up to 20 commits.
+    fn acknowledge(&mut self, messages: usize) {
+        let positions: Vec<u64> =
+            self.held.keys().copied().filter(|one| !self.pinned.contains(one)).take(messages).collect();
+        for some in positions.chunks(messages / 20 + 1) {
+            let mut draft = Draft::default();
+            for position in some {
+                let at = self.held.remove(position).expect("it is held");
+                let floor = self.held.keys().next().copied().unwrap_or(self.next_position);
+                draft.change(Change::Gone { queue: self.queue, position: *position, floor, at });
+            }
+            self.wait(self.store.submit(draft));
+        }
+    }
+
+    /// Starts the store again, after a kill or a clean stop. Acknowledged messages may be back.
+    fn restart(&mut self, is_killed: bool) {
+        if !is_killed {
+            self.store.close();
+        }
+        self.disk = SimDisk::of(self.disk.snapshot()).with_capacity(self.pages);
+        let mut found = BTreeMap::new();
+        let mut visit = |_: &StoreState, Stored { position, sequence, len, content, .. }: Stored<'_>| {
+            assert_eq!(identify(content).map(|(identity, _)| identity), Ok(position));
+            found.insert(position, Whereabouts::At { sequence, len });
+        };
+        let opened = Store::open(Arc::new(self.disk.clone()), self.options.clone(), &mut visit);
+        let (store, _, report) = opened.unwrap_or_else(|error| panic!("seed {}: {error}", self.seed));
+        assert_eq!((report.damaged, report.files_damaged()), (0, 0), "seed {}", self.seed);
+        let lost = self.held.keys().find(|position| !found.contains_key(position));
+        assert_eq!(lost, None, "seed {}", self.seed);
+        (self.store, self.held) = (store, found);
+    }
+}
+
+fn run(seed: u64) {
+    let mut random = Random(seed);
+    // With the large budget, one segment holds all messages.
+    let budget_bytes = [small().budget_bytes, 1 << 30][random.below(2) as usize];
+    let pages = 400 + random.below(1_200) as usize;
+    let mut owner = Owner::new(seed, pages, Options { budget_bytes, evicts: false, ..small() });
+    for _ in 0..2 {
+        owner.fill(&mut random);
+        for _ in 0..random.below(5) {
+            match random.below(6) {
+                0 => owner.restart(false),
+                1 | 2 => owner.restart(true),
+                3 => owner.acknowledge(random.below(owner.held.len() as u64) as usize),
+                4 => owner.churn(),
+                _ => std::thread::park_timeout(Duration::from_millis(600)), // long enough for a retry
+            }
+        }
+        owner.acknowledge(owner.held.len());
+        // After a start, the store may admit messages before it has looked at the disk.
+        let has_reserve = || owner.disk.snapshot().names.contains_key("RESERVE");
+        owner.until("there is room again", || owner.store.admits().is_ok() && has_reserve());
+    }
+    owner.restart(true);
+}
+
+/// Regression: the disk stayed full after the backlog had been acknowledged. The reserve had gone to messages, to
+/// changes, or to the cleaning of a large segment. Or the active segment held the backlog, and was never left.
+#[test]
+fn acknowledgements_make_room_whatever_came_before() {
+    let first = sim::seed(0);
+    let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(48);
+    std::thread::scope(|scope| {
+        for lane in 0..AT_ONCE {
+            scope.spawn(move || (first + lane..first + seeds).step_by(AT_ONCE as usize).for_each(run));
+        }
+    });
+}
