@@ -10,7 +10,7 @@ use crate::{
     clean::{Cleaning, Moving},
     cost::row_cost,
     draft::Draft,
-    limits::{CLEAN_ATTEMPTS, CLEAN_REST, RESERVE_SHARE_BYTES, ROOM_REST, SEGMENTS_RESERVED},
+    limits::{CLEAN_ATTEMPTS, CLEAN_REST, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_REST, SEGMENTS_RESERVED},
     room::Room,
     segment::{Rows, Segment, SegmentError, name_of, none},
     stats::Stats,
@@ -92,9 +92,8 @@ impl Writer {
         if !(has_grown && self.reserve.lacks_room() && self.retry_at.is_none()) {
             return;
         }
-        self.begun_bytes = self.active_bytes; // a failed attempt is repeated after the next share
         match self.begin_next() {
-            Ok(()) | Err(SegmentError::DiskFull | SegmentError::Bound) => {}
+            Ok(()) | Err(SegmentError::Bound) => {} // without a free slot, another segment has to go first
             Err(error) => self.fail(&error),
         }
     }
@@ -182,7 +181,7 @@ impl Writer {
         let room = self.rotate_at().saturating_sub(self.active_bytes) + self.free_slots() * self.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
         let room = if self.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
-        let too_large = self.too_large_to_clean.filter(|(_, at)| at.elapsed() < CLEAN_REST);
+        let too_large = self.too_large_to_clean.filter(|(_, until)| Instant::now() < *until);
         let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
         let may_be = |number: &&u64| {
             let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
@@ -316,7 +315,10 @@ impl Writer {
             Err(error) => {
                 tracing::warn!(%error, number, "a segment could not be cleaned");
                 if matches!(error, SegmentError::DiskFull) {
-                    self.too_large_to_clean = Some((self.ledger.cost(number), Instant::now()));
+                    // A cleaning that fits into the reserve is cheap to repeat, and may be the only way to make room.
+                    let cost = self.ledger.cost(number);
+                    let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_REST };
+                    self.too_large_to_clean = Some((cost, Instant::now() + rest));
                 } else {
                     *self.clean_failures.entry(number).or_default() += 1;
                 }

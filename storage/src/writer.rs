@@ -53,11 +53,11 @@ pub(crate) struct Writer {
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Failed attempts to clean, by segment.
     pub(crate) clean_failures: BTreeMap<u64, u32>,
-    /// Bytes that the last cleaning without room on the disk had to move, and the time of its failure.
+    /// Bytes that the last cleaning without room on the disk had to move, and the end of the rest after it.
     pub(crate) too_large_to_clean: Option<(u64, Instant)>,
     /// Bytes that the rows of the active segment take.
     pub(crate) active_bytes: u64,
-    /// Value of `active_bytes` after the last attempt to start a segment.
+    /// Value of `active_bytes` when the segment was started; 0 for a segment of an earlier process.
     pub(crate) begun_bytes: u64,
     /// Bytes that the largest recent commit took. Decays with every commit.
     pub(crate) large_commit: u64,

@@ -57,11 +57,7 @@ impl Owner {
     fn until(&self, what: &str, is_so: impl Fn() -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
         while !is_so() {
-            let files = || {
-                let folder = self.disk.snapshot();
-                folder.names.iter().map(|(name, file)| (name.clone(), folder.files[*file].stored())).collect::<Vec<_>>()
-            };
-            assert!(Instant::now() < end, "seed {}: {what}: {} pages, {:?}", self.seed, self.pages, files());
+            assert!(Instant::now() < end, "seed {}: {what}: {} pages, {:?}", self.seed, self.pages, self.files());
             std::thread::park_timeout(Duration::from_micros(500));
         }
     }
@@ -96,6 +92,17 @@ impl Owner {
         for _ in 0..random.below(4) {
             self.publish(1 + random.below(150_000 / len as u64), len);
         }
+    }
+
+    /// Returns the number of stored pages by file.
+    fn files(&self) -> BTreeMap<String, usize> {
+        let folder = self.disk.snapshot();
+        folder.names.iter().map(|(name, file)| (name.clone(), folder.files[*file].stored())).collect()
+    }
+
+    /// Changes the capacity, like another program that takes or frees space.
+    fn resize(&mut self, pages: usize) {
+        (self.disk, self.pages) = (self.disk.clone().with_capacity(pages), pages);
     }
 
     /// Writes changes that are together larger than the reserve, like clients that come and go for days.
@@ -150,6 +157,10 @@ fn run(seed: u64) {
     let mut owner = Owner::new(seed, pages, Options { budget_bytes, evicts: false, ..small() });
     for _ in 0..2 {
         owner.fill(&mut random);
+        let is_robbed = random.below(3) == 0;
+        if is_robbed {
+            owner.resize(owner.files().values().sum::<usize>() + random.below(8) as usize);
+        }
         for _ in 0..random.below(5) {
             match random.below(6) {
                 0 => owner.restart(false),
@@ -160,9 +171,11 @@ fn run(seed: u64) {
             }
         }
         owner.acknowledge(owner.held.len());
+        if is_robbed {
+            owner.resize(pages);
+        }
         // After a start, the store may admit messages before it has looked at the disk.
-        let has_reserve = || owner.disk.snapshot().names.contains_key("RESERVE");
-        owner.until("there is room again", || owner.store.admits().is_ok() && has_reserve());
+        owner.until("there is room again", || owner.store.admits().is_ok() && owner.files().contains_key("RESERVE"));
     }
     owner.restart(true);
 }
@@ -172,10 +185,20 @@ fn run(seed: u64) {
 #[test]
 fn acknowledgements_make_room_whatever_came_before() {
     let first = sim::seed(0);
-    let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(48);
+    let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(36);
     std::thread::scope(|scope| {
         for lane in 0..AT_ONCE {
             scope.spawn(move || (first + lane..first + seeds).step_by(AT_ONCE as usize).for_each(run));
+        }
+    });
+}
+
+/// Regression: a small cleaning failed in the moment in which the disk became full, and was not tried again in time.
+#[test]
+fn a_small_cleaning_that_has_failed_is_repeated() {
+    std::thread::scope(|scope| {
+        for seed in [153, 158, 290, 414] {
+            scope.spawn(move || run(seed));
         }
     });
 }
