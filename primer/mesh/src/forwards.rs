@@ -45,8 +45,10 @@ pub struct Parcel<C> {
     pub audience: Audience,
     /// Topic and content.
     pub content: C,
-    /// Nodes that had no member of the share group for this message.
+    /// Nodes that had no member of the share group for this message, or have refused it.
     pub tried: Vec<NodeId>,
+    /// Last refusal by one of these nodes. The publisher gets the refusal if no other node takes the message.
+    pub refusal: Option<u8>,
     /// True if the message is accepted up to twice [`OUTGOING_BYTES_MAX`], so that publishers do not crowd it out.
     pub may_use_reserve: bool,
 }
@@ -54,7 +56,7 @@ pub struct Parcel<C> {
 impl<C> Parcel<C> {
     /// Creates a message that no node has got yet.
     pub const fn new(bytes: usize, audience: Audience, content: C) -> Self {
-        Self { bytes, audience, content, tried: Vec::new(), may_use_reserve: false }
+        Self { bytes, audience, content, tried: Vec::new(), refusal: None, may_use_reserve: false }
     }
 }
 

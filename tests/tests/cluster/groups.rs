@@ -1,6 +1,6 @@
 //! Share groups with members at several nodes.
 
-use primer_harness::{Client, SILENCE, ScratchDir};
+use primer_harness::{Client, SILENCE, ScratchDir, wire::prop};
 
 use crate::fixture::Cluster;
 
@@ -102,4 +102,26 @@ fn a_message_that_no_member_may_read_is_answered() {
     assert_eq!(publisher.publish("others", "z", 1), NOBODY);
     let arrived = members.iter_mut().filter_map(|member| member.recv_publish(SILENCE));
     assert_eq!(arrived.map(|message| message.topic).collect::<Vec<_>>(), ["jobs/open/1"]);
+}
+
+/// A refused message goes on to the next node. If no member there may read it, the publisher must hear of the refusal.
+#[test]
+fn a_refusal_is_not_forgotten_at_the_next_node() {
+    let folder = ScratchDir::new("groups");
+    folder.write("acl", "topic write #\npattern read jobs/%c\n");
+    folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");
+    let config = folder.arg("primer.toml");
+    let cluster = Cluster::start_with(3, &["--config", &config, "--max-queued-messages", "4", "--overflow", "reject"]);
+    let [mut slow, _blind] = [(1, "slow"), (2, "blind")].map(|(node, id)| {
+        let mut member =
+            Client::v5_with(cluster.nodes[node].addr(), id, |connect| connect.props(&[prop::receive_maximum(1)]));
+        member.manual_ack();
+        member.subscribe("$share/workers/jobs/+", 1);
+        member
+    });
+    let mut publisher = cluster.client(0, "publisher");
+    let codes: Vec<u8> = (0..12).map(|number| publisher.publish("jobs/slow", number.to_string(), 1)).collect();
+    let accepted = codes.iter().take_while(|code| **code == 0).count();
+    assert!((4..=5).contains(&accepted) && codes[accepted..].iter().all(|code| *code == 0x97), "{codes:?}");
+    assert_eq!(slow.recv().text(), "0");
 }

@@ -1,6 +1,6 @@
 //! The card of one node wears out, or its file system fills up. The node stays in the cluster, and hurts nobody else.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Ack, Packet, Publish, Version, Will};
@@ -124,6 +124,36 @@ fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
         world.await_whole();
         let mut meter = world.connect(SICK, persistent("meter"), &[]);
         expect(world, &mut meter, 1..21);
+    });
+}
+
+/// Regression: a node with a bad card cannot stand in for a silent follower. It refused the messages for its members of
+/// a share group, and the publishers of other nodes were refused although the group had further members.
+#[test]
+fn a_message_that_a_bad_card_has_refused_goes_to_another_member_of_the_group() {
+    each(&[4], |world, error| {
+        let filter = [("$share/g/n/1", 1)];
+        // Enough sessions that the silent node follows some of them.
+        let mut members: Vec<_> =
+            (0..10).map(|one| world.connect(SICK, persistent(&format!("{one}")), &filter)).collect();
+        members.push(world.connect(3, persistent("healthy"), &filter));
+        let mut publisher = world.connect(2, wire::connect(Version::V5, ""), &[]);
+        break_card(world, error);
+        world.run(SECOND);
+        world.cut_off(1);
+        for number in 1..41_u16 {
+            publisher.send(&wire::publish(Version::V5, "n/1", number.to_string().as_bytes()).qos(1, number).build());
+        }
+        for number in 1..41 {
+            assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0), "message {number}");
+        }
+        let mut missing: BTreeSet<String> = (1..41).map(|number| number.to_string()).collect();
+        world.until("each message has reached a member", |_| {
+            while let Some(Packet::Publish(message)) = members.iter_mut().find_map(Connection::next) {
+                missing.remove(&message.text());
+            }
+            missing.is_empty().then_some(())
+        });
     });
 }
 

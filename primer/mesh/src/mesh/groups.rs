@@ -110,18 +110,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Handles the answer to a message. If the share group has no members at `by` any more, another node gets the
-    /// message.
+    /// Handles the answer to a message. If `by` has no members of the share group any more, or refuses the message for
+    /// them, another node gets the message.
     pub(super) fn on_answer(&mut self, by: NodeId, number: u64, mut answer: Answer) {
         let Some(mut parcel) = self.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
-        if answer == Err(NO_MEMBERS) {
+        if let Err(code) = answer {
             parcel.tried.push(by);
-            match self.other_member(by, &parcel) {
+            parcel.refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
+            // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
+            let next = self.other_member(by, &parcel).filter(|next| parcel.refusal.is_none() || self.is_steady(*next));
+            match next {
                 Some(next) if self.outgoing(next).is_some_and(|outgoing| !outgoing.is_full()) => {
                     return self.redirect((by, number), next, parcel);
                 }
                 Some(_) => answer = Err(QUOTA_EXCEEDED),
-                None => {}
+                None => answer = Err(parcel.refusal.unwrap_or(code)),
             }
         }
         self.tell(Event::Answered { by, number, answer });
