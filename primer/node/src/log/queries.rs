@@ -79,7 +79,8 @@ impl Logs {
     /// Asks one node. Returns `None` if the node does not answer, or cannot now.
     pub(super) async fn ask(self: &Arc<Self>, to: Life, query: Query) -> Option<Answer> {
         let mut reach = self.reach.subscribe();
-        if to == reach.borrow().own {
+        let own = reach.borrow().own;
+        if to == own {
             return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
         }
         let (asked, (asker, answer), peer) =
@@ -89,8 +90,10 @@ impl Logs {
         self.send(Frame { to, number: asked.1, start: start.unwrap_or(0), query: Some(query), ..Frame::default() })
             .then_some(())?;
 
-        let is_gone =
-            |reach: &Reach| !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start;
+        // No answer is sent to a life that has ended.
+        let is_gone = |reach: &Reach| {
+            reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start
+        };
         tokio::select! {
             answer = timeout(PATIENCE / 2, answer) => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
             _ = reach.wait_for(is_gone) => None,

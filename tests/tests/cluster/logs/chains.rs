@@ -189,6 +189,26 @@ fn a_damaged_block_and_an_old_disk_are_repaired() {
     assert_eq!(records(&nodes[1]), numbered(0..10_002));
 }
 
+/// Regression: a node sent an append before it heard that its disk was an old copy. The answer was for the life that
+/// had ended, and the publisher waited ten seconds for a retry.
+#[test]
+fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
+    let mut sites = Sites::start(2);
+    create(&sites.nodes, "");
+    for number in (0..6).step_by(2) {
+        for (script, number) in [("cp -a data old", number), ("rm -r data && mv old data", number + 1)] {
+            sites.nodes[1].kill9();
+            let shell = Command::new("sh").args(["-c", script]).current_dir(sites.nodes[1].dir()).status();
+            assert!(shell.expect("a shell").success());
+            sites.relays_of(1).for_each(|(relay, _)| relay.slow_down(100));
+            sites.nodes[1].start_again();
+            eventually("the node appends", || produce(&sites.nodes[1], number) == 0);
+            sites.relays_of(1).for_each(|(relay, _)| relay.slow_down(0));
+            await_chain(&sites.nodes[0], 2);
+        }
+    }
+}
+
 #[test]
 fn groups_have_consumers_anywhere_and_outlive_the_head() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
