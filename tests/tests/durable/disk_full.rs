@@ -154,6 +154,18 @@ fn a_disk_without_any_room_is_read_from() {
     }
 }
 
+/// Regression: the commit of a subscription found the reserve gone, and the SUBACK was sent as on a read-only disk.
+#[test]
+fn a_full_disk_confirms_no_new_subscription() {
+    let Some(small) = Small::new("reject", 50 << 20) else { return };
+    let mut client = lasting(small.broker.addr(), Version::V5, "known");
+    assert_eq!(client.subscribe("old", 1), 1);
+    fill(&mut Client::v5(small.broker.addr(), "publisher"), "full", 0);
+    await_that("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
+    small.take_all_room();
+    assert_eq!(client.subscribe(&"new".repeat(10_000), 1), QUOTA_EXCEEDED);
+}
+
 /// If the full disk refused a new retained message, the old message of the topic was lost after the next start. The
 /// test uses many topics in turn, so that the disk is full of messages that are still needed.
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use primer::journal::{Journal, Want};
+use primer::journal::Want;
 use primer_core::{
     address::FilterAddress,
     backlog::{Item, Left, Position},
@@ -287,7 +287,7 @@ impl Console {
             Some("names no topics and no queue")
         } else if state.reader().is_some_and(|reader| reading(reader) == Reading::None) {
             Some("is denied to the client by the ACL")
-        } else if state.durable.is_some() && hub.plane.journal().is_some_and(Journal::is_read_only) {
+        } else if state.durable.is_some() && hub.plane.journal().is_some_and(|one| one.takes_writes().is_err()) {
             Some("cannot be stored: the disk takes no writes")
         } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
             Some("names one queue too many for a session")

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::{cluster::Confirmation, face::Journal};
+use primer::cluster::Confirmation;
 use primer_core::{
     address::{FilterAddress, Start},
     trie::TrieError,
@@ -148,13 +148,15 @@ pub(crate) fn subscribe(
     }
     hub.counters.packets_sent.add(1);
     let mut held = Vec::new();
-    let is_held = state.durable.is_some() || confirmation.is_some();
+    // A refusal must not wait for the last commit, which has failed.
+    let journal = hub.plane.journal().filter(|journal| stored.len() > 0 || journal.takes_writes().is_ok());
+    let is_held = state.durable.is_some() && journal.is_some() || confirmation.is_some();
     let out = if is_held { &mut held } else { &mut state.outbox };
     if !state.machine.answer_subscribe(packet.packet_id, &codes, why, out) {
         state.close = Some(ReasonCode::PACKET_TOO_LARGE);
     }
     let mut commit = None;
-    if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+    if let (Some(durable), Some(journal)) = (&mut state.durable, journal) {
         stored.for_each(|(whole, value)| durable.put(schema::filter_key(whole), value));
         let group = durable.submit(journal);
         commit = Some(group);
@@ -190,10 +192,10 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]
     }
 }
 
-/// Refuses new filters of a persistent session while the disk accepts no writes, because they would be lost in a
+/// Refuses new filters of a persistent session while the disk is full or has failed, because they could be lost in a
 /// restart. Existing subscriptions remain.
 fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
-    if !hub.plane.journal().is_some_and(Journal::is_read_only) {
+    if hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok()) {
         return;
     }
     let state = session.lock();
