@@ -174,7 +174,6 @@ fn run(seed: u64) {
         if is_robbed {
             owner.resize(pages);
         }
-        // After a start, the store may admit messages before it has looked at the disk.
         owner.until("there is room again", || owner.store.admits().is_ok() && owner.files().contains_key("RESERVE"));
     }
     owner.restart(true);
