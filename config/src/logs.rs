@@ -12,7 +12,7 @@ use crate::{
     queues::table_key,
 };
 
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 18] = [
     "bind",
     "age_max",
     "age_max_ms",
@@ -25,6 +25,12 @@ const KEYS: [&str; 12] = [
     "key",
     "by_key",
     "at_most_once",
+    "deliveries_max",
+    "lease",
+    "lease_ms",
+    "prefetch",
+    "explicit_ack",
+    "groups",
 ];
 
 /// Definition of a log, and its place in the configuration.
@@ -84,6 +90,9 @@ fn read_field(field: &str, value: Value) -> Result<Table, String> {
         ("age_max", Value::String(text)) if text == "never" => return Ok(Table::new()),
         ("age_max", Value::String(text)) => ("age_max_ms", number(quantity::time(&text)?.as_millis())),
         ("age_max", _) => return Err(r#"it is a time such as "7d" or "12h", or "never""#.to_owned()),
+        ("lease", Value::String(text)) if text == "never" => return Ok(Table::new()),
+        ("lease", Value::String(text)) => ("lease_ms", number(quantity::time(&text)?.as_millis())),
+        ("lease", _) => return Err(r#"it is a time such as "30s" or "5m", or "never""#.to_owned()),
         ("bytes_max", Value::String(text)) => (field, number(quantity::size(&text)?.into())),
         (_, value) if KEYS.contains(&field) => (field, value),
         _ => return Err(format!("there is no such key; there are {}", KEYS.join(", "))),

@@ -8,3 +8,5 @@
 //!
 //! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run the first four. The last two need
 //! a server, and the feature of the same name.
+//!
+//! The folder `workers` has workers of a queue for other people's clients: Python, JavaScript and Node-RED.

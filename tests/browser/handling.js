@@ -35,6 +35,9 @@ play({
     await tab.shows(/export.*second.*first/);
     await tab.submit({ From: '1h' });
     await tab.shows(/first.*second/);
+    await broker.says('log append plant/all old new --topic plant/7', /3/);
+    await tab.submit({ From: 'last', 'Topic filter': 'plant/+' });
+    await tab.shows(/Record Action 3 \S+ new plant\/7 Show Definition/);
     await tab.go('');
   },
   async 'the test client is a client, and no local program'() {

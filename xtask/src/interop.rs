@@ -39,6 +39,16 @@ const PEERS: &[Peer] = &[
         install: "target/interop/venv/bin/pip install gmqtt",
     },
     Peer {
+        name: "aiomqtt for Python",
+        probe: "target/interop/venv/bin/python -c 'import aiomqtt'",
+        install: "target/interop/venv/bin/pip install aiomqtt",
+    },
+    Peer {
+        name: "Node-RED",
+        probe: "test -d target/interop/node_modules/node-red",
+        install: "npm install --prefix target/interop node-red@4",
+    },
+    Peer {
         name: "MQTT.js for Node",
         probe: "command -v node && test -d target/interop/node_modules/mqtt",
         install: "apt install nodejs npm; npm install --prefix target/interop mqtt",
@@ -46,7 +56,7 @@ const PEERS: &[Peer] = &[
 ];
 
 /// Test targets that use the programs.
-const TARGETS: &[&str] = &["interop", "migration"];
+const TARGETS: &[&str] = &["interop", "migration", "workers"];
 
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let mut missing = Vec::new();

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use crate::{
     auth::tokens::{Holder, Tokens},
     error::{Answer, ApiError, Done},
-    limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX, PUBLISHES_MAX},
+    limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX, PUBLISHES_MAX, PULLS_MAX},
     monitor::Monitor,
     options::{Policy, Role},
 };
@@ -44,6 +44,7 @@ pub(crate) struct App {
     pub(crate) bodies: Arc<Semaphore>,
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) views: Arc<Semaphore>,
+    pub(crate) pulls: Arc<Semaphore>,
     walks: Arc<Semaphore>,
 }
 
@@ -68,6 +69,7 @@ impl App {
             bodies,
             changes,
             views,
+            pulls: Arc::new(Semaphore::new(PULLS_MAX)),
             walks,
         }
     }

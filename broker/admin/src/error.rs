@@ -5,7 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use primer_broker::console::SessionError;
+use primer_broker::console::{PullError, SessionError};
 use serde::Serialize;
 use tokio::task::JoinError;
 use utoipa::ToSchema;
@@ -63,6 +63,11 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR", "the request has failed: see the log")
     }
 
+    /// Classifies the error of a queue or a log, as that of the command which would have had it.
+    pub(crate) fn of_node(error: impl std::error::Error) -> Self {
+        Self::of_command(error.to_string())
+    }
+
     /// Classifies the error of a command, which is a sentence, by its first words.
     pub(crate) fn of_command(sentence: String) -> Self {
         let begins = |words: &[&str]| words.iter().any(|words| sentence.starts_with(words));
@@ -96,6 +101,16 @@ impl From<SessionError> for ApiError {
         match error {
             SessionError::Unknown => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error.to_string()),
             _ => Self::bad(error.to_string()),
+        }
+    }
+}
+
+impl From<PullError> for ApiError {
+    fn from(error: PullError) -> Self {
+        match error {
+            PullError::NoLease => Self::missing(error.to_string()),
+            PullError::TooMany => Self::busy(error.to_string()),
+            _ => Self::unavailable(error.to_string()),
         }
     }
 }

@@ -8,6 +8,7 @@ mod api;
 mod app;
 mod auth;
 mod command;
+mod csv_export;
 mod error;
 mod guard;
 mod limits;
@@ -29,6 +30,7 @@ use tokio::task::JoinSet;
 use crate::app::App;
 pub use crate::{
     auth::keys::{KeyFile, KeyFileError},
+    csv_export::CsvExport,
     options::{Options, Policy, Role, Setting},
 };
 

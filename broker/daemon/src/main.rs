@@ -7,6 +7,7 @@ mod bridge;
 mod clients;
 mod cluster;
 mod config;
+mod consumers;
 mod control;
 mod data;
 mod device;

@@ -359,6 +359,7 @@ impl Broker {
         let cut = self.hub.connections.get();
         self.hub.begin_cut();
         self.close_all(Instant::now() + LAST_WORD).await;
+        self.hub.pulls.forget(u64::MAX);
         last.await;
         self.hub.loops.save(&self.hub.plane.node, true);
         self.hub.plane.node.flush_logs(deadline).await;

@@ -12,13 +12,14 @@
 //! are executed one after another and independently: a refused command changes nothing, and the next commands are still
 //! executed.
 //!
-//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Open`].
+//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Open`]. Records of
+//! logs are shown only if the client may read their topics.
 
 use std::sync::Arc;
 
-use primer::face::{self, Commands};
+use primer::face::{self, Caller, Commands};
 use primer_core::{
-    address::CONTROL,
+    address::{CONTROL, rule_topic},
     commit::Refused,
     properties::{Properties, Property, put},
 };
@@ -67,7 +68,9 @@ pub(crate) fn take_in(
     tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
     let (body, identity) = (publication.payload.to_vec(), identity.clone());
     tokio::spawn(async move {
-        let answers = face::execute(&*commands, &body, CONTROL_RESPONSE_BYTES_MAX).await;
+        let rights = || Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone() }) as Arc<dyn Caller>;
+        let caller = hub.decider.restricts(&identity).then(rights);
+        let answers = face::execute(&*commands, caller, &body, CONTROL_RESPONSE_BYTES_MAX).await;
         answers.iter().for_each(|answer| note_change(&hub, &identity, answer));
         if answering.direct.has_room().await {
             answering.send(&answers);
@@ -75,6 +78,24 @@ pub(crate) fn take_in(
         drop(permit);
     });
     Ok(())
+}
+
+/// Rights of the client that has sent a request.
+struct Rights {
+    hub: Arc<Hub>,
+    identity: Identity,
+}
+
+impl Caller for Rights {
+    fn may_read(&self, topic: &str) -> bool {
+        self.hub.decider.may_read(&self.identity, &rule_topic(topic))
+    }
+}
+
+impl std::fmt::Debug for Rights {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.identity.fmt(f)
+    }
 }
 
 /// Beginnings of the commands that change nothing.

@@ -75,6 +75,7 @@ async fn run(hub: Arc<Hub>) {
             hub.loops.save(&hub.plane.node, false);
             bans::follow_cluster(&hub, &mut ban_changes);
             hub.quotas.tidy(batch.now_ms);
+            hub.pulls.forget(batch.now_ms);
             hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;
             dropped.tell(&hub, now);
@@ -150,6 +151,9 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             }
             Some(Timer::GrantEnd(client_id)) => {
                 hub.registry.get(&client_id).inspect(|session| session.lock().watch_grant(hub));
+            }
+            Some(Timer::PauseEnd(client_id)) => {
+                hub.registry.get(&client_id).inspect(|session| session.lock().wake());
             }
             Some(Timer::Positions(client_id)) => {
                 if let Some((session, rows)) = hub.registry.get(&client_id).zip(Rows::lock(hub)) {

@@ -17,6 +17,7 @@ use primer::{
     journal::{Report, StoredMessage, Sync},
 };
 use primer_core::{
+    address::FilterAddress,
     backlog::Bounds,
     commit::{Accepted, Refused},
     deadlines::Deadlines,
@@ -39,6 +40,7 @@ use crate::{
     options::Options,
     outlet::Outlets,
     publish::uncommitted::Uncommitted,
+    pulls::Pulls,
     quotas::Quotas,
     session::{
         Subscription,
@@ -87,6 +89,8 @@ pub(crate) enum Timer {
     GrantEnd(Arc<str>),
     /// Tell other nodes about the positions of a session in logs.
     Positions(Arc<str>),
+    /// Let a connection consume from its queues again.
+    PauseEnd(Arc<str>),
 }
 
 /// State that all connections of a broker share.
@@ -99,6 +103,7 @@ pub(crate) struct Hub {
     pub(crate) counters: Counters,
     pub(crate) connections: Gauge,
     pub(crate) session_drops: SessionDrops,
+    pub(crate) pulls: Pulls,
     pub(crate) timers: Mutex<Deadlines<Timer>>,
     /// Checks for clients that have been silent for too long.
     pub(crate) keep_alives: Mutex<KeepAlives>,
@@ -164,6 +169,7 @@ impl Hub {
             registry: Registry::default(),
             counters: Counters::default(),
             connections: Gauge::default(),
+            pulls: Pulls::default(),
             session_drops: SessionDrops::default(),
             timers: Mutex::new(Deadlines::new()),
             keep_alives: Mutex::default(),
@@ -293,6 +299,11 @@ impl Hub {
     /// messages, and the bridge carries everything else.
     pub(crate) fn drops_denied(&self, topic: &str) -> bool {
         self.options.drops_denied || access::is_of_bridges(topic)
+    }
+
+    /// Returns the queue or the log that a filter names; `None` for a filter of topics.
+    pub(crate) fn address_of<'f>(&self, filter: &'f str) -> Option<FilterAddress<'f>> {
+        FilterAddress::of(filter, self.options.dialect)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -43,6 +43,7 @@ mod loops;
 pub mod options;
 mod outlet;
 mod publish;
+mod pulls;
 mod quotas;
 mod restore;
 pub mod schema;

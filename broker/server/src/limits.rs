@@ -161,6 +161,35 @@ pub(crate) const SESSIONS_SHOWN_MAX: usize = 1_000;
 /// Maximum number of messages that a queue gives to one client at a time, even if the client could take more.
 pub(crate) const PREFETCH_MAX: u32 = 1_000;
 
+/// Maximum number of deliveries of a connection that wait for an explicit answer. A worker that lets leases run out
+/// never answers them.
+pub(crate) const EXPLICIT_LEASES_MAX: usize = 16 * PREFETCH_MAX as usize;
+
+/// Maximum number of pulls over HTTP that wait for answers. Each is a consumer of its group.
+pub(crate) const PULLS_OPEN_MAX: usize = 1_024;
+
+/// Number of leases for which a pull without answers is remembered. Its messages have returned after two, and a late
+/// acknowledgement can still save a repetition.
+pub(crate) const PULL_KEPT_LEASES: u64 = 3;
+
+/// Delay before a message that was too large for a consumer is delivered again, in milliseconds.
+pub(crate) const TOO_LARGE_PAUSE_MS: u64 = 1_000;
+
+/// Longest time for which a client's other queues wait while the client has a suspect, in milliseconds.
+pub(crate) const SUSPECT_PAUSE_MS: u64 = 2_000;
+
+/// Time between the first two messages of a consumer at QoS 0, in milliseconds. A client that wants one message has
+/// left by then.
+pub(crate) const FIRST_QOS0_PAUSE_MS: u64 = 250;
+
+/// Maximum number of copies that one publish causes for the overlapping subscriptions of Node-RED. A session with more
+/// matches gets one copy, so that no client multiplies the work of a publisher.
+pub(crate) const COPIES_EACH_MAX: usize = 32;
+
+/// Number of records that a reader of a log may pass over before its position is stored, and before other connections
+/// get their turn.
+pub(crate) const PASSED_OVER_MAX: u64 = 1_000;
+
 /// Maximum number of messages that a client gets when it browses a queue.
 pub(crate) const BROWSE_MAX: usize = 1_000;
 /// Number of messages that are read at once while browsing.

@@ -221,13 +221,14 @@ pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {
 }
 
 /// Returns the value of a subscription, followed by its position in a log: u64 log or 0, u8 kind (0 earliest, 1 offset,
-/// 2 time), u64 number.
+/// 2 time, 3 last of each topic), u64 number.
 #[must_use]
 pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Box<[u8]> {
     let Some(Bookmark { log, start }) = bookmark else { return subscription(options, id) };
     let (kind, number) = match start {
         Start::Offset(offset) => (1, offset),
         Start::Time(unix_ms) => (2, unix_ms),
+        Start::Last => (3, 0),
         _ => (0, 0),
     };
     [&*subscription(options, id), &log.unwrap_or(0).to_le_bytes(), &[kind], &number.to_le_bytes()].concat().into()
@@ -240,7 +241,7 @@ pub fn read_bookmark(value: &[u8]) -> Option<Bookmark> {
     let (log, kind, number) = (reader.u64()?, reader.u8()?, reader.u64()?);
     Some(Bookmark {
         log: (log != 0).then_some(log),
-        start: *[Start::Earliest, Start::Offset(number), Start::Time(number)].get(usize::from(kind))?,
+        start: *[Start::Earliest, Start::Offset(number), Start::Time(number), Start::Last].get(usize::from(kind))?,
     })
 }
 

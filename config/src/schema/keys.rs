@@ -206,6 +206,13 @@ const MQTT: &[Key] = &[
         "Deliver one copy per matching subscription instead of one copy per client.",
     )
     .switch("copy-each-overlap"),
+    Key::new(
+        "emqx_queues",
+        Boolean,
+        Value("false"),
+        "As in EMQX, queues and logs deliver under the original topics, and $queue/FILTER is a shared subscription.",
+    )
+    .switch("emqx-queues"),
     Key::new("max_connections", Integer(1, u64::MAX), Value("1000000"), "Maximum number of simultaneous connections.")
         .flag("max-connections", "N"),
     Key::new(

@@ -18,7 +18,7 @@ use primer_broker::{
     DataOptions, Options,
     cluster::{ClusterOptions, Invitation, Secret},
     journal::{self, Sync},
-    options::{Overlap, ShareStrategy},
+    options::{Dialect, Overlap, ShareStrategy},
 };
 use primer_core::backlog::OverflowPolicy;
 use primer_login::{HookOptions, JwtOptions};
@@ -296,6 +296,7 @@ fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
         outbox_bytes_max: to_usize(number("sessions.max_outbox")),
         disconnect_slow_consumers: is("sessions.disconnect_slow_consumers"),
         queue_qos0: is("sessions.queue_qos0"),
+        dialect: if is("mqtt.emqx_queues") { Dialect::Emqx } else { Dialect::Standard },
         overlap: if is("mqtt.copy_each_overlap") { Overlap::CopyEach } else { Overlap::OneCopy },
         share: match effective.text("sessions.share") {
             Some("sticky") => ShareStrategy::StickyByPublisher,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use primer_core::{
-    address::{BROWSE, CONTROL, DELAYED, SHARE, SYS},
+    address::{ACK, BROWSE, CONTROL, DELAYED, SHARE, SYS},
     topic,
 };
 use rhai::{Array, Blob, Dynamic, EvalAltResult, ImmutableString, Map, plugin::*};
@@ -49,7 +49,7 @@ pub(super) fn checked_topic(name: &ImmutableString) -> Fallible<()> {
     // Applies to the topic of a delayed publish as well.
     let own = |topic: &str| {
         let is_own = |prefix: &&str| topic.starts_with(*prefix) || *topic == prefix[..prefix.len() - 1];
-        [SYS, CONTROL, SHARE, BROWSE].into_iter().find(|prefix| is_own(prefix))
+        [SYS, CONTROL, SHARE, BROWSE, ACK].into_iter().find(|prefix| is_own(prefix))
     };
     let later = name.strip_prefix(DELAYED).and_then(|rest| rest.split_once('/')).map(|(_, topic)| topic);
     match own(name).or_else(|| later.and_then(own)) {

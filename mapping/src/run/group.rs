@@ -187,6 +187,7 @@ enum CallEnd {
 }
 
 /// Adds the results of a call to the transaction. After an error, the transaction contains none of them.
+#[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
 fn end_call(
     transaction: &mut Transaction,
     member: &Member,
@@ -219,6 +220,7 @@ fn end_call(
 }
 
 /// Handles the message of a failed call, according to the rule's `on_error`.
+#[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
 fn failed(
     transaction: &mut Transaction,
     member: &Member,

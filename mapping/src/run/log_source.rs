@@ -40,8 +40,14 @@ impl LogSource {
             } else if let Ok(batch) = timeout(PAUSE, consumer.next_batch()).await {
                 batch.first()?;
                 let messages: Vec<Message> = batch.iter().map(|delivery| message(delivery)).collect();
-                for (delivery, pushed) in batch.into_iter().zip(queue.push_all(&messages).await) {
-                    if pushed.is_ok() { delivery.ack() } else { delivery.nack(PAUSE) }
+                let pushed = queue.push_all(&messages).await;
+                let is_refused = pushed.iter().any(Result::is_err);
+                for (delivery, pushed) in batch.into_iter().zip(pushed) {
+                    // A queue without room is not the fault of a record, and must not make a dead letter of it.
+                    if pushed.is_ok() { delivery.ack() } else { delivery.release() }
+                }
+                if is_refused {
+                    sleep(PAUSE).await;
                 }
             }
         }

@@ -3,7 +3,7 @@
 use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
-    queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Terms, Verdict},
+    queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Receipt, Terms, Verdict},
 };
 
 const TERMS: Terms = Terms {
@@ -62,7 +62,7 @@ impl Bench {
         for n in 0..groups {
             let (group, _) = queue.add_group(&n.to_string(), options, false).expect("there are few groups");
             for _ in 0..consumers {
-                let credit = Credit { messages: 1_000, lease_ms: Some(30_000) };
+                let credit = Credit { messages: 1_000, is_adaptive: false, lease_ms: Some(30_000) };
                 assert!(queue.attach(group, credit).is_some());
             }
         }
@@ -82,8 +82,9 @@ impl Bench {
         let mut events = std::mem::take(&mut self.events);
         self.queue.swap_events(&mut events);
         for event in events.drain(..) {
-            if let Event::Deliver { group, lease: Some(lease), position, .. } = event {
-                assert!(self.queue.end_lease(now_ms, group, position, lease, Verdict::Ack).is_ok());
+            if let Event::Deliver { group, consumer, lease: Some(lease), position, .. } = event {
+                let receipt = Receipt { group, consumer, position, lease };
+                assert!(self.queue.end_lease(now_ms, receipt, Verdict::Ack).is_ok());
             }
         }
         self.queue.swap_events(&mut events);
@@ -128,10 +129,13 @@ fn three_groups(bencher: Bencher<'_, '_>, batch: usize) {
 fn at_most_once(bencher: Bencher<'_, '_>, batch: usize) {
     let mut bench = Bench::new(1, 0, ONCE, batch);
     let (group, _) = bench.queue.add_group("0", ONCE, false).expect("it is there");
-    let consumer = bench.queue.attach(group, Credit { messages: 1_000, lease_ms: None }).expect("it is the first");
+    let consumer = bench
+        .queue
+        .attach(group, Credit { messages: 1_000, is_adaptive: false, lease_ms: None })
+        .expect("it is the first");
     let mut turn = move |group: GroupId| {
         assert!(bench.turn() <= 2 * batch);
-        bench.queue.taken(group, consumer, u32::MAX);
+        (0..batch).for_each(|_| bench.queue.taken(0, group, consumer));
     };
     bencher.counter(ItemsCount::new(batch)).bench_local(move || turn(group));
 }

@@ -5,6 +5,7 @@
 //! | `$queue/NAME`, `$dead/NAME` | the queue NAME, the dead letters of the queue NAME |
 //! | `$log/NAME`, `$stream/NAME` | the log NAME |
 //! | `$reply/ID` | the program that waits for this answer |
+//! | `$ack/TOKEN/...` | the lease of a message that the publisher has received: the payload is a worker's answer |
 //! | `$CONTROL/NAME/v1` | the commands of the node |
 //! | `$delayed/SECONDS/TOPIC` | the destination of TOPIC, after the delay |
 //! | any other, `$SYS/...` included | subscribers, the retained store, and queues that are bound to the topic |
@@ -15,7 +16,7 @@
 mod filter;
 mod start;
 
-pub use self::filter::{BrowseStart, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic};
+pub use self::filter::{BrowseStart, DeliveryForm, Dialect, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic};
 pub use self::start::{Start, StartError};
 pub use crate::queue::name::DEAD;
 
@@ -29,6 +30,8 @@ pub const STREAM: &str = "$stream/";
 pub const BROWSE: &str = "$browse/";
 /// Prefix of the topics of answers to programs.
 pub const REPLY: &str = "$reply/";
+/// Prefix of the topics on which workers answer their deliveries.
+pub const ACK: &str = "$ack/";
 /// Prefix of the topics of commands.
 pub const CONTROL: &str = "$CONTROL/";
 /// Prefix of the topics of delayed publishes.
@@ -53,6 +56,8 @@ pub enum Address<'a> {
     Reply,
     /// Commands of the node.
     Control,
+    /// The lease with this token.
+    Lease(&'a str),
 }
 
 impl<'a> Address<'a> {
@@ -68,12 +73,22 @@ impl<'a> Address<'a> {
         if let Some(name) = topic.strip_prefix(LOG).or_else(|| topic.strip_prefix(STREAM)) {
             return Self::Log(name);
         }
+        if let Some(rest) = topic.strip_prefix(ACK) {
+            return Self::Lease(rest.split_once('/').map_or(rest, |(token, _)| token));
+        }
         match topic {
             _ if topic.starts_with(DEAD) => Self::Queue(topic),
             _ if topic.starts_with(REPLY) => Self::Reply,
             _ if topic.starts_with(CONTROL) => Self::Control,
             _ => Self::Topic,
         }
+    }
+
+    /// Returns true if a publish has a meaning only on the connection of a client. Wills, rules, bridges and delayed
+    /// messages cannot use such a topic.
+    #[must_use]
+    pub const fn needs_connection(self) -> bool {
+        matches!(self, Self::Control | Self::Lease(_))
     }
 }
 
@@ -107,7 +122,7 @@ impl<'a> Target<'a> {
         };
         let (seconds, topic) = rest.split_once('/').ok_or(TargetError)?;
         let delay_s = seconds.parse().ok().filter(|seconds| *seconds <= delay_s_max).ok_or(TargetError)?;
-        if topic.is_empty() || [DELAYED, SHARE, CONTROL].iter().any(|prefix| topic.starts_with(prefix)) {
+        if topic.is_empty() || [DELAYED, SHARE, CONTROL, ACK].iter().any(|prefix| topic.starts_with(prefix)) {
             return Err(TargetError);
         }
         Ok(Self { topic, address: Address::of(topic), delay_s: Some(delay_s) })
@@ -137,6 +152,8 @@ mod tests {
             ("$stream/a", Address::Log("a")),
             ("$reply/7", Address::Reply),
             ("$CONTROL/queue/v1", Address::Control),
+            ("$ack/7f", Address::Lease("7f")),
+            ("$ack/7f/$queue/jobs", Address::Lease("7f")),
             ("$browse/a", Address::Topic),
         ] {
             assert_eq!(Address::of(topic), address, "{topic}");
@@ -164,6 +181,7 @@ mod tests {
             "$delayed/1/$delayed/1/a",
             "$delayed/1/$share/g/a",
             "$delayed/1/$CONTROL/queue/v1",
+            "$delayed/1/$ack/7f",
         ] {
             assert_eq!(Target::parse(wrong, 9), Err(TargetError), "{wrong}");
         }

@@ -114,8 +114,14 @@ pub enum Refused {
     #[error("the message is too large for a log")]
     RecordTooLarge,
     /// The producer of a record is invalid.
-    #[error("`primer-producer` has 200 bytes at most, and needs a number in `primer-seq`")]
+    #[error("`primer-producer` and `primer-epoch` have 200 bytes at most, and need a number in `primer-seq`")]
     InvalidProducer,
+    /// The payload of a publish to `$ack/TOKEN` is no answer of a worker.
+    #[error("an answer is `ack`, `nack`, `nack 30s`, `reject`, `reject REASON`, `extend` or `extend 5m`")]
+    InvalidAnswer,
+    /// The token in `$ack/TOKEN` is not that of a message that the publisher holds.
+    #[error("this connection holds no such message: it was answered, its lease is over, or it went to another one")]
+    NoLease,
     /// A mapping rule refused the message, with this reason code of MQTT 5.0.
     #[error("a rule refused the message")]
     ByRule(u8),
@@ -131,6 +137,7 @@ pub enum Refused {
 pub struct Committed<T> {
     token: T,
     reached: bool,
+    is_duplicate: bool,
 }
 
 impl<T> Committed<T> {
@@ -144,6 +151,12 @@ impl<T> Committed<T> {
     #[must_use]
     pub const fn reached(&self) -> bool {
         self.reached
+    }
+
+    /// Returns true if a destination had the message from an earlier publish, and has not stored it again.
+    #[must_use]
+    pub const fn is_duplicate(&self) -> bool {
+        self.is_duplicate
     }
 
     /// Consumes the proof and returns its token.
@@ -185,6 +198,7 @@ struct Open<T> {
     waiting: u32,
     refused: Option<Refused>,
     reached: bool,
+    is_duplicate: bool,
     closed: bool,
 }
 
@@ -208,7 +222,14 @@ impl<T> Default for Notifier<T> {
 impl<T> Notifier<T> {
     /// Starts to count for a publish whose destinations are about to be determined.
     pub fn open(&mut self, token: T) -> PendingAck {
-        self.open.push_back(Open { token, waiting: 0, refused: None, reached: false, closed: false });
+        self.open.push_back(Open {
+            token,
+            waiting: 0,
+            refused: None,
+            reached: false,
+            is_duplicate: false,
+            closed: false,
+        });
         PendingAck(self.first + self.open.len() as u64 - 1)
     }
 
@@ -261,16 +282,23 @@ impl<T> Notifier<T> {
         }
     }
 
+    /// Records that a destination had the message from an earlier publish.
+    pub fn mark_duplicate(&mut self, ack: PendingAck) {
+        if let Some(open) = self.find(ack) {
+            open.is_duplicate = true;
+        }
+    }
+
     /// Returns the next outcome, in the order of [`open`](Self::open); `None` while the oldest publish is waiting.
     pub fn release(&mut self) -> Option<Outcome<T>> {
         let front = self.open.front()?;
         if !front.closed || front.waiting > 0 {
             return None;
         }
-        let Open { token, refused, reached, .. } = self.open.pop_front()?;
+        let Open { token, refused, reached, is_duplicate, .. } = self.open.pop_front()?;
         self.first += 1;
         Some(match refused {
-            None => Outcome::Committed(Committed { token, reached }),
+            None => Outcome::Committed(Committed { token, reached, is_duplicate }),
             Some(why) => Outcome::Refused { token, why },
         })
     }

@@ -40,3 +40,18 @@ pub const PEEK_MAX: usize = 1_000;
 
 /// Maximum length of a queue or group name in bytes, so that the name and its prefix fit into a topic.
 pub const NAME_BYTES_MAX: usize = 255;
+
+/// Work that an adaptive consumer holds, in milliseconds: enough to hide the round trip of any usual link, and little
+/// enough that other consumers get their share.
+pub const PREFETCH_WORK_MS: u64 = 1_000;
+
+/// Number of deliveries in a row that may end without an answer and without blame. Consumers that take one message and
+/// leave abandon the next one, which then has an even chance of going to another such consumer.
+pub const EXCUSES_MAX: u32 = 16;
+
+/// Longest time between two messages for a silent consumer, in leases.
+pub const REST_LEASES_MAX: u64 = 16;
+
+/// Number of leases in a row without an answer after which a consumer gets nothing until it answers. Bounds the
+/// messages that pile up at a consumer that hangs.
+pub const SILENCES_MAX: u32 = 256;

@@ -4,10 +4,10 @@
 //! every group has finished it. While there is no group, messages wait for the first one. A later group starts with the
 //! messages in the queue, or with the next push.
 //!
-//! A consumer has credit. [`Queue::deal`] leases messages to consumers as far as their credit allows. A lease ends with
-//! the consumer's verdict ([`Queue::end_lease`]), at its deadline, or when the consumer leaves. A message that is not
-//! finished is delivered again, until it has reached the maximum number of deliveries and moves to the dead letters. In
-//! an at-most-once group, a message is finished when it is dealt.
+//! [`Queue::deal`] leases messages to consumers as far as the [`Window`] of each allows. A lease ends with the
+//! consumer's verdict ([`Queue::end_lease`]), at its deadline, or when the consumer leaves. A message that is not
+//! finished is delivered again, until it has failed too often and moves to the dead letters. In an at-most-once group,
+//! a message is finished when it is dealt.
 //!
 //! Each priority has a line of its own. Within a line, messages keep the order in which they were pushed. A group that
 //! keeps keys in order has at most one message of a key in flight, at the consumer that owns the key.
@@ -20,7 +20,6 @@ mod deal;
 mod dedupe;
 mod end_lease;
 mod group;
-mod leases;
 mod line;
 mod lookup;
 pub mod name;
@@ -29,7 +28,9 @@ mod replicated;
 mod sticky;
 mod stored;
 mod trim;
+mod verdict;
 mod waits;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -38,9 +39,11 @@ use std::collections::BTreeMap;
 
 pub use self::{
     dedupe::Dedupe,
-    end_lease::{Stale, Verdict},
-    group::{Credit, GroupFigures, GroupOptions, Idle, Mode, Order},
+    end_lease::{Receipt, Stale},
+    group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     peek::{Peeked, Standing},
+    verdict::{Attempts, Verdict},
+    window::{Credit, LeaseId, Loan, Others, Window},
 };
 use self::{
     group::ConsumerGroup,
@@ -97,7 +100,7 @@ pub struct Terms {
     pub bytes_max: usize,
     /// Policy above either watermark.
     pub overflow: Overflow,
-    /// Number of deliveries to one group after which a message moves to the dead letters; 0 for no limit.
+    /// Number of failed deliveries to one group after which a message moves to the dead letters; 0 for no limit.
     pub deliveries_max: u32,
     /// Delay before a message is delivered again.
     pub retry_delay_ms: u64,
@@ -112,10 +115,6 @@ pub struct GroupId(u8);
 /// Identifier of a consumer in its group; never reused in a queue's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u32);
-
-/// Identifier of a lease. A verdict for an ended lease does not affect the next lease of the message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LeaseId(pub u64);
 
 /// Reason why a message ended. The names are those of the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,8 +161,8 @@ pub enum Event<T> {
         lease: Option<LeaseId>,
         /// Position of the message.
         position: Position,
-        /// Number of deliveries to the group, including the current one.
-        attempt: u32,
+        /// Earlier deliveries to the group.
+        attempts: Attempts,
         /// The message.
         item: T,
     },

@@ -1,10 +1,10 @@
 //! Definitions of queues: limits, leases, expiry and the policy for messages that no consumer takes. A definition is
 //! JSON in the store and on the command line, and TOML in files. Missing fields have their defaults.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use primer_core::{
-    limits::PRIORITY_MAX,
+    limits::{GROUPS_MAX, PRIORITY_MAX},
     queue::{GroupOptions, Mode, Order, Overflow, Terms, name},
     topic,
 };
@@ -89,6 +89,37 @@ pub enum KeyOf {
     Property(String),
 }
 
+/// Settings for the MQTT consumers of one group of a queue or a log. A missing field is as for the whole queue or log.
+///
+/// ```
+/// use primer::{Definition, GroupDefinition};
+/// let ten_at_a_time = GroupDefinition { prefetch: Some(10), explicit_ack: Some(true) };
+/// let jobs = Definition { groups: [("billing".to_owned(), ten_at_a_time)].into(), ..Definition::default() };
+/// assert!(jobs.check().is_ok());
+/// ```
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct GroupDefinition {
+    /// See [`Definition::prefetch`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<u32>,
+    /// See [`Definition::explicit_ack`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub explicit_ack: Option<bool>,
+}
+
+impl GroupDefinition {
+    /// Returns the settings of the group `name`: those in `groups`, and for the rest these.
+    pub(crate) fn for_group(self, groups: &BTreeMap<String, Self>, name: &str) -> Self {
+        let own = groups.get(name).copied().unwrap_or_default();
+        Self { prefetch: own.prefetch.or(self.prefetch), explicit_ack: own.explicit_ack.or(self.explicit_ack) }
+    }
+
+    pub(crate) fn needs_explicit_ack(self) -> bool {
+        self.explicit_ack == Some(true)
+    }
+}
+
 /// Settings of a queue. Each field has a default.
 ///
 /// JSON and TOML use the same field names, except for durations, which are in milliseconds: `ttl_ms`, `lease_ms`,
@@ -120,13 +151,24 @@ pub struct Definition {
     /// Default: no limit.
     #[serde(rename = "ttl_ms", with = "optional_millis")]
     pub ttl: Option<Duration>,
-    /// Time for which a consumer may hold a message before another consumer gets it. `None` for one minute or, if the
-    /// consumer connects over a network protocol, for as long as the connection lasts. Default: `None`.
+    /// Time for which a consumer may work on a message before another consumer gets it. The time begins when the
+    /// consumer has settled all earlier messages. `None` for one minute or, if the consumer connects over MQTT, for as
+    /// long as the connection lasts. Default: `None`.
     #[serde(rename = "lease_ms", with = "optional_millis")]
     pub lease: Option<Duration>,
-    /// Number of deliveries to one group after which a message goes to the dead-letter queue; 0 for no limit. Default:
-    /// 20.
+    /// Number of failed deliveries to one group after which a message goes to the dead-letter queue; 0 for no limit.
+    /// Default: 20.
     pub deliveries_max: u32,
+    /// Number of unacknowledged messages at each MQTT consumer, at least 1. `None` for a number that follows the speed
+    /// of the consumer. Default: `None`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<u32>,
+    /// True if MQTT consumers acknowledge with a publish, and their PUBACK only means "received". Default: false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub explicit_ack: bool,
+    /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, GroupDefinition>,
     /// Delay before a failed message is delivered again. Default: no delay.
     #[serde(rename = "retry_delay_ms", with = "whole_millis")]
     pub retry_delay: Duration,
@@ -177,6 +219,9 @@ impl Default for Definition {
             ttl: None,
             lease: None,
             deliveries_max: 20,
+            prefetch: None,
+            explicit_ack: false,
+            groups: BTreeMap::new(),
             retry_delay: Duration::ZERO,
             dedupe_window: Duration::ZERO,
             group_expiry: Some(Duration::from_secs(30 * 24 * 3600)),
@@ -244,6 +289,23 @@ impl Definition {
         if self.at_most_once && self.deliveries_max == 1 {
             return wrong("deliveries_max", "with at_most_once nothing is delivered twice: leave it out");
         }
+        if self.prefetch == Some(0) {
+            return wrong("prefetch", "a consumer holds at least one message");
+        }
+        if self.groups.len() > GROUPS_MAX {
+            return wrong("groups", &format!("there are at most {GROUPS_MAX} groups"));
+        }
+        for (group, settings) in &self.groups {
+            if let Err(error) = name::check_group(group) {
+                return wrong("groups", &format!("{group:?} is no name of a group: {error}"));
+            }
+            if settings.prefetch == Some(0) {
+                return wrong(
+                    "groups",
+                    &format!("the prefetch of {group:?} is 0: a consumer holds at least one message"),
+                );
+            }
+        }
         if self.copies == Some(0) {
             return wrong("copies", "the number includes the publisher's node, and is at least 1");
         }
@@ -259,6 +321,11 @@ impl Definition {
             }
         }
         Ok(())
+    }
+
+    /// Returns the settings for the consumers of a group.
+    pub(crate) fn of_group(&self, name: &str) -> GroupDefinition {
+        GroupDefinition { prefetch: self.prefetch, explicit_ack: Some(self.explicit_ack) }.for_group(&self.groups, name)
     }
 
     pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {

@@ -60,6 +60,8 @@ reasons! {
     DroppedByRule, "dropped_by_rule", "A mapping rule dropped it.";
     Abandoned, "abandoned", "Given at most once to a consumer that ended before it took it up.";
     InvalidTopic, "invalid_topic", "The topic names no place that can be published to.";
+    Duplicate, "duplicate", "A log had the number of its producer already; the publisher was told.";
+    InvalidAnswer, "invalid_answer", "A worker's answer was malformed, or for a message that the worker did not hold.";
 }
 
 /// Returns the drop reason for a refusal.
@@ -72,6 +74,7 @@ pub const fn reason_of(why: Refused) -> Reason {
         Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog | Refused::InvalidProducer => {
             Reason::InvalidTopic
         }
+        Refused::InvalidAnswer | Refused::NoLease => Reason::InvalidAnswer,
         Refused::Stopping => Reason::Stopping,
         Refused::RecordTooLarge => Reason::TooLarge,
         Refused::TooFewCopies | Refused::LogBlocked => Reason::TooFewCopies,

@@ -26,7 +26,7 @@ pub use crate::{
     commands::{Carrying, Commands, execute, refuse},
     delayed::DelayedStore,
     drops::Drops,
-    fields::Fields,
+    fields::{Caller, Fields},
     ingress::{Admission, Arriving, Ingress, Product, Undo},
     journal::{Journal, Room},
     keyed::{
@@ -34,6 +34,7 @@ pub use crate::{
         content::FoundRows,
         row::{KeyedRow, keyed_name, read_keyed_name},
     },
+    lease::{Lease, WorkerAnswer},
     message::QUEUE_PROPERTIES,
     plane::{NodeOptions, Plane},
     publish::Face,

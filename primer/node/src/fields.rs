@@ -1,23 +1,35 @@
 //! Typed access to the fields of one command. Errors name a field that is missing, invalid or unknown, and the allowed
 //! values.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+
+/// Rights of the client that has sent a command.
+pub trait Caller: Send + Sync + std::fmt::Debug {
+    /// Returns true if the client may read messages of this topic.
+    fn may_read(&self, topic: &str) -> bool;
+}
 
 /// Fields of one command. [`finish`](Self::finish) refuses fields that no call has read.
 #[derive(Debug)]
 pub struct Fields {
     left: Map<String, Value>,
     known: Vec<&'static str>,
+    /// `None` for a caller that may read all topics.
+    pub(crate) caller: Option<Arc<dyn Caller>>,
 }
 
 impl Fields {
     /// Wraps the fields of a command without its name.
     #[must_use]
     pub const fn new(left: Map<String, Value>) -> Self {
-        Self { left, known: Vec::new() }
+        Self { left, known: Vec::new(), caller: None }
+    }
+
+    pub(crate) fn of_caller(self, caller: Option<Arc<dyn Caller>>) -> Self {
+        Self { caller, ..self }
     }
 
     /// Takes a field of any type; `null` counts as missing.
@@ -116,9 +128,26 @@ pub(crate) fn with_changes<D: DeserializeOwned>(
             let known: Vec<&str> = all.keys().map(String::as_str).collect();
             return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
         }
+        let value = if field == "groups" { with_groups(all.get(&field), value) } else { value };
         let alone = Value::Object(Map::from_iter([(field.clone(), value.clone())]));
         serde_json::from_value::<D>(alone).map_err(|error| format!("`definition.{field}`: {error}"))?;
         all.insert(field, value);
     }
     serde_json::from_value(Value::Object(all)).map_err(|error| format!("`definition`: {error}"))
+}
+
+/// Merges the settings of some groups into those of all groups. As in a JSON merge patch (RFC 7396), `null` removes a
+/// setting or a whole group.
+fn with_groups(known: Option<&Value>, changes: Value) -> Value {
+    let Value::Object(changes) = changes else { return changes };
+    let mut merged = known.and_then(Value::as_object).cloned().unwrap_or_default();
+    for (name, change) in changes {
+        let value = with_groups(merged.get(&name), change);
+        if value.is_null() || value.as_object().is_some_and(Map::is_empty) {
+            merged.remove(&name);
+        } else {
+            merged.insert(name, value);
+        }
+    }
+    Value::Object(merged)
 }

@@ -21,6 +21,7 @@ mod inner;
 mod joining;
 pub mod journal;
 mod keyed;
+mod lease;
 pub mod limits;
 pub mod log;
 mod log_port;
@@ -45,7 +46,7 @@ pub use primer_core::queue::{GroupOptions, Mode, Order};
 pub use self::journal::Options as StoreOptions;
 pub use self::{
     common_values::CommonValues,
-    definition::{Definition, Full, Keeping, KeyOf},
+    definition::{Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,
     node::{Builder, Node},

@@ -169,6 +169,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if a queue refuses a message. No message of this call stays in a queue, and the delivery is returned.
+    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn finish(
         &mut self,
         delivery: Delivery,
@@ -216,6 +217,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the dead letters do not accept the message. The delivery is returned.
+    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn dead_letter(&mut self, delivery: Delivery, why: &str) -> Result<(), (Delivery, PublishError)> {
         self.finish(delivery, &[], Some(why))
     }

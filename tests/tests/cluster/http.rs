@@ -25,3 +25,20 @@ fn changes_over_http_outlive_their_node() {
     second.await_words("/clusterz", &["degraded"]);
     second.expect("GET /readyz", 200, &[]);
 }
+
+/// A load balancer sends each request to another node.
+#[test]
+fn a_pulled_message_is_answered_at_any_node() {
+    let cluster = Cluster::start_with(2, DATA);
+    let first = Http::as_role(&cluster.nodes[0], "operator");
+    let second = first.to(&cluster.nodes[1]);
+    second.await_words("nodes", &["node0", "node1"]);
+    for (puller, answerer) in [(&first, &second), (&second, &first)] {
+        cluster.client(0, "publisher").publish("$queue/jobs", "a", 1);
+        let pulled = puller.expect(r#"POST queues/jobs/pull {"wait_ms": 10000}"#, 200, &["token"]).json();
+        let ack = format!("POST leases/{}/ack", pulled["data"][0]["token"].as_str().expect("a token"));
+        answerer.expect(&ack, 204, &[]);
+        answerer.expect(&ack, 404, &["no such message"]);
+        first.await_words("queues/jobs", &[r#""messages":0"#]);
+    }
+}

@@ -96,22 +96,23 @@ fn three_sides_go_on_and_merge() {
 fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
     let sites = Sites::start(2);
     json(&sites.nodes[0], &["queue", "create", "jobs", "--dedupe-window", "10m"]);
-    let publish = |id: &str| {
-        for node in &sites.nodes {
-            assert_eq!(
-                Client::v5(node.addr(), "").publish_with("$queue/jobs", id, 1, &[prop::user_property("primer-id", id)]),
-                0
-            );
-        }
+    // Returns the reason code of each node. A node that knows the identifier says 0x10.
+    let publish = |id: &str| -> Vec<u8> {
+        let headers = [prop::user_property("primer-id", id)];
+        sites
+            .nodes
+            .iter()
+            .map(|node| Client::v5(node.addr(), "").publish_with("$queue/jobs", id, 1, &headers))
+            .collect()
     };
-    publish("0");
+    assert_eq!(publish("0"), [0, 0x10]);
     sites.split(&[0, 1]);
-    publish("1");
+    assert_eq!(publish("1"), [0, 0]);
     sites.heal();
     let mut client = worker(&sites.nodes[0], "$queue/jobs");
     expect_numbers(&mut client, 0..2);
     sites.nodes.iter().for_each(|node| await_messages(node, "jobs", 0));
-    ["0", "1", "2"].into_iter().for_each(publish);
+    assert_eq!(["0", "1", "2"].map(publish), [[0x10, 0x10], [0x10, 0x10], [0, 0x10]]);
     expect_numbers(&mut client, 2..3);
     client.expect_no_publish(SILENCE);
 }

@@ -136,9 +136,15 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
     does("dead", dead.collect());
     does("back", vec![queue(broker, "move --dead jobs")["moved"].to_string()]);
     does("again", got(broker, "jobs -n 10"));
-    for words in
-        ["keyed -n 10", "keyed", "once -n 10", "bound", "waiting -n 10", "waiting --group second -n 10", "stopped"]
-    {
+    for words in [
+        "keyed -n 10 --nack",
+        "keyed -n 10",
+        "once -n 10",
+        "bound",
+        "waiting -n 10",
+        "waiting --group second -n 10",
+        "stopped",
+    ] {
         does(words, got(broker, words));
     }
     queue(broker, "resume stopped");
@@ -196,8 +202,8 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
         r#"jobs: ["job-2", "job-4", "job-5", "job-6", "new"]"#,
         r#"audit: ["job-2", "job-4", "job-5", "job-6", "new"]"#,
         r#"dead: ["\"job-0\" \"rejected\" 1", "\"job-1\" \"max_deliveries\" 3"]"#,
-        r#"keyed -n 10: ["first", "other"]"#, // one message per key at a time
-        r#"keyed: ["second"]"#,
+        r#"keyed -n 10 --nack: ["first", "other"]"#, // one message per key at a time
+        r#"keyed -n 10: ["first #2", "other #2", "second"]"#,
         r#"once -n 10: ["2"]"#,
         r#"waiting -n 10: ["w-1", "w-2"]"#,
         r#"stopped: []"#,

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, wire::prop};
 
 use crate::neighbour::{Neighbour, assert_idle};
+
+/// User properties of a job that no worker has had before.
+const FIRST_DELIVERY: [(&str, &str); 1] = [("primer-topic", "$queue/jobs")];
 
 fn fill(broker: &Broker, queue: &str, messages: usize) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -21,7 +24,7 @@ fn a_full_session_takes_no_more_from_a_queue() {
     let mut broker = Broker::with_args(&["--max-queued-messages", "10"]);
     fill(&broker, "jobs", 11);
     let neighbour = Neighbour::of(&broker);
-    let mut worker = Client::v5(broker.addr(), "worker");
+    let mut worker = Client::v5_with(broker.addr(), "worker", |connect| connect.props(&[prop::prefetch(100)]));
     worker.manual_ack();
     worker.subscribe("$queue/jobs", 1);
     let taken = worker.recv_publishes(10);
@@ -30,7 +33,7 @@ fn a_full_session_takes_no_more_from_a_queue() {
     taken.iter().for_each(|message| worker.ack(message));
     let last = worker.recv();
     assert_eq!(last.text(), "10");
-    assert!(last.props.is_empty(), "it was not given before: {:?}", last.props);
+    assert_eq!(prop::user_properties(&last.props), FIRST_DELIVERY);
     worker.ack(&last);
     neighbour.leave("a full session that reads a queue");
     broker.terminate();
@@ -72,7 +75,8 @@ fn a_worker_with_a_small_session_gets_all_jobs() {
     worker.subscribe("$queue/jobs", 1);
     let jobs = worker.recv_publishes(400);
     for (n, job) in jobs.iter().enumerate() {
-        assert_eq!((job.text(), job.props.len()), (n.to_string(), 0), "each once, in order");
+        assert_eq!(job.text(), n.to_string(), "in order");
+        assert_eq!(prop::user_properties(&job.props), FIRST_DELIVERY);
     }
     worker.subscribe("$browse/dead/jobs", 1);
     worker.expect_no_publish_before_ping();

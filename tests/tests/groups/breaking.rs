@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 const JOBS: &str = "$queue/jobs";
 /// Reason code QUOTA_EXCEEDED.
 const FULL: u8 = 0x97;
+/// Reason code for a message that the queue has had already.
+const DUPLICATE: u8 = 0x10;
 
 /// Sends a command to the broker and returns the data of its response.
 #[track_caller]
@@ -34,8 +36,9 @@ fn info(broker: &Broker) -> Value {
     command(broker, &json!({"command": "getQueue", "name": "jobs"}))
 }
 
+/// Connects a worker that holds many messages without an answer.
 fn worker(broker: &Broker, id: &str, filter: &str, qos: u8) -> Client {
-    let mut client = Client::v5(broker.addr(), id);
+    let mut client = Client::v5_with(broker.addr(), id, |connect| connect.props(&[prop::prefetch(1_000)]));
     client.manual_ack();
     assert_eq!(client.subscribe(filter, qos), qos);
     client
@@ -81,7 +84,8 @@ fn a_message_that_is_too_large_for_one_consumer_stalls_nobody() {
         small.subscribe(JOBS, 1);
         push(&broker, &[&"x".repeat(1_000)]);
         small.ping();
-        let mut large = worker(&broker, "large", JOBS, 1);
+        let mut large = Client::v5(broker.addr(), "large");
+        large.subscribe(JOBS, 1);
         assert_eq!(large.recv_publish(Duration::from_secs(5)).map(|m| m.payload.len()), Some(1_000));
         small.ping();
         push(&broker, &["y"]);
@@ -158,6 +162,8 @@ fn a_full_queue_refuses_and_says_so_as_the_version_can() {
 fn a_takeover_gives_everything_back_once() {
     for qos in 1..=2 {
         let broker = Broker::start();
+        // Without a limit of deliveries, returned messages are not dealt one at a time.
+        create(&broker, &json!({"prefetch": 10, "deliveries_max": 0}));
         push(&broker, &["a", "b", "c"]);
         for round in 1..=5 {
             let mut client = Client::v5_with(broker.addr(), "same", |c| c.clean(false).session_expiry(100));
@@ -378,12 +384,12 @@ fn duplicates_are_acknowledged_over_the_disk() {
     for qos in 1..=2 {
         let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
         create(&broker, &json!({"dedupe_window_ms": 60_000, "bind": ["t"]}));
-        for _ in 0..2 {
+        for first in [0, DUPLICATE] {
             let mut publisher = Client::v5(broker.addr(), "publisher");
-            for topic in [JOBS, "t", JOBS] {
-                let code = publisher.publish_with(topic, "a", qos, &[prop::user_property("primer-id", "7")]);
-                assert_eq!(code, 0, "{topic}");
-            }
+            let headers = [prop::user_property("primer-id", "7")];
+            let codes = [JOBS, "t", JOBS].map(|topic| publisher.publish_with(topic, "a", qos, &headers));
+            // At QoS 2 the harness returns the code of PUBCOMP.
+            assert_eq!(codes, if qos == 1 { [first, DUPLICATE, DUPLICATE] } else { [0; 3] });
             publisher.disconnect();
             assert_eq!(info(&broker)["messages"], 1);
             broker.restart();

@@ -25,13 +25,13 @@ fn a_look_shows_everything_and_changes_nothing() {
         worker.subscribe("$queue/jobs", 1);
         worker.recv();
         for (from, count) in [("", 250), ("/from/200", 50), ("/from/1000", 0)] {
-            let shown = look(&broker, version, &format!("$browse/jobs{from}"), count);
+            let shown = look(&broker, version, &format!("$browse/jobs{from}/#"), count);
             let first = 250 - count;
             for (n, message) in shown.iter().enumerate() {
                 let n = first + n;
                 assert_eq!(
                     (&*message.topic, message.text(), message.qos),
-                    (&*format!("$browse/jobs/{n}"), n.to_string(), 0)
+                    (&*format!("$browse/jobs{from}/{n}/$queue/jobs"), n.to_string(), 0)
                 );
             }
             if version == Version::V5 && from.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use primer_harness::wire::{Ack, ack_with, prop};
-use primer_harness::{Broker, Client, Publish, SILENCE, Version};
+use primer_harness::{Broker, Client, Publish, SILENCE, Version, ran::against};
 
 const JOBS: &str = "$queue/jobs";
 /// Reason code IMPLEMENTATION_SPECIFIC.
@@ -14,6 +14,13 @@ fn worker(broker: &Broker, version: Version, id: &str, filter: &str, qos: u8) ->
     client.manual_ack();
     assert_eq!(client.subscribe(filter, qos), qos);
     client
+}
+
+/// Starts a broker with the queue `jobs`, whose consumers hold several messages from the start.
+fn with_prefetch() -> Broker {
+    let broker = Broker::start();
+    against(&broker, "queue create jobs --prefetch 10").printed(0, &[]);
+    broker
 }
 
 fn push(broker: &Broker, topic: &str, texts: &[&str]) {
@@ -57,7 +64,7 @@ fn a_queue_keeps_messages_until_they_are_acknowledged() {
 fn what_a_lost_consumer_had_goes_to_the_others() {
     for version in Version::BOTH {
         for qos in 1..=2 {
-            let broker = Broker::start();
+            let broker = with_prefetch();
             let mut first = worker(&broker, version, "first", JOBS, qos);
             push(&broker, JOBS, &["a", "b", "c"]);
             let had = first.recv_publishes(3);
@@ -65,9 +72,12 @@ fn what_a_lost_consumer_had_goes_to_the_others() {
             first.ping();
             first.abort();
             let mut second = worker(&broker, Version::V5, "second", JOBS, qos);
-            let rest = second.recv_publishes(2);
-            assert_eq!(texts(&rest), ["a", "c"], "{version:?} QoS {qos}");
-            assert!(rest.iter().all(|message| !message.dup && user(message, "primer-attempt") == Some("2")));
+            for text in ["a", "c"] {
+                let again = second.recv();
+                assert_eq!((&*again.text(), again.dup), (text, false), "{version:?} QoS {qos}");
+                assert_eq!((user(&again, "primer-redelivered"), user(&again, "primer-attempt")), (Some("true"), None));
+                second.ack(&again);
+            }
         }
     }
 }
@@ -77,7 +87,7 @@ fn what_a_lost_consumer_had_goes_to_the_others() {
 #[test]
 fn a_message_of_qos_2_is_done_with_when_its_exchange_is() {
     for version in Version::BOTH {
-        let broker = Broker::start();
+        let broker = with_prefetch();
         let lasting = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
         let mut first = Client::connect_with(broker.addr(), version, "first", lasting);
         first.manual_ack();
@@ -131,13 +141,15 @@ fn a_session_that_is_away_holds_nothing_of_a_queue() {
     first.abort();
     push(&broker, JOBS, &["b"]);
     let mut second = worker(&broker, Version::V5, "second", JOBS, 1);
-    let taken = second.recv_publishes(2);
-    assert_eq!(texts(&taken), ["a", "b"]);
+    let again = second.recv();
+    second.ack(&again);
+    let taken = second.recv();
+    assert_eq!([again.text(), taken.text()], ["a", "b"]);
     // The first client returns with its subscription, and gets messages that arrive from now on.
     let mut first = Client::v5_with(broker.addr(), "first", lasting);
     assert!(first.session_present());
     first.expect_no_publish(SILENCE);
-    taken.iter().for_each(|message| second.ack(message));
+    second.ack(&taken);
     second.disconnect();
     push(&broker, JOBS, &["c"]);
     assert_eq!(first.recv().text(), "c");
@@ -160,7 +172,8 @@ fn a_message_that_fails_too_often_goes_to_the_dead_letters() {
         client.expect_no_publish(SILENCE);
         let mut dead = worker(&broker, Version::V5, "dead", "$dead/jobs", qos);
         let letter = dead.recv();
-        assert_eq!((letter.text(), &*letter.topic), ("poison".to_owned(), JOBS));
+        assert_eq!((letter.text(), &*letter.topic), ("poison".to_owned(), "$dead/jobs"));
+        assert_eq!(user(&letter, "primer-topic"), Some(JOBS));
         let says = ["primer-dead-reason", "primer-dead-queue", "primer-dead-group", "primer-dead-deliveries"]
             .map(|name| user(&letter, name).expect("it says why"));
         assert_eq!(says, ["max_deliveries", "jobs", "default", "20"]);
@@ -169,7 +182,7 @@ fn a_message_that_fails_too_often_goes_to_the_dead_letters() {
 
 #[test]
 fn every_group_gets_everything_and_its_members_share() {
-    let broker = Broker::start();
+    let broker = with_prefetch();
     let mut a = ["a1", "a2"].map(|id| worker(&broker, Version::V5, id, "$share/a/$queue/jobs", 1));
     let mut b = worker(&broker, Version::V311, "b", "$share/b/$queue/jobs", 1);
     let all: Vec<String> = (0..10).map(|n| n.to_string()).collect();
@@ -181,8 +194,8 @@ fn every_group_gets_everything_and_its_members_share() {
 
 /// A queue delivers no more unacknowledged messages than the client's receive maximum; other consumers get the rest.
 #[test]
-fn the_receive_maximum_is_the_prefetch() {
-    let broker = Broker::start();
+fn the_receive_maximum_limits_the_prefetch() {
+    let broker = with_prefetch();
     let mut slow = Client::v5_with(broker.addr(), "slow", |c| c.props(&[prop::receive_maximum(2)]));
     slow.manual_ack();
     slow.subscribe(JOBS, 1);
@@ -193,17 +206,17 @@ fn the_receive_maximum_is_the_prefetch() {
     assert_eq!(texts(&fast.recv_publishes(3)), ["3", "4", "5"], "they did not wait with the slow one");
     push(&broker, JOBS, &["6"]);
     assert_eq!(fast.recv().text(), "6");
+    assert_eq!(fast.unsubscribe(JOBS), 0);
+    push(&broker, JOBS, &["7", "8"]);
     slow.ack(&had[0]);
-    slow.ping();
-    fast.abort();
-    assert_eq!(slow.recv().text(), "3", "it has room for one");
+    assert_eq!(slow.recv().text(), "7", "it has room for one");
     slow.expect_no_publish(SILENCE);
 }
 
 /// Messages of queues and of topics share one session, one window and one sequence of packet identifiers.
 #[test]
 fn queues_and_topics_share_a_session() {
-    let broker = Broker::start();
+    let broker = with_prefetch();
     let mut client = worker(&broker, Version::V5, "both", JOBS, 1);
     client.subscribe("plain/#", 2);
     push(&broker, JOBS, &["a", "b"]);
@@ -231,7 +244,7 @@ fn queues_and_topics_share_a_session() {
 fn filters_that_name_nothing_are_refused() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "wrong");
-    for filter in ["$queue/", "$share/g/$queue/a/#", "$share/g/$queue/a//b", "$dead/a/+", "$browse/a/from/x"] {
+    for filter in ["$queue/", "$share/g/$queue/a/+/#", "$share/g/$queue/a//b", "$dead/a/+", "$browse/a/from/x"] {
         assert_eq!(client.subscribe(filter, 1), 0x8f, "{filter}");
     }
     let mut old = Client::v311(broker.addr(), "wrong-old");

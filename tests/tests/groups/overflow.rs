@@ -26,10 +26,10 @@ fn check(args: &[&str], is_killed: bool) {
         panel.expect_no_publish(SILENCE / 4);
         panel.disconnect();
         let mut operator = Client::v5(broker.addr(), "operator");
-        operator.subscribe("$dead/sessions", 1);
+        operator.subscribe("$dead/sessions/#", 1);
         for text in ["3", "4"] {
             let letter = operator.recv();
-            assert_eq!((letter.text(), &letter.topic), (text.to_owned(), &topic));
+            assert_eq!((letter.text(), &letter.topic), (text.to_owned(), &format!("$dead/sessions/{topic}")));
             let users = prop::user_properties(&letter.props);
             assert!(users.contains(&("primer-dead-group", &id)) && users.contains(&("primer-dead-reason", "overflow")));
         }

@@ -25,11 +25,11 @@ fn rank(method: &str, path: &str) -> usize {
         _ if has("}/shadow") => 2,
         _ if !has("/api/") || has("/login /status /prometheus") => 0,
         "get" if has("/config /users /keys") => 3,
-        "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records") => 2,
+        "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records }/last }/csv") => 2,
         "get" => 1,
         _ if has("/logout") => 1,
         _ if has("/clients /publish /retainer /pause /resume /move /purge /trim /retry /sync }/test") => 2,
-        _ if has("/approve /rebirth /banned") => 2,
+        _ if has("/approve /rebirth /banned /pull /leases") => 2,
         _ => 3,
     }
 }

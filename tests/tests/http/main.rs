@@ -10,3 +10,4 @@ mod greedy;
 mod messages;
 mod metrics;
 mod starting;
+mod workers;

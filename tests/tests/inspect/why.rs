@@ -66,6 +66,17 @@ fn share_groups_and_paused_queues() {
 }
 
 #[test]
+fn a_worker_that_does_not_answer() {
+    let broker = Broker::start();
+    let mut worker = subscriber(&broker, "worker", "$ack/+/$queue/jobs");
+    for _ in 0..3 {
+        primer(&broker, "queue put jobs -m job").printed(0, &[]);
+    }
+    worker.recv();
+    primer(&broker, "why worker $queue/jobs").printed(0, &["only after it has answered a message; 2 wait"]);
+}
+
+#[test]
 fn a_client_that_does_not_acknowledge() {
     let broker = Broker::with_args(&["--max-inflight", "2", "--max-queued-messages", "5"]);
     let (_stuck, mut publisher) = (subscriber(&broker, "stuck", "a"), Client::v5(broker.addr(), "plc"));

@@ -74,7 +74,7 @@ macro_rules! peer {
                     Event::Incoming(Packet::PubAck(_) | Packet::PubComp(_)) => Heard::Acknowledged,
                     Event::Incoming(Packet::Publish(publish)) => {
                         let text = std::str::from_utf8(&publish.payload).expect("text");
-                        assert_eq!(publish.topic, "sequence");
+                        assert!(publish.topic == "sequence" || publish.topic == "$queue/jobs", "{:?}", publish.topic);
                         Heard::Message { number: text.parse().expect("a number"), qos: publish.qos as u8 }
                     }
                     Event::Incoming(_) | Event::Outgoing(_) => Heard::Other,

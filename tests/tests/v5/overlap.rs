@@ -123,3 +123,18 @@ fn a_copy_for_each_subscription_has_its_qos_and_identifier() {
     assert_eq!(got, [(0, vec![1]), (1, vec![]), (2, vec![2])]);
     client.expect_no_publish(SILENCE / 4);
 }
+
+/// Regression: Node-RED acknowledged and discarded each message that matched two of its `mqtt in` nodes.
+#[test]
+fn node_red_gets_a_copy_for_each_identifier() {
+    for (id, options) in [("nodered5f3a", 1), ("line-7", 1 | RETAIN_AS_PUBLISHED)] {
+        let broker = Broker::start();
+        let mut client = Client::v5(broker.addr(), id);
+        subscribe(&mut client, "flow/#", options, Some(1));
+        subscribe(&mut client, "flow/+", options, Some(2));
+        Client::v5(broker.addr(), "flow-pub").publish("flow/t", "x", 1);
+        let mut got: Vec<_> = client.recv_publishes(2).iter().map(ids).collect();
+        got.sort();
+        assert_eq!(got, [[1], [2]]);
+    }
+}

@@ -1,12 +1,18 @@
 //! Logs, through the commands of `$CONTROL/log/v1`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Extension, Json,
+    body::Body,
     extract::{Path, Query},
-    http::StatusCode,
+    http::{StatusCode, header::CONTENT_TYPE},
     response::IntoResponse,
+};
+use primer::{
+    Start,
+    face::unix_ms_of,
+    log::{LogError, Reader, Record},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -19,14 +25,19 @@ use super::{
 };
 use crate::{
     app::AppState,
+    csv_export::CsvExport,
     error::{Answer, ApiError, Done},
     guard::Audit,
+    limits::CSV_CHUNK_BYTES,
     options::Role,
 };
 
 pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(list_logs), routes!(get_log)]);
-    all.add(Role::Operator, [routes!(read_records), routes!(trim_log)]);
+    all.add(
+        Role::Operator,
+        [routes!(read_records), routes!(read_last_records), routes!(export_records), routes!(trim_log)],
+    );
     all.add(
         Role::Administrator,
         [
@@ -54,6 +65,8 @@ struct Log {
     last_unix_ms: Option<u64>,
     /// Bytes that wait at this node.
     outbox_bytes: u64,
+    /// Messages in the queue `$dead/$log/NAME`.
+    dead_letters: u64,
     /// Chain, the head first.
     replicas: Vec<LogReplica>,
     groups: Vec<LogGroup>,
@@ -71,6 +84,8 @@ struct LogReplica {
 #[derive(Serialize, Deserialize, ToSchema)]
 struct LogGroup {
     name: String,
+    /// Topic filter. The same name with another filter is another group.
+    topic: Option<String>,
     offset: u64,
     /// Records that are not acknowledged.
     lag: u64,
@@ -101,6 +116,8 @@ struct Reading {
     from: Option<String>,
     /// End, in the same form.
     to: Option<String>,
+    /// Topic filter.
+    topic: Option<String>,
     /// Number of records, 1 to 1,000.
     limit: Option<u32>,
     /// True for the last page.
@@ -109,10 +126,50 @@ struct Reading {
     payload_max: Option<u32>,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct LastReading {
+    /// Topic filter.
+    topic: Option<String>,
+    /// `after` of the page before.
+    after: Option<String>,
+    /// Number of records, 1 to 1,000.
+    limit: Option<u32>,
+    /// Bytes at which payloads are cut.
+    payload_max: Option<u32>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Export {
+    /// `earliest`, `last` for the last record of each topic, an offset, a time as in RFC 3339, or an age such as `1h`.
+    from: Option<String>,
+    /// End: an offset, a time or an age.
+    to: Option<String>,
+    /// Topic filter.
+    topic: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct GroupFilter {
+    /// Topic filter of the group, if it has one.
+    topic: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct LastRecords {
+    records: Vec<LogRecord>,
+    /// Topic behind which the next page begins.
+    after: Option<String>,
+    /// True if there is no next page. The first search in a large log gives empty pages for a while.
+    is_complete: bool,
+}
+
 #[derive(Serialize, Deserialize, ToSchema)]
 struct LogRecords {
     records: Vec<LogRecord>,
-    /// Offset for the next page. There is none once it has reached `end`.
+    /// Offset for the next page. There is none once it has reached `end`. With a filter, earlier pages can be empty.
     next: u64,
     end: u64,
     /// Number of records in a gap that the page has crossed.
@@ -129,6 +186,8 @@ struct LogRecord {
     bytes: u64,
     /// In base64.
     payload: String,
+    /// The payload, if UTF-8.
+    text: Option<String>,
 }
 
 /// Creates a log.
@@ -189,28 +248,118 @@ async fn trim_log(app: AppState, name: Path<String>, body: Json<LogPosition>) ->
     responses((status = 200, body = LogRecords))
 )]
 async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
-    let Reading { from, to, limit, last, payload_max } = query.0;
-    let fields = json!({"name": *name, "from": from, "to": to, "max": limit, "last": last, "payload_max": payload_max});
+    let Reading { from, to, topic, limit, last, payload_max } = query.0;
+    let fields = json!({
+        "name": *name, "from": from, "to": to, "topic": topic, "max": limit, "last": last, "payload_max": payload_max,
+    });
     app.ask("log", "read", fields).await
+}
+
+/// Returns the last record of each topic, in the order of the topics.
+#[utoipa::path(
+    get, path = "/api/v5/logs/{name}/last", params(LastReading),
+    responses((status = 200, body = LastRecords))
+)]
+async fn read_last_records(app: AppState, name: Path<String>, query: Query<LastReading>) -> Answer<LastRecords> {
+    let LastReading { topic, after, limit, payload_max } = query.0;
+    let fields = json!({"name": *name, "topic": topic, "after": after, "max": limit, "payload_max": payload_max});
+    app.ask("log", "readLast", fields).await
+}
+
+/// Returns records as CSV, with a column for each field of the JSON payloads.
+#[utoipa::path(
+    get, path = "/api/v5/logs/{name}/csv", params(Export),
+    responses((status = 200, body = String, content_type = "text/csv"))
+)]
+async fn export_records(
+    app: AppState,
+    name: Path<String>,
+    query: Query<Export>,
+) -> Result<impl IntoResponse, ApiError> {
+    let start = |given: &Option<String>, default| given.as_deref().map_or(Ok(default), str::parse);
+    let from = start(&query.from, Start::Earliest).map_err(|why| ApiError::bad(format!("`from`: {why}")))?;
+    let to = start(&query.to, Start::Latest).map_err(|why| ApiError::bad(format!("`to`: {why}")))?;
+    let place =
+        Arc::clone(&app.pulls).try_acquire_owned().map_err(|_| ApiError::busy("too many exports are running"))?;
+    let open = async {
+        let log = app.console.node().log(&name)?.filtered(query.topic.as_deref().unwrap_or("#"))?;
+        let from = if from == Start::Last { from } else { Start::Offset(log.offset_of(from).await?) };
+        // The reader for the columns ends no earlier than that for the rows.
+        let rows = log.read_between(from, to).await?;
+        Ok::<_, LogError>(Exporting {
+            columns: Some(log.read_between(from, to).await?),
+            rows,
+            csv: CsvExport::default(),
+        })
+    };
+    let exporting = open.await.map_err(ApiError::of_node)?;
+    let chunks = futures_util::stream::try_unfold((exporting, place), |(mut exporting, place)| async move {
+        let chunk = exporting.next_chunk().await?;
+        Ok::<_, LogError>((!chunk.is_empty()).then_some((chunk, (exporting, place))))
+    });
+    Ok(([(CONTENT_TYPE, "text/csv; charset=utf-8")], Body::from_stream(chunks)))
+}
+
+/// Export that is being sent.
+struct Exporting {
+    /// Reader for the columns, until the first line has been sent.
+    columns: Option<Reader>,
+    rows: Reader,
+    csv: CsvExport,
+}
+
+impl Exporting {
+    /// Returns the next lines; none at the end.
+    async fn next_chunk(&mut self) -> Result<Vec<u8>, LogError> {
+        if let Some(mut columns) = self.columns.take() {
+            while let Some(record) = next_record(&mut columns).await? {
+                self.csv.add_columns(record.payload());
+            }
+            return Ok(self.csv.header());
+        }
+        let mut chunk = Vec::new();
+        while chunk.len() < CSV_CHUNK_BYTES
+            && let Some(record) = next_record(&mut self.rows).await?
+        {
+            chunk.extend(self.csv.row(record.offset, unix_ms_of(record.time), record.topic(), record.payload()));
+        }
+        Ok(chunk)
+    }
+}
+
+/// Returns the next record. A gap shows in the offsets.
+async fn next_record(reader: &mut Reader) -> Result<Option<Record>, LogError> {
+    loop {
+        match reader.next().await {
+            Some(Err(LogError::Skipped { .. })) => {}
+            other => return other.transpose(),
+        }
+    }
 }
 
 /// Moves the position of a group, or creates the group.
 #[utoipa::path(
     put,
     path = "/api/v5/logs/{name}/groups/{group}",
+    params(GroupFilter),
     request_body = LogPosition,
     responses((status = 200, body = Log))
 )]
 async fn reset_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,
+    filter: Query<GroupFilter>,
     body: Json<LogPosition>,
 ) -> Answer<Log> {
-    app.ask("log", "resetGroup", json!({"name": name, "group": group, "to": body.to})).await
+    app.ask("log", "resetGroup", json!({"name": name, "group": group, "topic": filter.topic, "to": body.to})).await
 }
 
 /// Removes a group with its position.
-#[utoipa::path(delete, path = "/api/v5/logs/{name}/groups/{group}", responses((status = 204)))]
-async fn delete_log_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
-    app.tell("log", "removeGroup", json!({"name": name, "group": group})).await
+#[utoipa::path(delete, path = "/api/v5/logs/{name}/groups/{group}", params(GroupFilter), responses((status = 204)))]
+async fn delete_log_group(
+    app: AppState,
+    Path((name, group)): Path<(String, String)>,
+    filter: Query<GroupFilter>,
+) -> Done {
+    app.tell("log", "removeGroup", json!({"name": name, "group": group, "topic": filter.topic})).await
 }

@@ -22,6 +22,7 @@ mod settings;
 mod shadows;
 mod sign_in;
 mod subscriptions;
+mod workers;
 
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         shadows::add,
         sign_in::add,
         subscriptions::add,
+        workers::add,
     ] {
         add(&mut all);
     }

@@ -12,6 +12,7 @@ use crate::{
     error::ApiError,
     guard::{self, Access},
     limits::{BODY_BYTES_MAX, OPEN_BODY_BYTES_MAX},
+    options::Role,
 };
 
 #[derive(OpenApi)]
@@ -62,6 +63,7 @@ impl<'a> Routes<'a> {
             Access::Open => "none".to_owned(),
             Access::Metrics => "metrics".to_owned(),
             Access::Role(role) => role.name(),
+            Access::Worker => Role::Operator.name(),
         };
         let bytes_max = match access {
             Access::Role(_) => BODY_BYTES_MAX,

@@ -49,14 +49,17 @@ function Log({ query }) {
   if (!log) return html`<h1>${name}</h1>${pending(error)}`;
   const { age_max_ms, bytes_max } = log.definition;
   const remove = () => request('delete', '/logs/{name}', { name }).then(() => location.assign(href('logs')));
+  const title = (group) => (group.topic ? `${group.name} (${group.topic})` : group.name);
+  const place = (group) => ({ name, group: group.name, topic: group.topic });
   const reset = ({ group, to }) => confirm(`Move the group ${group} to ${to}?`) &&
-    request('put', '/logs/{name}/groups/{group}', { name, group }, { to });
-  const forget = (group) => () => request('delete', '/logs/{name}/groups/{group}', { name, group });
+    request('put', '/logs/{name}/groups/{group}', place(log.groups.find((one) => title(one) === group)), { to });
+  const forget = (group) => () => request('delete', '/logs/{name}/groups/{group}', place(group));
+  const dead = log.dead_letters > 0 && link('queues', `$dead/$log/${name}`, plural(log.dead_letters, 'dead letter'));
   const mode = ({ at_most_once, by_key }) => `at ${at_most_once ? 'most' : 'least'} once${by_key ? ', by key' : ''}`;
   const replica = (one) => one.node + (one.is_up ? '' : ' (down)') + (one.missing ? ` (lacks ${one.missing})` : '');
   return html`
     <h1>${name}</h1>
-    <p class="muted">on ${log.replicas.map(replica).join(' → ')} ${state(log)}</p>
+    <p class="muted">on ${log.replicas.map(replica).join(' → ')} ${state(log)} ${dead}</p>
     ${figures([
       ['Records', count(log.messages), `from offset ${log.first_offset}`],
       ['Size', bytes(log.bytes), `of ${bytes(bytes_max)}`],
@@ -65,14 +68,14 @@ function Log({ query }) {
     ])}
     <h2>Groups</h2>
     ${table(log.groups, [
-      ['Group', (one) => html`${one.name}<small>${mode(one)}</small>`],
+      ['Group', (one) => html`${title(one)}<small>${mode(one)}</small>`],
       ['Consumers', (one) => count(one.consumers), 'right'],
       ['Offset', (one) => one.offset, 'right wide'],
       ['Lag', (one) => count(one.lag), 'right'],
-      ['', (one) => action('administrator', 'Remove', forget(one.name), `Remove the group ${one.name}?`), 'right'],
+      ['', (one) => action('administrator', 'Remove', forget(one), `Remove the group ${title(one)}?`), 'right'],
     ], { empty: 'No group consumes this log.' })}
     ${may('administrator') && log.groups[0] && form('Move', reset,
-      choice('Group', 'group', log.groups.map((one) => one.name)),
+      choice('Group', 'group', log.groups.map(title)),
       field('Position', 'to', { required: true, placeholder: START }))}
     <h2>Records</h2>
     ${may('operator') ? html`<${Records} query=${query} />` : html`<p class="muted">Operators see the records.</p>`}
@@ -83,8 +86,16 @@ function Log({ query }) {
     ${asCommand(['primer', 'log', 'read', '--', name], url('/logs/{name}/records', { name }))}`;
 }
 
-function Records({ query: { name, from } }) {
-  const { data, error } = useGet('/logs/{name}/records', { name, from, last: !from, limit: PAGE, payload_max: 256 });
+function Records({ query: { name, topic, after, ...query } }) {
+  const from = query.from || (topic ? '1h' : ''); // the newest records of one topic can be anywhere
+  const isLast = from === 'last';
+  const page = { name, topic, limit: PAGE, payload_max: 256 };
+  const range = useGet('/logs/{name}/records', { ...page, from, last: !from }, !isLast);
+  const last = useGet('/logs/{name}/last', { ...page, after }, isLast);
+  const { data, error } = isLast ? last : range;
+  const next = isLast
+    ? last.data?.records.length === PAGE && { after: last.data.after }
+    : from && range.data && range.data.next < range.data.end && { from: range.data.next };
   const [picked, pick] = useState(/** @type {any} */ (null));
   const show = (one) => async () => {
     const { records } = await request('get', '/logs/{name}/records', { name, from: String(one.offset), limit: 1 });
@@ -95,15 +106,19 @@ function Records({ query: { name, from } }) {
     ...picked.headers,
   ];
   return html`
-    ${form('Go', go, field('From', 'from', { placeholder: START }))}
-    <div class="row">${switches('from', { '': 'Newest', earliest: 'Oldest' })}</div>
+    ${form('Go', (values) => go({ ...values, after: '' }), field('From', 'from', { placeholder: START }),
+      field('Topic filter', 'topic', { defaultValue: topic }))}
+    <div class="row">
+      ${switches('from', { '': 'Newest', earliest: 'Oldest', last: 'Last of each topic' }, { after: '' })}
+      <a href=${url('/logs/{name}/csv', { name, topic, from })} download=${`${name}.csv`}>Download as CSV</a>
+    </div>
     ${table(from ? data?.records : data && [...data.records].reverse(), [
       ['Offset', (one) => one.offset, 'tight wide'],
       ['Time', (one) => clock(one.time_unix_ms), 'tight'],
       ['Record', (one) => html`${code(preview(fromBase64(one.payload)))}<small>${one.topic}</small>`],
       ['', (one) => action('operator', 'Show', show(one)), 'right'],
     ], { error })}
-    ${from && data && data.next < data.end && html`<p><a href=${here({ from: data.next })}>Next page →</a></p>`}
+    ${next && html`<p><a href=${here(next)}>Next page →</a></p>`}
     ${picked && html`
       <${Dialog} title=${picked.topic} close=${() => pick(null)}>
         <${Payload} data=${fromBase64(picked.payload)} size=${picked.bytes} />

@@ -49,10 +49,11 @@ function actions({ name, messages, is_paused }) {
     const { moved, refused, unreadable } = await request('post', '/queues/{name}/move', { name }, {});
     return `${count(moved)} went back, ${count(refused + unreadable)} stay here.`;
   }
+  const canReturn = name.startsWith('$dead/') && !name.startsWith('$dead/$log/');
   const remove = () => request('delete', '/queues/{name}', { name }).then(() => location.assign(href('queues')));
   return html`
     <div class="row">
-      ${name.startsWith('$dead/') && action('operator', 'Back to where they came from', sendBack, `Send ${all} back?`)}
+      ${canReturn && action('operator', 'Back to where they came from', sendBack, `Send ${all} back?`)}
       ${is_paused
         ? action('operator', 'Resume deliveries', post('/queues/{name}/resume'))
         : action('operator', 'Pause deliveries', post('/queues/{name}/pause'))}

@@ -54,12 +54,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects. The broker sends at most `receive_max` unacknowledged messages.
+    /// Connects. The broker sends at most `receive_max` unacknowledged messages, and that many of a queue at once.
     pub(crate) fn connect(target: &Target, receive_max: Option<u16>) -> anyhow::Result<Self> {
         let (stream, address) = Link::open(target)?;
         let mut connect_properties = PropertiesBuf::new();
         if let Some(receive_max) = receive_max {
             connect_properties.push(&Property::ReceiveMaximum(receive_max));
+            connect_properties.push(&Property::UserProperty("primer-prefetch", &receive_max.to_string()));
         }
         let session = Session::new(Options {
             keep_alive: 0, // `put` may read its standard input for hours

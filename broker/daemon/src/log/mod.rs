@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::show::nodes;
 use crate::{
+    consumers::Consumers,
     control::{self, Channel, Control, Target},
     units::{self, Span},
 };
@@ -43,6 +44,8 @@ enum LogCommand {
     Read(records::Read),
     /// Print records, and wait for more.
     Follow(records::Read),
+    /// Print the last record of each topic.
+    Last(records::Last),
     /// Remove the oldest records.
     Trim(Trim),
     /// List the groups of a log with their lag.
@@ -121,6 +124,15 @@ struct Define {
     /// New groups get each record at most once.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     at_most_once: Option<bool>,
+    /// Number of failed deliveries to one group after which a record goes to the queue $dead/$log/NAME; 0 for no limit
+    /// [default: 20].
+    #[arg(long, value_name = "N")]
+    max_deliveries: Option<u32>,
+    /// Time for which a consumer may work on a record before another consumer gets it, or `never` [default: never].
+    #[arg(long, value_name = "TIME", value_parser = units::time_or_never)]
+    lease: Option<Span>,
+    #[command(flatten)]
+    consumers: Consumers,
     #[command(flatten)]
     target: Target,
 }
@@ -144,6 +156,9 @@ struct Reset {
     name: String,
     /// Name of the group.
     group: String,
+    /// Topic filter of the group, if it has one.
+    #[arg(short, long, value_name = "FILTER")]
+    topic: Option<String>,
     /// Next record: earliest, latest, an offset, a time, or an age such as 1h.
     #[arg(long, value_name = "START")]
     to: String,
@@ -165,6 +180,9 @@ struct Rm {
     /// Delete only this group.
     #[arg(long)]
     group: Option<String>,
+    /// Topic filter of the group, if it has one.
+    #[arg(short, long, value_name = "FILTER", requires = "group")]
+    topic: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -194,26 +212,34 @@ pub(crate) fn run(Log { command, level }: Log) -> anyhow::Result<()> {
         LogCommand::Groups(One { name, target }) => {
             control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::groups)
         }
-        LogCommand::Create(define) => control::tell(&define.target, &CONTROL, "createLog", &define.fields(), show::log),
-        LogCommand::Update(define) => control::tell(&define.target, &CONTROL, "updateLog", &define.fields(), show::log),
+        LogCommand::Create(define) => {
+            control::tell(&define.target, &CONTROL, "createLog", &define.fields()?, show::log)
+        }
+        LogCommand::Update(define) => {
+            control::tell(&define.target, &CONTROL, "updateLog", &define.fields()?, show::log)
+        }
         LogCommand::Append(append) => append.run(&CONTROL),
         LogCommand::Read(read) => read.run(&CONTROL, false),
         LogCommand::Follow(read) => read.run(&CONTROL, true),
+        LogCommand::Last(last) => last.run(&CONTROL),
         LogCommand::Trim(Trim { name, before, target }) => {
             control::tell(&target, &CONTROL, "trim", &json!({"name": name, "before": before}), show::log)
         }
-        LogCommand::Reset(Reset { name, group, to, by_key, at_most_once, target }) => {
-            let fields =
-                json!({"name": name, "group": group, "to": to, "by_key": by_key, "at_most_once": at_most_once});
+        LogCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target }) => {
+            let fields = json!({
+                "name": name, "group": group, "topic": topic,
+                "to": to, "by_key": by_key, "at_most_once": at_most_once,
+            });
             control::tell(&target, &CONTROL, "resetGroup", &fields, show::groups)
         }
-        LogCommand::Rm(Rm { name, group: None, target }) => {
+        LogCommand::Rm(Rm { name, group: None, target, .. }) => {
             control::tell(&target, &CONTROL, "deleteLog", &json!({"name": name}), |data| {
                 format!("the log {name:?} is gone, with {} records\n", data["messages"])
             })
         }
-        LogCommand::Rm(Rm { name, group, target }) => {
-            control::tell(&target, &CONTROL, "removeGroup", &json!({"name": name, "group": group}), show::groups)
+        LogCommand::Rm(Rm { name, group, topic, target }) => {
+            let fields = json!({"name": name, "group": group, "topic": topic});
+            control::tell(&target, &CONTROL, "removeGroup", &fields, show::groups)
         }
         LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => control::tell(
             &target,
@@ -237,7 +263,7 @@ fn list(target: &Target) -> anyhow::Result<()> {
 }
 
 impl Define {
-    fn fields(&self) -> Value {
+    fn fields(&self) -> anyhow::Result<Value> {
         let filters: Vec<_> = self.bind.iter().filter(|filter| !filter.is_empty()).collect();
         let all = [
             ("bind", self.bind.first().map(|_| json!(filters))),
@@ -251,8 +277,11 @@ impl Define {
             ("key", self.key_of.clone()),
             ("by_key", self.by_key.map(Value::from)),
             ("at_most_once", self.at_most_once.map(Value::from)),
+            ("deliveries_max", self.max_deliveries.map(Value::from)),
+            ("lease_ms", self.lease.map(|span| json!(span.0.map(units::millis)))),
         ];
-        let given: Value = all.into_iter().filter_map(|(field, value)| Some((field, value?))).collect();
-        json!({"name": self.name, "definition": given})
+        let mut given = self.consumers.fields()?;
+        given.extend(all.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))));
+        Ok(json!({"name": self.name, "definition": given}))
     }
 }

@@ -1,9 +1,10 @@
-//! `primer log append`, `read` and `follow`.
+//! `primer log append`, `read`, `follow` and `last`.
 
 use std::io::{BufRead, BufReader, stdin};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
+use primer_admin::CsvExport;
 use serde_json::{Value, json};
 
 use super::show;
@@ -35,6 +36,9 @@ pub(super) struct Append {
     /// Number of the producer's first record.
     #[arg(long, requires = "producer", value_name = "N")]
     seq: Option<u64>,
+    /// Any text that is new whenever the producer counts from the start again.
+    #[arg(long, requires = "producer", value_name = "TEXT")]
+    epoch: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -42,32 +46,68 @@ pub(super) struct Append {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(super) struct Read {
-    /// Name of the log.
-    name: String,
-    /// First record: earliest, latest, an offset, a time in UTC such as 2026-12-01, or an age such as 1h [default:
-    /// earliest; for `follow`, latest].
+    /// First record: earliest, latest, an offset, a time in UTC such as 2026-12-01, or an age such as 1h. `last` begins
+    /// with the last record of each topic [default: earliest; for `follow`, latest].
     #[arg(long, value_name = "START")]
     from: Option<String>,
     /// Stop before this record.
     #[arg(long, value_name = "START")]
     to: Option<String>,
+    #[command(flatten)]
+    listing: Last,
+}
+
+/// Options of `primer log last`, which `read` and `follow` have too.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(super) struct Last {
+    /// Name of the log.
+    name: String,
+    /// Only the records whose topics match this filter.
+    #[arg(short, long, value_name = "FILTER")]
+    topic: Option<String>,
     /// Stop after this many records.
     #[arg(short = 'n', long, value_name = "N")]
     max: Option<u64>,
     /// Print only the payloads, as they are, each on a line.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
+    /// Print CSV, with a column for each field of the JSON payloads. `follow` takes the columns from the first records.
+    #[arg(long, conflicts_with_all = ["json", "raw"])]
+    csv: bool,
     #[command(flatten)]
     target: Target,
+}
+
+/// Records to read.
+#[derive(Debug, Clone)]
+struct Range {
+    /// True if the last record of each topic comes first.
+    has_last: bool,
+    /// First record and end, as the command `read` takes them; `None` for only the last records.
+    between: Option<(Value, Value)>,
+    follows: bool,
+}
+
+/// Connection that reads pages of records.
+struct Pages<'l> {
+    control: Control,
+    listing: &'l Last,
+    /// Number of records that are still wanted.
+    left: u64,
+    /// Number of records that the user may not read.
+    hidden: u64,
 }
 
 impl Append {
     pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
         let (mut control, mut sequence) = (Control::connect(&self.target, channel)?, self.seq);
         let mut append = |payloads: Vec<String>| {
-            let Self { name, topic, producer, .. } = self;
-            let fields =
-                json!({"name": name, "payloads": payloads, "topic": topic, "producer": producer, "sequence": sequence});
+            let Self { name, topic, producer, epoch, .. } = self;
+            let fields = json!({
+                "name": name, "payloads": payloads, "topic": topic,
+                "producer": producer, "sequence": sequence, "epoch": epoch,
+            });
             sequence = sequence.map(|number| number.saturating_add(payloads.len() as u64));
             control::print(&self.target, &control.ask("append", &fields)?, |data| {
                 show::rows(&data["offsets"])
@@ -96,36 +136,100 @@ impl Append {
 impl Read {
     pub(super) fn run(&self, channel: &Channel, follows: bool) -> anyhow::Result<()> {
         anyhow::ensure!(!follows || self.to.is_none(), "`follow` has no end: use `read` with --to");
-        let (mut control, mut left) = (Control::connect(&self.target, channel)?, self.max.unwrap_or(u64::MAX));
         let from = self.from.as_deref().unwrap_or(if follows { "latest" } else { "earliest" });
-        let mut fields = json!({"name": self.name, "from": from, "to": self.to, "wait": follows});
-        while left > 0 {
-            fields["max"] = left.min(1_000).into();
-            let (page, mut out) = (control.ask("read", &fields)?, Vec::new());
-            match page["skipped"].as_u64() {
-                Some(0) => eprintln!("primer: the offsets jump where an operator has accepted a loss"),
-                Some(count) => eprintln!("primer: {count} records are gone, by retention or damage"),
-                None => {}
+        let has_last = from == "last";
+        anyhow::ensure!(!has_last || self.to.is_none(), "--from last shows the present state: leave out --to");
+        let from = if has_last { "latest" } else { from };
+        let between = (follows || !has_last).then(|| (json!(from), json!(self.to)));
+        self.listing.print(channel, Range { has_last, between, follows })
+    }
+}
+
+impl Pages<'_> {
+    /// Calls `each` with each page of records. Replaces the ends of the range with their offsets, so that a second call
+    /// reads the same records.
+    fn read(&mut self, range: &mut Range, mut each: impl FnMut(&Value) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        self.left = self.listing.max.unwrap_or(u64::MAX);
+        self.hidden = 0;
+        if let Some((from, _)) = &mut range.between {
+            // An empty range, whose answer has the offset of the start.
+            *from = self.ask("read", json!({"from": from, "to": 0}))?["next"].take();
+        }
+        let mut after = Value::Null;
+        while range.has_last && self.left > 0 {
+            let mut page = self.ask("readLast", json!({"after": after}))?;
+            each(&page)?;
+            if page["is_complete"] == true {
+                break;
             }
-            for record in show::rows(&page["records"]) {
-                out.extend(self.line(record)?.into_iter().chain(*b"\n"));
-                left = left.saturating_sub(1);
-            }
-            control::write(&out)?;
-            fields["from"] = page["next"].clone();
-            if !follows {
-                fields["to"] = page["end"].clone();
-                if page["next"].as_u64() >= page["end"].as_u64() || out.is_empty() {
+            after = page["after"].take();
+        }
+        let Some((from, to)) = &mut range.between else { return Ok(()) };
+        let mut next = from.clone();
+        while self.left > 0 {
+            let mut page = self.ask("read", json!({"from": next, "to": to, "wait": range.follows}))?;
+            each(&page)?;
+            next = page["next"].take();
+            if !range.follows {
+                *to = page["end"].take();
+                if next.as_u64() >= to.as_u64() {
                     break;
                 }
             }
         }
-        control.end()
+        Ok(())
+    }
+
+    fn ask(&mut self, command: &str, mut fields: Value) -> anyhow::Result<Value> {
+        fields["name"] = json!(self.listing.name);
+        fields["topic"] = json!(self.listing.topic);
+        fields["max"] = self.left.clamp(1, 1_000).into();
+        let page = self.control.ask(command, &fields)?;
+        self.left = self.left.saturating_sub(show::rows(&page["records"]).count() as u64);
+        self.hidden += page["hidden"].as_u64().unwrap_or(0);
+        Ok(page)
+    }
+}
+
+impl Last {
+    pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
+        self.print(channel, Range { has_last: true, between: None, follows: false })
+    }
+
+    fn print(&self, channel: &Channel, mut range: Range) -> anyhow::Result<()> {
+        let mut pages = Pages { control: Control::connect(&self.target, channel)?, listing: self, left: 0, hidden: 0 };
+        let mut csv = CsvExport::default();
+        let mut has_header = !self.csv;
+        if self.csv && !range.follows {
+            pages.read(&mut range, |page| add_columns(&mut csv, page))?;
+            control::write(&csv.header())?;
+            has_header = true;
+        }
+        pages.read(&mut range, |page| {
+            tell_gap(page);
+            let mut out = Vec::new();
+            if !has_header && page["records"].get(0).is_some() {
+                add_columns(&mut csv, page)?;
+                out = csv.header();
+                has_header = true;
+            }
+            for record in show::rows(&page["records"]) {
+                out.extend(if self.csv { row(&csv, record)? } else { [self.line(record)?, b"\n".into()].concat() });
+            }
+            control::write(&out)
+        })?;
+        if pages.hidden > 0 {
+            eprintln!(
+                "primer: {} records are not shown, because the ACL does not let you read their topics",
+                pages.hidden
+            );
+        }
+        pages.control.end()
     }
 
     fn line(&self, record: &Value) -> anyhow::Result<Vec<u8>> {
         if self.raw {
-            return Ok(STANDARD.decode(text(&record["payload"]))?);
+            return payload(record);
         }
         if self.target.json {
             return Ok(record.to_string().into());
@@ -133,5 +237,26 @@ impl Read {
         let payload = record["text"].as_str().map_or_else(|| format!("base64:{}", text(&record["payload"])), plain);
         let (time, topic) = (show::time(&record["time_unix_ms"]), plain(text(&record["topic"])));
         Ok(format!("{} {time} {topic} {payload}", record["offset"]).into())
+    }
+}
+
+fn payload(record: &Value) -> anyhow::Result<Vec<u8>> {
+    Ok(STANDARD.decode(text(&record["payload"]))?)
+}
+
+fn add_columns(csv: &mut CsvExport, page: &Value) -> anyhow::Result<()> {
+    show::rows(&page["records"]).try_for_each(|record| payload(record).map(|payload| csv.add_columns(&payload)))
+}
+
+fn row(csv: &CsvExport, record: &Value) -> anyhow::Result<Vec<u8>> {
+    let number = |field: &str| record[field].as_u64().unwrap_or(0);
+    Ok(csv.row(number("offset"), number("time_unix_ms"), text(&record["topic"]), &payload(record)?))
+}
+
+fn tell_gap(page: &Value) {
+    match page["skipped"].as_u64() {
+        Some(0) => eprintln!("primer: the offsets jump where an operator has accepted a loss"),
+        Some(count) => eprintln!("primer: {count} records are gone, by retention or damage"),
+        None => {}
     }
 }

@@ -65,6 +65,9 @@ pub(super) fn log(log: &Value) -> String {
         definition["bytes_max"].as_u64().map(units::bytes),
         definition["messages_max"].as_u64().map(|count| format!("{} records", units::count(count))),
     ];
+    let dead_letters = log["dead_letters"].as_u64().filter(|count| *count > 0);
+    let dead_letters = dead_letters
+        .map(|count| format!("{} in the queue $dead/$log/{}", units::count(count), plain(text(&log["name"]))));
     let lines = [
         ("log", format!("{}, {}", plain(text(&log["name"])), state(log))),
         ("records", format!("{count} in {}", shown(&log["bytes"], units::bytes))),
@@ -73,6 +76,7 @@ pub(super) fn log(log: &Value) -> String {
         ("newest", time(&log["last_unix_ms"])),
         ("keeps", limits.into_iter().flatten().collect::<Vec<_>>().join(", ")),
         ("bound to", rows(&definition["bind"]).map(|filter| plain(text(filter))).collect::<Vec<_>>().join(" ")),
+        ("dead", dead_letters.unwrap_or_default()),
         ("replicas", nodes(&log["replicas"])),
     ];
     let lines = lines
@@ -88,12 +92,13 @@ pub(super) fn groups(log: &Value) -> String {
     for group in rows(&log["groups"]) {
         let mode = if group["at_most_once"] == true { "at most once" } else { "at least once" };
         let order = if group["by_key"] == true { ", by key" } else { "" };
+        let topics = group["topic"].as_str().map(|filter| format!(", of {}", plain(filter))).unwrap_or_default();
         table.row(vec![
             plain(text(&group["name"])),
             group["offset"].to_string(),
             shown(&group["lag"], units::count),
             group["consumers"].to_string(),
-            format!("{mode}{order}"),
+            format!("{mode}{order}{topics}"),
         ]);
     }
     table.print(None)

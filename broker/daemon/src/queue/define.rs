@@ -7,7 +7,10 @@ use clap::{Args, ValueEnum};
 use primer_core::quantity::size;
 use serde_json::{Map, Value, json};
 
-use crate::units::{self, Span, key, time_or_never};
+use crate::{
+    consumers::Consumers,
+    units::{self, Span, key, time_or_never},
+};
 
 /// Policy for new messages when a queue is at its high watermark.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -46,13 +49,16 @@ pub(super) struct Define {
     /// Time after which a message expires, or `never` (default).
     #[arg(long, value_name = "TIME", value_parser = time_or_never)]
     ttl: Option<Span>,
-    /// Time for which a consumer may hold a message before another consumer gets it, or `never` (default) for as long
-    /// as the consumer is connected.
+    /// Time for which a consumer may work on a message before another consumer gets it, or `never` (default) for as
+    /// long as the consumer is connected.
     #[arg(long, value_name = "TIME", value_parser = time_or_never)]
     lease: Option<Span>,
-    /// Number of deliveries to one group after which a message goes to the dead letters; 0 for no limit (default 20).
+    /// Number of failed deliveries to one group after which a message goes to the dead letters; 0 for no limit (default
+    /// 20).
     #[arg(long, value_name = "N")]
     max_deliveries: Option<u32>,
+    #[command(flatten)]
+    consumers: Consumers,
     /// Delay before a message is delivered again (default 0).
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     retry_delay: Option<Duration>,
@@ -108,6 +114,7 @@ impl Define {
                 other => bail!("--definition must be a JSON object, not {other}"),
             },
         };
+        all.extend(self.consumers.fields()?);
         let overflow = self.overflow.map(|overflow| match overflow {
             Overflow::Reject => "reject",
             Overflow::DropOldest => "drop_oldest",

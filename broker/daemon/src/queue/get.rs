@@ -24,10 +24,6 @@ use crate::{
     units,
 };
 
-/// Receive maximum of the client. It is small because the broker's own window (`--max-inflight`) may be smaller: the
-/// broker then sends the last messages only after earlier ones are acknowledged.
-const WINDOW_MAX: u64 = 20;
-
 /// Receive maximum with `--nack`, when the client holds all messages until the end. Below the usual window of brokers.
 const NACKED_MAX: u64 = 500;
 
@@ -80,15 +76,16 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
             get.count
         );
     }
-    let window_max = if get.nack { NACKED_MAX } else { WINDOW_MAX };
-    let window = u16::try_from(get.count.min(window_max)).unwrap_or(u16::MAX);
+    // A message that was returned at once would come again, so `--nack` holds them all.
+    let window = if get.nack { u16::try_from(get.count)? } else { 1 };
     let mut client = Client::connect(&get.target, Some(window))?;
     let filter = format!("$share/{}/{}", get.group, address(&get.named.name()));
     client.subscribe(&filter, SubscribeOptions::from_qos(QoS::AtLeastOnce))?;
     let mut held: Vec<PacketId> = Vec::new();
     let mut got = 0;
     while got < get.count {
-        let Some(arrived) = client.next(Instant::now() + get.wait)? else { break };
+        let Some(mut arrived) = client.next(Instant::now() + get.wait)? else { break };
+        restore_topic(&mut arrived);
         got += 1;
         if get.target.json {
             let before = if got == 1 { '[' } else { ',' };
@@ -97,8 +94,8 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
             write(&text(&arrived, get.verbose))?;
         }
         held.extend(arrived.packet_id);
-        // Each acknowledgement lets the broker send another message. Holding the last ones prevents surplus messages.
-        if got + u64::from(window) <= get.count {
+        // Each acknowledgement lets the broker send another message. Holding the last one prevents a surplus message.
+        if !get.nack && got < get.count {
             answer(&mut client, get, &mut held)?;
         }
     }
@@ -118,6 +115,13 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
 /// Answers all held messages with the reason code that the options select.
 fn answer(client: &mut Client, get: &Get, held: &mut Vec<PacketId>) -> anyhow::Result<()> {
     held.drain(..).try_for_each(|id| client.acknowledge(id, get.reason()))
+}
+
+/// Replaces the topic of the subscription by the original topic, which the broker has put into a header.
+fn restore_topic(arrived: &mut Arrived) {
+    if let Some(index) = arrived.headers.iter().position(|(name, _)| name == "primer-topic") {
+        arrived.topic = arrived.headers.remove(index).1;
+    }
 }
 
 fn address(name: &str) -> String {

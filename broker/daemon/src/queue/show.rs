@@ -117,6 +117,8 @@ fn definition(definition: &Value) -> Vec<(&'static str, String)> {
         ("ttl", time("ttl_ms", "never")),
         ("lease", time("lease_ms", "as long as the connection")),
         ("max deliveries", deliveries),
+        ("prefetch", definition["prefetch"].as_u64().map_or_else(|| "auto".to_owned(), units::count)),
+        ("explicit ack", yes_or_no(&definition["explicit_ack"])),
         ("retry delay", time("retry_delay_ms", "0")),
         ("dedupe window", time("dedupe_window_ms", "0")),
         ("group expiry", time("group_expiry_ms", "never")),
@@ -127,6 +129,11 @@ fn definition(definition: &Value) -> Vec<(&'static str, String)> {
         ("sync", text(&definition["sync"]).to_owned()),
         ("bound to", if words.is_empty() { "nothing".to_owned() } else { plain(&words.join("  ")) }),
     ];
+    for (name, group) in definition["groups"].as_object().into_iter().flatten() {
+        let prefetch = group.get("prefetch").map(|prefetch| format!(", prefetch {prefetch}")).unwrap_or_default();
+        let explicit = group.get("explicit_ack").map(|is_on| format!(", explicit ack {}", yes_or_no(is_on)));
+        rows.push(("group", format!("{}{prefetch}{}", plain(name), explicit.unwrap_or_default())));
+    }
     for name in ["local", "copies", "short", "copy sync"] {
         rows.extend(definition.get(name.replace(' ', "_")).map(|value| (name, value.to_string().replace('"', ""))));
     }

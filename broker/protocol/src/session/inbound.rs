@@ -18,6 +18,9 @@ use crate::{
     violation::Violation,
 };
 
+/// Reason string for a publish that a destination had already.
+const DUPLICATE: &str = "duplicate: its primer-seq or primer-id is known, so it was not stored again";
+
 /// Topic of a publish, from the packet or from a topic alias.
 #[derive(Debug, Clone)]
 pub enum TopicRef<'a> {
@@ -224,6 +227,7 @@ impl Session {
     /// ```
     pub fn acknowledge(&mut self, proof: Committed<PublishToken>, out: &mut Vec<u8>) {
         let reason = if proof.reached() { ReasonCode::SUCCESS } else { ReasonCode::NO_MATCHING_SUBSCRIBERS };
+        let is_duplicate = proof.is_duplicate();
         let token = proof.into_token();
         let epoch = self.epoch;
         let waits_on = match token.qos {
@@ -235,6 +239,11 @@ impl Session {
         let reason = if link.tells_no_match { reason } else { ReasonCode::SUCCESS };
         if token.qos == QoS::AtLeastOnce {
             link.give_place(true);
+        }
+        if is_duplicate && link.version.is_v5() {
+            // A retry has succeeded, so the code is no error. It is the only one besides 0 that says so.
+            write_explained(link, token, ReasonCode::NO_MATCHING_SUBSCRIBERS, DUPLICATE, out);
+        } else if token.qos == QoS::AtLeastOnce {
             encode_ack(AckKind::PubAck, token.packet_id, reason, link.version, out);
         } else {
             encode_ack(AckKind::PubRec, token.packet_id, reason, link.version, out);
@@ -262,20 +271,7 @@ impl Session {
             return Err(Violation::with(reason, "MQTT-3.3.5-2", "the publish was refused and 3.x has no word for it"));
         }
         link.give_place(counted == Some(self.epoch));
-        let mut properties = PropertiesBuf::new();
-        if link.problem_information {
-            properties.push(&Property::ReasonString(why));
-        }
-        let start = out.len();
-        for properties in [properties.as_properties(), Properties::EMPTY] {
-            let ack = Ack { packet_id: token.packet_id, reason, properties };
-            let packet = if token.qos == QoS::AtLeastOnce { Packet::PubAck(ack) } else { Packet::PubRec(ack) };
-            write(&packet, link.version, out);
-            if out.len() - start <= link.packet_bytes_max as usize {
-                break; // the packet fits, with or without the reason string [MQTT-3.4.2-2]
-            }
-            out.truncate(start);
-        }
+        write_explained(link, token, reason, why, out);
         Ok(())
     }
 
@@ -386,5 +382,24 @@ impl Inbound {
     fn forget(&mut self, token: PublishToken) -> Option<Exchange> {
         self.received.get(&token.packet_id).filter(|exchange| exchange.serial == token.serial)?;
         self.received.remove(&token.packet_id)
+    }
+}
+
+/// Writes a PUBACK or PUBREC of MQTT 5.0 with a reason string, if the client takes one.
+#[cold]
+fn write_explained(link: &Link, token: PublishToken, reason: ReasonCode, why: &str, out: &mut Vec<u8>) {
+    let mut properties = PropertiesBuf::new();
+    if link.problem_information {
+        properties.push(&Property::ReasonString(why));
+    }
+    let start = out.len();
+    for properties in [properties.as_properties(), Properties::EMPTY] {
+        let ack = Ack { packet_id: token.packet_id, reason, properties };
+        let packet = if token.qos == QoS::AtLeastOnce { Packet::PubAck(ack) } else { Packet::PubRec(ack) };
+        write(&packet, link.version, out);
+        if out.len() - start <= link.packet_bytes_max as usize {
+            break; // the packet fits, with or without the reason string [MQTT-3.4.2-2]
+        }
+        out.truncate(start);
     }
 }

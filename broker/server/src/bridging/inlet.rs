@@ -87,7 +87,7 @@ impl Inlet {
         let (session, identity, bridge) = (&self.session, &self.identity, Some(self.remote));
         let from = Publisher { session, identity, queue: None, is_late: hub.is_stopping(), bridge };
         for Entering { incoming, is_dealt, token, note } in messages {
-            let Some(incoming) = incoming.as_ref().filter(|one| Address::of(&one.topic) != Address::Control) else {
+            let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
                 continue;
             };

@@ -12,7 +12,7 @@ mod keys;
 pub(crate) mod notice;
 pub(crate) mod options;
 mod packet_ids;
-mod questions;
+pub(crate) mod questions;
 pub(crate) mod replication;
 pub(crate) mod retained;
 pub(crate) mod retained_notes;
@@ -25,7 +25,6 @@ use primer::{
     cluster::{Cluster, Transport},
     face::name,
 };
-use primer_core::address::FilterAddress;
 use serde_json::{Value, json};
 
 use self::{keys::NodeKey, transport::TlsTransport};
@@ -158,7 +157,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     // A filter that is subscribed to at this moment may be announced twice, and then stays until the next start.
     for session in hub.registry.all().into_iter().filter(|session| session.lock().replica.is_none()) {
         let filters = session.lock().subscriptions.all();
-        let is_routed = |filter: &&str| subscription_rights::is_routed(&hub.plane.node, FilterAddress::of(filter));
+        let is_routed = |filter: &&str| subscription_rights::is_routed(&hub.plane.node, hub.address_of(filter));
         hub.plane.announce(filters.iter().map(|filter| &**filter).filter(is_routed));
     }
     retained::announce(hub);

@@ -1,4 +1,5 @@
-//! Questions to another node whose answer is one number: may the node be stopped, and is its clock right?
+//! Questions to another node whose answer is one number: may the node be stopped, is its clock right, and does it take
+//! a worker's answer to one of its pulls?
 
 use std::{cmp::Ordering, sync::Arc, task::Waker, time::Duration};
 
@@ -10,12 +11,17 @@ use primer_core::{
 use tokio::sync::oneshot;
 
 use super::sessions::leaving::{self, OBJECTIONS};
-use crate::hub::Hub;
+use crate::{
+    hub::Hub,
+    pulls::{PullAnswer, PullError},
+};
 
 /// Topic of the question for objections against a stop. Answer: 1 for none, or 2 plus the index of an objection.
 pub(super) const READY: &str = "$cluster/ready";
 /// Topic of the sender's wall time. Answer: 1 if the receiver's clock is right, 2 if ahead, 3 if behind.
 pub(super) const CLOCK: &str = "$cluster/clock";
+/// Topic of a [`PullAnswer`] in JSON. Answer: 1 if it was carried out, 2 if there is no such lease.
+pub(super) const LEASE: &str = "$cluster/lease";
 /// Difference of two clocks that raises the alarm, in milliseconds.
 const CLOCKS_APART_MS: u64 = 60_000;
 /// Number of seconds between two comparisons of the clocks, unless a node comes or goes.
@@ -38,6 +44,11 @@ pub(super) fn answer(hub: &Arc<Hub>, question: &Message) -> Arc<Confirmation> {
     let answered = Arc::clone(&answer);
     tokio::spawn(async move {
         let number = match question.payload().first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) {
+            _ if question.topic() == LEASE => {
+                let answer = serde_json::from_slice(question.payload()).ok();
+                let is_done = answer.is_some_and(|answer| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok());
+                if is_done { 1 } else { 2 }
+            }
             Some(theirs) => match hub.plane.clock.unix_ms() {
                 own if own.abs_diff(theirs) < CLOCKS_APART_MS => 1,
                 own if own > theirs => 2,
@@ -48,6 +59,18 @@ pub(super) fn answer(hub: &Arc<Hub>, question: &Message) -> Arc<Confirmation> {
         answer.confirm(Err(Refused::ByNode(number)));
     });
     answered
+}
+
+/// Passes the answer of a worker to the node that has served its pull.
+pub(crate) async fn pass_on(cluster: &Cluster, node: NodeId, answer: &PullAnswer) -> Result<(), PullError> {
+    if !cluster.peers().iter().any(|peer| peer.id == node) {
+        return Err(PullError::NoLease);
+    }
+    match ask(cluster, node, LEASE, &serde_json::to_vec(answer).unwrap_or_default()).await {
+        Some(1) => Ok(()),
+        Some(_) => Err(PullError::NoLease),
+        None => Err(PullError::Unreachable),
+    }
 }
 
 /// Returns the reason why a node must not be stopped now.

@@ -95,6 +95,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             unconfirmed.publishes.pop_front_if(|(confirmation, _)| confirmation.is_complete())
         {
             if let Some(answer) = Accepted::by(&*confirmation, ()) {
+                if confirmation.is_duplicate() {
+                    self.acks.mark_duplicate(ack);
+                }
                 self.acks.answer(ack, answer);
                 has_some = true;
             }

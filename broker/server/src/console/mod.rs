@@ -4,6 +4,7 @@
 
 mod entrance;
 mod publish;
+mod pulled;
 mod retained;
 mod sessions;
 
@@ -26,6 +27,8 @@ use crate::{
         overview::{self, Observer},
     },
 };
+
+pub use crate::pulls::PullError;
 
 pub use self::{
     entrance::WebEntrance,

@@ -128,8 +128,7 @@ impl Console {
         let (limits, plain) = (&self.hub.options.protocol, targets::undelayed(topic));
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
             (ReasonCode::TOPIC_NAME_INVALID, format!("the topic {error}"))
-        } else if Address::of(plain) == Address::Control
-            || !self.hub.decider.may_publish(identity, plain, *qos, *retain)
+        } else if Address::of(plain).needs_connection() || !self.hub.decider.may_publish(identity, plain, *qos, *retain)
         {
             (ReasonCode::NOT_AUTHORIZED, OWN_TOPIC.to_owned())
         } else if topic.len() + properties.len() + payload.len() > limits.packet_bytes_max as usize {

@@ -22,8 +22,10 @@ use crate::{
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
     schema,
     session::{
-        SessionState, SharedSession, end, log_feed::LogFeed, state::replay::Replay, stored_subscription, subscribe,
-        subscription_rights,
+        SessionState, SharedSession, end,
+        log_feed::{LogFeed, Selection},
+        state::replay::Replay,
+        stored_subscription, subscribe, subscription_rights,
     },
 };
 
@@ -216,7 +218,7 @@ impl Console {
         }
         let options = options.map(|options| session.lock().machine.effective_options(options));
         // Without its group, a queue would keep nothing for a client that is away.
-        if let Some(FilterAddress::Queue { name, group, .. }) = options.and(FilterAddress::of(whole))
+        if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.address_of(whole))
             && let Ok(queue) = hub.plane.node.queue(name)
         {
             queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
@@ -226,11 +228,11 @@ impl Console {
         }
         let mut bookmark =
             stored_subscription::get(hub, &session, whole).and_then(|value| schema::read_bookmark(&value));
-        if let (Some(FilterAddress::Log { name, group, from }), None) =
-            (options.and(FilterAddress::of(whole)), bookmark)
+        if let (Some(FilterAddress::Log { name, group, from, form }), None) =
+            (options.and(hub.address_of(whole)), bookmark)
         {
             bookmark = Some(
-                LogFeed::new(&hub.plane.node, name, group, from)
+                LogFeed::new(&hub.plane.node, Selection { log: name, group, filter: form.suffix }, from)
                     .map_err(|error| SessionError::Refused(error.to_string()))?
                     .bookmark,
             );
@@ -258,7 +260,7 @@ impl Console {
             subscribe::forget(hub, &session, std::iter::once(whole.into()));
             return Err(SessionError::Unknown);
         }
-        if let Some(options) = options.filter(|_| !is_shared && FilterAddress::of(whole).is_none())
+        if let Some(options) = options.filter(|_| !is_shared && hub.address_of(whole).is_none())
             && (options.retain_handling == RetainHandling::Always
                 || is_new && options.retain_handling == RetainHandling::IfNew)
         {
@@ -272,7 +274,7 @@ impl Console {
     }
 
     fn objection(&self, state: &SessionState, whole: &str, is_contradictory: bool) -> Option<&'static str> {
-        let (hub, address) = (&*self.hub, FilterAddress::of(whole));
+        let (hub, address) = (&*self.hub, self.hub.address_of(whole));
         let reading = |reader| {
             subscription_rights::reading(
                 &*hub.decider,
@@ -283,7 +285,7 @@ impl Console {
         };
         if is_contradictory {
             Some("is shared, and cannot have No Local [MQTT-3.8.3-4]")
-        } else if matches!(address, Some(FilterAddress::Invalid | FilterAddress::Browse { .. })) {
+        } else if matches!(address, Some(FilterAddress::Invalid(_) | FilterAddress::Browse { .. })) {
             Some("names no topics and no queue")
         } else if state.reader().is_some_and(|reader| reading(reader) == Reading::None) {
             Some("is denied to the client by the ACL")

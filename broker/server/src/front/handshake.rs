@@ -9,6 +9,7 @@ use primer_devices::Guess;
 use primer_mqtt::{
     ReasonCode, Version, Violation,
     auth::scram::METHOD,
+    codec::properties::{Properties, Property},
     codec::{self, Decoded, Role, Rules, packet::Packet},
     session::{Greeting, Terms, refuse_connect, write_auth},
 };
@@ -77,6 +78,8 @@ struct Request {
     password: Option<Vec<u8>>,
     /// Name of this broker, if the client is the bridge of another Primer.
     own_name: Option<BrokerName>,
+    /// Number of unanswered messages that the client wants from each queue.
+    prefetch: Option<u32>,
 }
 
 /// Carries out the whole handshake. `buffer` contains the first bytes. The caller limits the time.
@@ -217,7 +220,8 @@ async fn open(
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;
     }
-    let session = Entering { hub, identity, terms, will, greeting, arrival, has_more }.open().await?;
+    let session =
+        Entering { hub, identity, terms, will, greeting, prefetch: request.prefetch, arrival, has_more }.open().await?;
     connecting::opened(hub, &session, identity, terms);
     Ok(session)
 }
@@ -356,7 +360,9 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
         given => given.into(),
     };
+    let prefetch = prefetch_of(connect.properties).map_err(|why| refused(ReasonCode::IMPLEMENTATION_SPECIFIC, why))?;
     Ok(Request {
+        prefetch,
         client_id,
         username: connect.username.and_then(|name| without_metrics(hub, name)).map(Into::into),
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
@@ -365,6 +371,15 @@ fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
         terms,
     })
+}
+
+/// Reads the user property `primer-prefetch` of a CONNECT.
+fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> {
+    let given = properties.iter().find_map(|property| match property {
+        Property::UserProperty("primer-prefetch", text) => Some(text.parse().ok().filter(|number| *number > 0)),
+        _ => None,
+    });
+    given.map(|number| number.ok_or("primer-prefetch is to be a number from 1")).transpose()
 }
 
 /// Waits until the address may try a password; `None` if there is no password to check. The caller limits the time.

@@ -11,7 +11,7 @@ use primer::{
     info::QueueInfo,
     journal::Figures,
 };
-use primer_core::address::FilterAddress;
+use primer_core::address::{Dialect, FilterAddress};
 use tokio::{sync::Mutex, task::yield_now, time::sleep};
 
 use super::{
@@ -124,8 +124,11 @@ impl Walk {
                 let known =
                     [older, newer].into_iter().find_map(|one| Some((one.queues.get(&info.name)?, at_ms - one.at_ms)));
                 let (then, ago_ms) = known.unwrap_or((&info, 1));
-                let [clients, at_limit] =
+                let [clients, mut at_limit] =
                     consumers.remove(&*info.name).unwrap_or_default().map(|names| flows::joined(&names));
+                if info.is_paused || info.groups.iter().all(|group| group.figures.ready() == 0) {
+                    at_limit.clear();
+                }
                 all.queues.push(QueueRow { clients, at_limit, ..queue_row(hub, &info, then, ago_ms as f64 / 1_000.0) });
                 now.queues.insert(Arc::clone(&info.name), info);
             }
@@ -146,7 +149,7 @@ impl Walk {
     }
 }
 
-/// Consuming clients by queue: all, and those without credit.
+/// Consuming clients by queue: all, and those that owe an answer.
 type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
 
 fn note_consumer(all: &mut Consumers, session: &SharedSession) {
@@ -154,13 +157,13 @@ fn note_consumer(all: &mut Consumers, session: &SharedSession) {
     if state.connected.is_none() || state.consuming.is_none() {
         return;
     }
-    let is_at_limit = state.machine.credit() == 0;
+    let owes_answer = state.owes_answer();
     drop(state);
     for whole in session.consumed().flatten() {
-        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole) {
-            let ([clients, at_limit], id) = (all.entry(name.to_owned()).or_default(), cut(&session.client_id));
+        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, Dialect::Standard) {
+            let ([clients, busy], id) = (all.entry(name.to_owned()).or_default(), cut(&session.client_id));
             clients.insert(id.to_owned());
-            at_limit.extend(is_at_limit.then(|| id.to_owned()));
+            busy.extend(owes_answer.then(|| id.to_owned()));
         }
     }
 }

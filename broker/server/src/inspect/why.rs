@@ -85,7 +85,7 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
 
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
 fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
-    let (decider, address) = (&*hub.decider, FilterAddress::of(topic));
+    let (decider, address) = (&*hub.decider, hub.address_of(topic));
     let (is_allowed, topic) = match action {
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
         Action::Read => {
@@ -232,14 +232,19 @@ impl Inquiry<'_> {
     fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
         let node = &self.hub.plane.node;
         for whole in session.consumed().flatten() {
-            if let Some(FilterAddress::Log { name, .. }) = FilterAddress::of(&whole)
+            if let Some(FilterAddress::Log { name, form, .. }) = self.hub.address_of(&whole)
                 && node.appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
+                && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
                 self.right(denial(self.hub, identity, &whole, Action::Read))?;
+                let is_hidden = !self.hub.decider.may_read(identity, topic);
+                if is_hidden {
+                    self.right(Some(self.hub.decider.explain(identity, topic, Action::Read)))?;
+                }
                 return Some(true);
             }
-            let Some(FilterAddress::Queue { name, group, .. }) = FilterAddress::of(&whole) else { continue };
+            let Some(FilterAddress::Queue { name, group, .. }) = self.hub.address_of(&whole) else { continue };
             let Ok(info) = node.queue(name).map(|queue| queue.info()) else { continue };
             if Address::of(topic) != Address::Queue(name)
                 && !info.definition.bind.iter().any(|filter| topic::matches(filter, topic))
@@ -248,11 +253,19 @@ impl Inquiry<'_> {
             }
             self.add(Fine, "subscription", format!("consumes the queue {name} in the group {}", cut(group)), "")?;
             self.right(denial(self.hub, identity, &whole, Action::Read))?;
-            match info.groups.iter().find(|known| known.name == group).map(|known| known.figures.consumers) {
+            let figures = info.groups.iter().find(|known| known.name == group).map(|known| known.figures);
+            let ready = figures.map_or(0, |figures| figures.ready());
+            match figures.map(|figures| figures.consumers) {
                 _ if info.is_paused => {
                     self.add(Fault, "queue", format!("the queue {name} is paused"), "run `primer queue resume`")?;
                 }
                 None => self.add(Fault, "queue", "its group was removed", "subscribe again")?,
+                Some(_) if ready > 0 && session.lock().owes_answer() => self.add(
+                    Warning,
+                    "prefetch",
+                    format!("gets more only after it has answered a message; {ready} wait in the queue"),
+                    "check that the client answers: `primer trace CLIENT`. To hold several, it needs a `prefetch`",
+                )?,
                 Some(all @ 2..) => self.add(
                     Warning,
                     "share",

@@ -19,12 +19,15 @@ pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 pub use self::listener::{ANY_PATH, Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions};
 pub use crate::cluster::options::ClusterOptions;
 
+pub use primer_core::address::Dialect;
+
 pub use self::quota::{Quota, QuotaScope};
 
 /// Delivery of messages that match several subscriptions of one client (MQTT 5.0, 3.3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
-    /// One copy, with the highest QoS and all subscription identifiers.
+    /// One copy, with the highest QoS and all subscription identifiers. Node-RED, which discards such a message, gets
+    /// one copy per subscription.
     OneCopy,
     /// One copy per matching subscription.
     CopyEach,
@@ -83,6 +86,8 @@ pub struct Options {
     pub reveals_denials: bool,
     /// Definitions of queues, by name pattern.
     pub queues: Vec<(String, Definition)>,
+    /// Meaning of the filters that name queues and logs, and the topics of their deliveries.
+    pub dialect: Dialect,
     /// Logs that are created or changed at the start, by name.
     pub logs: Vec<(String, LogDefinition)>,
     /// Listeners of the broker.
@@ -137,6 +142,7 @@ impl Default for Options {
             drops_denied: false,
             reveals_denials: true,
             queues: Vec::new(),
+            dialect: Dialect::Standard,
             logs: Vec::new(),
             listeners: ListenerOptions::local(1883),
             node_name: "primer".to_owned(),

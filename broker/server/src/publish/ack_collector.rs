@@ -86,6 +86,11 @@ impl<'v> AckCollector<'v> {
                 self.acks.reach(ack);
                 self.stored.push(index);
             }
+            Delivered::Duplicate(accepted) => {
+                self.acks.reach(ack);
+                self.acks.mark_duplicate(ack);
+                self.stored.extend(accepted.is_none().then_some(index));
+            }
         }
     }
 
@@ -98,7 +103,7 @@ impl<'v> AckCollector<'v> {
         let Some(ack) = self.first.map(|first| first.after(self.base)) else { return };
         match delivered {
             Delivered::Queued(answer) => self.acks.record_silently(ack, answer),
-            Delivered::Stored => self.stored.push(self.base),
+            Delivered::Stored | Delivered::Duplicate(_) => self.stored.push(self.base),
             Delivered::Elsewhere(confirmation) => self.await_node(confirmation, ack),
             Delivered::Gone | Delivered::Live => {}
         }

@@ -252,7 +252,7 @@ fn take(batch: &mut Batch<'_>, index: usize, offered: Offered) -> Delivered {
     match offered {
         Offered::Accepted(accepted) => Delivered::Queued(Ok(accepted)),
         // The original message was submitted earlier or belongs to this batch, so the batch's commit covers it.
-        Offered::WithLast(_accepted) => Delivered::Stored,
+        Offered::Duplicate { at_once } => Delivered::Duplicate(at_once),
         Offered::Deferred(confirmation) => batch.elsewhere(Receivers::Awaited(confirmation)),
         Offered::ToStore { queue, position, note, at_once } => {
             batch.add_destination(index, queue, position, &note);

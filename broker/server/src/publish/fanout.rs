@@ -17,6 +17,7 @@ use crate::{
     cluster::sessions::copies,
     heavy,
     hub::Hub,
+    limits::COPIES_EACH_MAX,
     limits::SHARE_LOOKS_MAX,
     loops::WANTS_MARKS,
     options::{Overlap, ShareStrategy},
@@ -226,7 +227,8 @@ fn to_sessions(
     let first = burst.first();
     matches.sort_by_key(|(key, _)| *key);
     batch.is_shared = matches.len() > 1;
-    for same in matches.chunk_by(|a, b| a.0 == b.0) {
+    let sessions = matches.chunk_by(|a, b| a.0 == b.0);
+    for same in sessions.flat_map(|all| all.chunks(if needs_copy_each(all) { 1 } else { all.len() })) {
         let [(_, one), ..] = same else { continue };
         let ids: Vec<u32> = same.iter().filter_map(|(_, subscription)| subscription.id).collect();
         let wish = Wish {
@@ -238,6 +240,20 @@ fn to_sessions(
         };
         one.session.deliver(hub, batch, &wish, burst, 0..burst.len(), &mut *answer);
     }
+}
+
+/// Returns true if each of the matching subscriptions of a session gets a copy of its own [MQTT-3.3.4-5].
+///
+/// Node-RED gives each subscription an identifier, and acknowledges and discards a message that has several. Its signs
+/// are its default client identifier and its default of Retain As Published. A client that is mistaken for it gets the
+/// copies that mosquitto would send.
+fn needs_copy_each(matching: &[(SubscriberKey, &Subscription)]) -> bool {
+    let is_like_node_red = |Subscription { id, options, session, .. }: &Subscription| {
+        let has_sign = options.retain_as_published || session.client_id.starts_with("nodered");
+        // No Local is the sign of a bridge, which would pass each copy on.
+        id.is_some() && has_sign && !options.no_local
+    };
+    (2..=COPIES_EACH_MAX).contains(&matching.len()) && matching.iter().all(|(_, one)| is_like_node_red(one))
 }
 
 /// Selects a member of a share group for each publication of a burst. Returns pairs of member and publication, sorted

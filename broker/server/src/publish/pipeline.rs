@@ -107,8 +107,7 @@ pub(crate) fn route(
     {
         note_received(batch, queue, arrivals, &mut collector);
     }
-    let admitted = if is_late { Err(Refused::Stopping) } else { admit(hub, identity, burst.first()) };
-    match admitted {
+    match admit(hub, identity, burst.first(), is_late) {
         Err(why) => {
             hub.plane.drops.add(reason_of(why), burst.len() as u64);
             if why == Refused::NotAuthorized {
@@ -121,15 +120,8 @@ pub(crate) fn route(
             }
             (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
         }
-        Ok(Target { address: Address::Control, .. }) => {
-            for (index, one) in publications.iter().enumerate() {
-                let taken = control::take_in(hub, session, identity, one);
-                if let Err(why) = taken {
-                    hub.plane.drops.add(reason_of(why), 1);
-                }
-                collector.count(index, taken.map_or_else(|why| Delivered::Queued(Err(why)), |()| Delivered::Live));
-            }
-        }
+        Ok(Target { address: Address::Control, .. }) => take_commands(hub, from, &publications, &mut collector),
+        Ok(Target { address: Address::Lease(token), .. }) => take_answers(hub, from, token, burst, &mut collector),
         Ok(Target { address: Address::Queue(_), delay_s: None, .. })
             if publications.iter().any(|one| enqueue::shown_topic(one).is_some()) =>
         {
@@ -155,6 +147,36 @@ pub(crate) fn route(
         }
     }
     collector.why.is_some()
+}
+
+fn take_commands(hub: &Hub, from: &Publisher<'_>, requests: &[Publication<'_>], collector: &mut AckCollector<'_>) {
+    for (index, request) in requests.iter().enumerate() {
+        let taken = control::take_in(hub, from.session, from.identity, request);
+        if let Err(why) = taken {
+            hub.plane.drops.add(reason_of(why), 1);
+        }
+        collector.count(index, taken.map_or_else(|why| Delivered::Queued(Err(why)), |()| Delivered::Live));
+    }
+}
+
+/// Carries out the answers of a worker to one of its deliveries.
+#[inline(never)]
+fn take_answers(hub: &Hub, from: &Publisher<'_>, token: &str, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    for index in 0..burst.len() {
+        let answered = from.session.lock().answer_delivery(token, burst.get(index).payload);
+        let Err(why) = answered else {
+            collector.count(index, Delivered::Live);
+            continue;
+        };
+        hub.plane.drops.add(reason_of(why), 1);
+        tell_denied(hub, hub.plane.clock.now_ms(), from.identity, burst.first(), &why);
+        // Before 5.0 a refusal ends the connection, and the client would repeat the answer on each new one.
+        if is_v5(from.session) {
+            collector.count(index, Delivered::Queued(Err(why)));
+        } else {
+            note_refusal(hub, from.identity, burst, why, 1);
+        }
+    }
 }
 
 fn is_v5(session: &SharedSession) -> bool {
@@ -287,7 +309,7 @@ pub(crate) fn publish_unacknowledged(
         Via::Destinations => commit(hub, batch, Burst::one(publication), &mut collector),
         Via::Program => {
             let Ok(Target { topic, address, delay_s }) = target(publication.topic) else { return false };
-            if address == Address::Control {
+            if address.needs_connection() {
                 return false; // the program calls the node directly
             }
             if let Some(seconds) = delay_s {
@@ -414,7 +436,7 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
         }
         Address::Log(_) => append::give_to_logs(hub, batch, burst, collector),
         Address::Reply => answer_calls(hub, batch, burst, collector),
-        Address::Control => {} // commands need a connected client, which a will does not have
+        Address::Control | Address::Lease(_) => {} // these need a connected client, which a will does not have
     }
 }
 
@@ -429,9 +451,21 @@ fn answer_calls(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collecto
 }
 
 /// Checks the right to publish to a topic, and returns the destination.
-fn admit<'a>(hub: &Hub, identity: &Identity, publication: &Publication<'a>) -> Result<Target<'a>, Refused> {
+fn admit<'a>(
+    hub: &Hub,
+    identity: &Identity,
+    publication: &Publication<'a>,
+    is_late: bool,
+) -> Result<Target<'a>, Refused> {
     let Publication { topic, qos, retain, .. } = *publication;
     let target = target(topic)?;
+    // A worker can only answer its own deliveries, and a broker that stops waits for such answers.
+    if matches!(target.address, Address::Lease(_)) {
+        return Ok(target);
+    }
+    if is_late {
+        return Err(Refused::Stopping);
+    }
     if hub.options.cluster.node.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }

@@ -18,8 +18,12 @@ pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
         Refused::NotAuthorized => hub.denial(),
-        Refused::RecordTooLarge | Refused::InvalidProducer => ReasonCode::PAYLOAD_FORMAT_INVALID,
-        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog => ReasonCode::TOPIC_NAME_INVALID,
+        Refused::RecordTooLarge | Refused::InvalidProducer | Refused::InvalidAnswer => {
+            ReasonCode::PAYLOAD_FORMAT_INVALID
+        }
+        Refused::InvalidTopic | Refused::Deleted | Refused::NoSuchLog | Refused::NoLease => {
+            ReasonCode::TOPIC_NAME_INVALID
+        }
         Refused::Stopping | Refused::DiskFailed => ReasonCode::IMPLEMENTATION_SPECIFIC,
         _ => ReasonCode::QUOTA_EXCEEDED,
     }

@@ -1,9 +1,6 @@
 //! Topic names of publishes: destinations and delays.
 
-use primer_core::{
-    address::{Address, Target},
-    commit::Refused,
-};
+use primer_core::{address::Target, commit::Refused};
 
 use crate::limits::DELAY_MAX_S;
 
@@ -19,5 +16,5 @@ pub(crate) fn undelayed(topic: &str) -> &str {
 
 /// Returns true if a will may have this topic name. Delays are excluded, because a will has its own delay.
 pub(crate) fn is_plain(topic: &str) -> bool {
-    target(topic).is_ok_and(|target| target.delay_s.is_none() && target.address != Address::Control)
+    target(topic).is_ok_and(|target| target.delay_s.is_none() && !target.address.needs_connection())
 }

@@ -1,6 +1,7 @@
 //! `$browse/NAME`: shows the messages of a queue to any MQTT client, without changing the queue. The present messages
-//! are sent once, oldest first, as QoS 0 publishes under `$browse/NAME/POSITION`. For MQTT 5.0 clients, the last
-//! message has the property `primer-last`, and `primer-next` with the next position if there are more messages.
+//! are sent once, oldest first, as QoS 0 publishes. `$browse/NAME/#` gets them under `$browse/NAME/POSITION/TOPIC`. For
+//! MQTT 5.0 clients, the last message has the property `primer-last`, and `primer-next` with the next position if there
+//! are more messages.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use primer::{
     info::{Page, Position, Seen, Standing},
 };
 use primer_core::{
-    address::{BROWSE, BrowseStart},
+    address::{BROWSE, BrowseStart, DeliveryForm, FilterAddress},
     properties::{Property, put},
 };
 
@@ -22,15 +23,17 @@ use crate::{
 };
 
 /// Starts browsing in a separate task.
-pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, name: &str, from: BrowseStart) {
+pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str) {
+    let Some(FilterAddress::Browse { name, from, .. }) = hub.address_of(whole) else { return };
     let direct = Direct::to(hub, session);
     let Some(queue) = hub.plane.node.find_queue(name) else { return };
-    let name = name.to_owned();
+    let (hub, whole) = (Arc::clone(hub), whole.to_owned());
     let (at, since) = match from {
         BrowseStart::Position(position) => (position, None),
         BrowseStart::Time(unix_ms) => (0, Some(time_of(unix_ms))),
     };
     tokio::spawn(async move {
+        let Some(FilterAddress::Browse { name, form, .. }) = hub.address_of(&whole) else { return };
         let mut next = Some(BrowseFrom::Position(Position(at)));
         let mut left = BROWSE_MAX;
         let mut held: Option<Seen> = None; // until it is clear whether another message follows
@@ -46,18 +49,18 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, name: &str, fr
             }
             for seen in messages {
                 if let Some(before) = held.replace(seen) {
-                    send(&direct, &name, &before, None);
+                    send(&direct, name, form, &before, None);
                 }
             }
         }
         if let Some(last) = held {
-            send(&direct, &name, &last, Some(next));
+            send(&direct, name, form, &last, Some(next));
         }
     });
 }
 
 /// Sends one message. `last` is set for the last message, and contains the start of the next page if there is one.
-fn send(direct: &Direct, name: &str, seen: &Seen, last: Option<Option<BrowseFrom>>) {
+fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: Option<Option<BrowseFrom>>) {
     let Seen { envelope, standing } = seen;
     let mut properties = envelope.message().properties().to_vec();
     describe(&mut properties, envelope, *standing);
@@ -67,8 +70,13 @@ fn send(direct: &Direct, name: &str, seen: &Seen, last: Option<Option<BrowseFrom
             let _both_are_short = put(&mut properties, Property::User("primer-next", &position.0.to_string()));
         }
     }
-    let topic = format!("{BROWSE}{name}/{}", envelope.position().0);
-    direct.send(&topic, &properties, envelope.payload());
+    let position = envelope.position().0;
+    let own = if form.keeps_topic {
+        format!("{BROWSE}{name}/{position}")
+    } else {
+        format!("{position}/{}", envelope.topic())
+    };
+    direct.send(&form.topic("", &own), &properties, envelope.payload());
 }
 
 fn describe(properties: &mut Vec<u8>, envelope: &Envelope, standing: Standing) {
@@ -76,6 +84,7 @@ fn describe(properties: &mut Vec<u8>, envelope: &Envelope, standing: Standing) {
         let _a_value_that_is_too_long_is_left_out = put(properties, Property::User(name, value));
     };
     add("primer-topic", envelope.topic());
+    add("primer-position", &envelope.position().0.to_string());
     add("primer-time", &envelope.time_unix_ms().to_string());
     add("primer-priority", &envelope.priority().to_string());
     add("primer-state", standing.name());

@@ -41,6 +41,8 @@ pub(crate) enum Delivered {
     Elsewhere(Option<u32>),
     /// The message is in the session's queue. The store accepts the message when it is durable.
     Stored,
+    /// A queue has the message from an earlier publish. Without an acceptance, the store gives one as for `Stored`.
+    Duplicate(Option<Accepted>),
 }
 
 /// Message in the queue of a session.

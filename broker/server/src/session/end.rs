@@ -14,7 +14,7 @@ use crate::{
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
     publish::{batch::Batch, uncommitted::Due},
     schema,
-    session::{SharedSession, ending::Farewell, handover, subscribe, will::StoredWill},
+    session::{SharedSession, ending::Farewell, handover, lease::Leaving, subscribe, will::StoredWill},
 };
 
 /// Releases the session at the end of a connection. Calls `told` to announce the end, publishes or schedules the will,
@@ -35,7 +35,12 @@ pub(crate) fn let_go(
     if let Some(seconds) = session_expiry_s {
         state.session_expiry_s = seconds.min(hub.options.protocol.session_expiry_max_s);
     }
-    state.detach(hub, now_ms);
+    let leaving = match farewell {
+        _ if hub.is_stopping() => Leaving::Dismissed,
+        Farewell::Clean => Leaving::Goodbye,
+        Farewell::WithWill => Leaving::Lost,
+    };
+    state.detach(hub, now_ms, leaving);
     session.note_room(state);
     let expiry_s = state.session_expiry_s;
     let mut due = None;

@@ -3,31 +3,54 @@
 
 use std::{
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use primer::{
-    Node, Start,
+    ConsumeOptions, Log, Node, Start,
     cluster::Confirmation,
-    face::unix_ms_of,
-    log::{Bookmark, LogConsumer, LogError, Reader, Record},
-};
-use primer_core::{
-    message::{Message, Parts},
-    properties::{Properties, Property, put},
+    log::{Bookmark, LogConsumer, LogDelivery, LogError, Reader, Record},
 };
 
-use super::lease::{Lease, Unacknowledged};
+use super::lease::Unacknowledged;
+use crate::limits::PASSED_OVER_MAX;
 
 #[derive(Debug)]
 pub(crate) struct LogFeed {
     log: Box<str>,
     group: Option<Box<str>>,
+    filter: Box<str>,
     /// Position as the session stores it; for a group, its first record in case it is new.
     pub(crate) bookmark: Bookmark,
     source: Option<Source>,
     /// Start as the client gave it, until the log is asked. The log resolves `latest` better than this node can.
     asked: Option<Start>,
+}
+
+/// Records that a subscription names.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Selection<'a> {
+    pub(crate) log: &'a str,
+    pub(crate) group: Option<&'a str>,
+    pub(crate) filter: Option<&'a str>,
+}
+
+/// Next record of a subscription.
+#[derive(Debug)]
+pub(crate) enum Fed {
+    /// For a reader.
+    Read {
+        record: Record,
+        /// Number of records that are known to be gone, if there is a gap before this one.
+        skipped: Option<u64>,
+        /// Set that has `position` until the client has acknowledged the record.
+        unacknowledged: Unacknowledged,
+        position: u64,
+    },
+    /// For a member of a group.
+    Dealt { delivery: LogDelivery, needs_explicit_ack: bool },
+    /// The client may not read the record, which has this topic.
+    Withheld(String),
 }
 
 #[derive(Debug)]
@@ -40,40 +63,30 @@ enum Source {
 struct Reading {
     reader: Reader,
     unacknowledged: Unacknowledged,
-    /// Offset behind the last record that was sent.
-    next: Option<u64>,
     /// Offset and number of the records that are gone before the next one.
     skipped: Option<(u64, u64)>,
+    /// Offset of the last record that was sent.
+    sent: Option<u64>,
 }
 
 impl LogFeed {
     /// Creates a new subscription.
-    pub(crate) fn new(node: &Node, log: &str, group: Option<&str>, start: Option<Start>) -> Result<Self, LogError> {
-        let start = start.unwrap_or(if group.is_some() { Start::Earliest } else { Start::Latest });
-        Ok(Self { asked: Some(start), ..Self::stored(log, group, node.log(log)?.bookmark(start)) })
+    pub(crate) fn new(node: &Node, selection: Selection<'_>, start: Option<Start>) -> Result<Self, LogError> {
+        let start = start.unwrap_or(if selection.group.is_some() { Start::Earliest } else { Start::Latest });
+        Ok(Self { asked: Some(start), ..Self::stored(selection, node.log(selection.log)?.bookmark(start)) })
     }
 
-    pub(crate) fn stored(log: &str, group: Option<&str>, bookmark: Bookmark) -> Self {
-        Self { log: log.into(), group: group.map(Box::from), bookmark, source: None, asked: None }
+    pub(crate) fn stored(Selection { log, group, filter }: Selection<'_>, bookmark: Bookmark) -> Self {
+        let filter = filter.unwrap_or("#").into();
+        Self { log: log.into(), group: group.map(Box::from), filter, bookmark, source: None, asked: None }
     }
 
     /// Starts to read, unless the subscription does.
-    pub(crate) fn open(&mut self, node: &Node, prefetch: u32) -> Result<(), LogError> {
+    pub(crate) fn open(&mut self, node: &Node, options: ConsumeOptions) -> Result<(), LogError> {
         if self.source.is_none() {
-            let (log, start) = (node.awaited_log(&self.log), self.asked.take().unwrap_or(self.bookmark.start));
-            self.source = Some(match &self.group {
-                // An offset means nothing in a later log with the same name.
-                Some(group) if self.bookmark.log.is_some() && log.bookmark(start).log != self.bookmark.log => {
-                    Source::Group(log.group(group).consume(prefetch)?)
-                }
-                Some(group) => Source::Group(log.group(group).from(start).consume(prefetch)?),
-                None => Source::Reader(Reading {
-                    reader: log.resume(Bookmark { start, ..self.bookmark }),
-                    unacknowledged: Arc::default(),
-                    next: None,
-                    skipped: None,
-                }),
-            });
+            let log = node.awaited_log(&self.log).filtered(&self.filter)?;
+            let start = self.asked.take().unwrap_or(self.bookmark.start);
+            self.source = Some(self.source_in(&log, start, options)?);
         }
         Ok(())
     }
@@ -85,35 +98,55 @@ impl LogFeed {
     /// Moves the bookmark to the first record that is not acknowledged. Returns true if it has moved.
     pub(crate) fn advance(&mut self) -> bool {
         let Some(Source::Reader(reading)) = &self.source else { return false };
-        let Some(first) = reading.reader.first() else { return false };
-        let start = reading.unacknowledged.lock().first().copied().or(reading.next).map_or(first.start, Start::Offset);
-        std::mem::replace(&mut self.bookmark, Bookmark { start, ..first }) != self.bookmark
+        // The position stays before a gap until the client has acknowledged the news of the gap.
+        let first_open = reading.unacknowledged.lock().first().copied().or(reading.skipped.map(|(gap, _)| gap));
+        let Some(next) = reading.reader.bookmark(first_open) else { return false };
+        // Each move is a write to the disk, which a few records of other topics are not worth.
+        let is_slight = match (self.bookmark.start, next.start) {
+            (Start::Offset(old), Start::Offset(new)) => {
+                reading.sent.is_none_or(|sent| sent < old) && new.abs_diff(old) < PASSED_OVER_MAX
+            }
+            _ => false,
+        };
+        if next == self.bookmark || is_slight && next.log == self.bookmark.log {
+            return false;
+        }
+        self.bookmark = next;
+        true
     }
 
-    /// Returns the next message. The subscription outlives its log, and continues with the next log of the name.
-    pub(crate) fn next(&mut self, node: &Node, prefetch: u32, cx: &Context<'_>) -> Option<(Message, Lease)> {
-        let polled = match self.source.as_mut()? {
-            Source::Reader(reading) => reading.poll(&mut Context::from_waker(cx.waker())),
-            Source::Group(consumer) => {
-                consumer.poll_next_delivery(&mut Context::from_waker(cx.waker())).map(|delivery| {
-                    let delivery = delivery.ok_or_else(|| consumer.error().cloned())?;
-                    Ok((
-                        message(&delivery, Some(delivery.skipped()).filter(|count| *count > 0), delivery.attempt()),
-                        Lease::Group(delivery),
-                    ))
-                })
-            }
+    /// Returns the next record. The subscription outlives its log, and continues with the next log of the name.
+    ///
+    /// # Errors
+    /// Returns the reason why the subscription has stopped reading.
+    pub(crate) fn next(
+        &mut self,
+        node: &Node,
+        options: ConsumeOptions,
+        may_read: impl Fn(&str) -> bool,
+        cx: &Context<'_>,
+    ) -> Result<Option<Fed>, LogError> {
+        let cx = &mut Context::from_waker(cx.waker());
+        let polled = match &mut self.source {
+            None => return Ok(None),
+            Some(Source::Reader(reading)) => reading.poll(may_read, cx),
+            Some(Source::Group(consumer)) => poll_group(consumer, may_read, cx),
         };
-        let Poll::Ready(result) = polled else { return None };
-        if let Err(error) = &result {
-            self.close();
-            if matches!(error, Some(LogError::Unknown(_))) {
+        let error = match polled {
+            Poll::Pending => return Ok(None),
+            Poll::Ready(Ok(fed)) => return Ok(Some(fed)),
+            Poll::Ready(Err(error)) => error,
+        };
+        self.close();
+        match error {
+            Some(LogError::Unknown(_)) => {
                 self.bookmark = Bookmark { log: None, start: Start::Earliest };
-                self.open(node, prefetch).ok()?;
                 cx.waker().wake_by_ref();
+                self.open(node, options).map(|()| None)
             }
+            Some(error) => Err(error),
+            None => Ok(None), // the node stops
         }
-        result.ok()
     }
 
     /// Returns the confirmation that the subscription misses no later record; `None` while it does not read.
@@ -123,46 +156,53 @@ impl LogFeed {
             Source::Group(consumer) => consumer.opened(),
         })
     }
+
+    /// Returns true if the subscription is in a group that asks for explicit acknowledgements.
+    pub(crate) fn needs_explicit_ack(&self) -> bool {
+        matches!(&self.source, Some(Source::Group(consumer)) if consumer.needs_explicit_ack())
+    }
+
+    fn source_in(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
+        let Some(group) = &self.group else {
+            let reader = log.resume(Bookmark { start, ..self.bookmark });
+            return Ok(Source::Reader(Reading { reader, unacknowledged: Arc::default(), skipped: None, sent: None }));
+        };
+        // An offset means nothing in a later log with the same name.
+        let is_another_log = self.bookmark.log.is_some() && log.bookmark(start).log != self.bookmark.log;
+        let start = if is_another_log { Start::Earliest } else { start };
+        log.group(group).from(start).consume_with(options).map(Source::Group)
+    }
 }
 
 impl Reading {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Message, Lease), Option<LogError>>> {
-        loop {
-            match std::task::ready!(self.reader.poll_next_record(cx)).ok_or(None)? {
+    fn poll(&mut self, may_read: impl Fn(&str) -> bool, cx: &mut Context<'_>) -> Poll<Result<Fed, Option<LogError>>> {
+        let record = loop {
+            match ready!(self.reader.poll_next_record(cx)).ok_or(None)? {
                 Err(LogError::Skipped { wanted, missing, .. }) => self.skipped.get_or_insert((wanted, 0)).1 += missing,
-                other => {
-                    let record = other.map_err(Some)?;
-                    self.next = Some(record.offset + 1);
-                    // The position stays before a gap until the client has acknowledged the news of the gap.
-                    let (gap, skipped) = self.skipped.take().unzip();
-                    let position = gap.unwrap_or(record.offset);
-                    self.unacknowledged.lock().insert(position);
-                    return Poll::Ready(Ok((
-                        message(&record, skipped, 1),
-                        Lease::Position(Arc::clone(&self.unacknowledged), position),
-                    )));
-                }
+                other => break other.map_err(Some)?,
             }
+        };
+        if !may_read(record.topic()) {
+            return Poll::Ready(Ok(Fed::Withheld(record.topic().to_owned())));
         }
+        let (gap, skipped) = self.skipped.take().unzip();
+        let position = gap.unwrap_or(record.offset);
+        self.unacknowledged.lock().insert(position);
+        self.sent = Some(record.offset);
+        Poll::Ready(Ok(Fed::Read { record, skipped, unacknowledged: Arc::clone(&self.unacknowledged), position }))
     }
 }
 
-/// Returns the message of a record. The broker's properties replace those of the publisher.
-fn message(record: &Record, skipped: Option<u64>, attempt: u32) -> Message {
-    let (parts, mut properties) = (record.message().parts(), Vec::with_capacity(64));
-    let own = [
-        ("primer-offset", Some(record.offset)),
-        ("primer-time", Some(unix_ms_of(record.time))),
-        ("primer-skipped", skipped),
-        ("primer-attempt", (attempt > 1).then_some(attempt.into())),
-    ];
-    for (name, number) in own.into_iter().filter_map(|(name, number)| Some((name, number?))) {
-        let _numbers_are_short = put(&mut properties, Property::User(name, &number.to_string()));
+fn poll_group(
+    consumer: &mut LogConsumer,
+    may_read: impl Fn(&str) -> bool,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Fed, Option<LogError>>> {
+    let delivery = ready!(consumer.poll_next_delivery(cx)).ok_or_else(|| consumer.error().cloned())?;
+    if may_read(delivery.topic()) {
+        return Poll::Ready(Ok(Fed::Dealt { delivery, needs_explicit_ack: consumer.needs_explicit_ack() }));
     }
-    let is_own =
-        |property: &Property<'_>| matches!(property, Property::User(name, _) if own.iter().any(|one| one.0 == *name));
-    for property in Properties::of(parts.properties).filter(|property| !is_own(property)) {
-        let _it_was_encoded_before = put(&mut properties, property);
-    }
-    Message::new(&Parts { properties: &properties, ..parts })
+    let topic = delivery.topic().to_owned();
+    delivery.decline();
+    Poll::Ready(Ok(Fed::Withheld(topic)))
 }

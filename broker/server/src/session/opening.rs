@@ -65,6 +65,8 @@ pub(crate) struct Entering<'e> {
     pub(crate) terms: &'e Terms,
     pub(crate) will: Option<&'e Will>,
     pub(crate) greeting: Greeting<'e>,
+    /// Number of unanswered messages that the client wants from each queue, if it has named one.
+    pub(crate) prefetch: Option<u32>,
     /// Arrival of the connection and of its CONNECT.
     pub(crate) arrival: &'e Arrival,
     /// True if the client has sent more than the CONNECT.
@@ -302,6 +304,7 @@ impl Entering<'_> {
             state.close = Some(ReasonCode::PACKET_TOO_LARGE);
         }
         state.watch_grant(hub);
+        state.set_prefetch(self.prefetch);
         state.join_queues(hub);
         state.pump(hub, now_ms);
         session.set_online(true);

@@ -11,7 +11,7 @@
 //!
 //! Lock order: the routing table before a session. Two sessions are never locked together.
 
-mod consuming;
+pub(crate) mod consuming;
 pub(crate) mod copy_intake;
 pub(crate) mod durable;
 mod exchanges;
@@ -61,6 +61,7 @@ use crate::{
         delivery::{Delivered, Queued, Wish},
         filters::Filters,
         keep_alive,
+        lease::Leaving,
         party::Membership,
         replica::SessionReplica,
         state::{consuming::Consuming, durable::Durable, replay::Replays},
@@ -459,7 +460,8 @@ impl SessionState {
     /// open until the client has taken all waiting messages, or until the time for that is up.
     pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
         let drains = self.close == Some(ReasonCode::SERVER_SHUTTING_DOWN) && !hub.is_cutting();
-        let waits = !self.queue.is_empty() || self.backlog() > 0 || self.machine.in_flight() > 0;
+        let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
+        let waits = !self.queue.is_empty() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
         self.close.filter(|_| !(drains && waits))
     }
 
@@ -486,12 +488,12 @@ impl SessionState {
     }
 
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
-    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64) {
+    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
         self.machine.detach();
         (self.ack_timer, self.marks) = (None, None);
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
-        self.leave_queues(hub);
+        self.leave_queues(hub, leaving);
         self.connected = None;
         self.replica.iter_mut().for_each(|replica| (replica.gone_at_ms, replica.applied) = (Some(now_ms), None));
         self.announce_all(hub);

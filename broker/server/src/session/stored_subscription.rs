@@ -10,7 +10,7 @@ use crate::{
     schema::{self, Share},
     session::{
         SharedSession, Subscription,
-        log_feed::LogFeed,
+        log_feed::{LogFeed, Selection},
         subscribe,
         subscription_rights::{self, split},
     },
@@ -28,21 +28,31 @@ pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box
 /// Adds a subscription that is in the store already.
 pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: &[u8]) {
     let Some((options, id)) = schema::read_subscription(value) else { return };
-    let ((filter, group), address) = (split(whole), FilterAddress::of(whole));
+    let ((filter, group), address) = (split(whole), hub.address_of(whole));
     let mut state = session.lock();
-    if let Some(FilterAddress::Queue { .. }) = address {
-        state.consuming.get_or_insert_default().add(whole, options.qos, id);
-    }
-    if let (Some(FilterAddress::Log { name, group, .. }), Some(bookmark)) = (address, schema::read_bookmark(value)) {
-        let consuming = state.consuming.get_or_insert_default();
-        consuming.add(whole, options.qos.min(QoS::AtLeastOnce), id);
-        consuming.set_log(whole, LogFeed::stored(name, group, bookmark));
+    match (address, schema::read_bookmark(value)) {
+        (Some(FilterAddress::Queue { form, .. }), _) => {
+            state.consuming.get_or_insert_default().add(whole, form, options.qos, id);
+        }
+        (Some(FilterAddress::Log { name, group, form, .. }), Some(bookmark)) => {
+            let feed = state.consuming.get_or_insert_default().add(whole, form, options.qos.min(QoS::AtLeastOnce), id);
+            if !feed.is_open() {
+                feed.log =
+                    Some(Box::new(LogFeed::stored(Selection { log: name, group, filter: form.suffix }, bookmark)));
+            }
+        }
+        (Some(FilterAddress::Invalid(advice)), _) => {
+            let (client, filter) = (session.client_id.escape_debug(), whole.escape_debug());
+            hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {advice}"));
+        }
+        _ => {}
     }
     if state.subscriptions.insert(whole) {
         state.subscription_bytes += subscribe::cost(whole);
     }
     let reader = state.reader().filter(|reader| hub.decider.restricts(reader));
-    state.is_restricted |= reader.is_some_and(|reader| !subscription_rights::is_readable(&*hub.decider, reader, whole));
+    state.is_restricted |= reader
+        .is_some_and(|reader| !subscription_rights::is_readable(&*hub.decider, hub.options.dialect, reader, whole));
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));

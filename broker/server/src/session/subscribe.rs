@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use primer::cluster::Confirmation;
 use primer_core::{
-    address::{FilterAddress, Start},
+    address::{Dialect, FilterAddress, Start},
     trie::TrieError,
 };
 use primer_mqtt::{
@@ -28,8 +28,9 @@ use crate::{
     schema::{self, Share},
     session::{
         SessionState, SharedSession, Subscription, browse,
+        feed::Unserved,
         held_suback::HeldSuback,
-        state::replay::Replay,
+        state::{consuming::NewFeed, replay::Replay},
         subscription_rights::{is_routed, reading, split},
     },
 };
@@ -42,6 +43,8 @@ struct Wanted<'a> {
     group: Option<&'a str>,
     options: SubscribeOptions,
     refused: Option<ReasonCode>,
+    /// Reason of the refusal in words, if the code does not say enough.
+    why: Option<String>,
     is_new: bool,
     /// Queue that the filter names, if any.
     address: Option<FilterAddress<'a>>,
@@ -89,6 +92,26 @@ impl Wanted<'_> {
             Ok(given) => *from = from.or(given),
             Err(_) => self.refused = self.refused.or(Some(ReasonCode::TOPIC_FILTER_INVALID)),
         }
+    }
+
+    /// Refuses the filter, unless it is refused already, and logs the reason.
+    fn refuse(&mut self, hub: &Hub, client_id: &str, Unserved(code, why): Unserved) {
+        if self.refused.is_none() {
+            let (client, filter) = (client_id.escape_debug(), self.whole.escape_debug());
+            hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
+            self.refused = Some(code);
+            self.why = Some(why);
+        }
+    }
+
+    /// Returns the subscription to a queue or a log that the filter stands for.
+    fn feed(&self, id: Option<u32>) -> Option<NewFeed<'_>> {
+        let (form, start) = match self.address? {
+            FilterAddress::Queue { form, .. } => (form, None),
+            FilterAddress::Log { form, from, .. } => (form, from),
+            _ => return None,
+        };
+        Some(NewFeed { whole: self.whole, form, qos: self.options.qos, id, is_log: self.is_log(), start })
     }
 
     fn to_stored(&self, session: &SharedSession, id: Option<u32>) -> Box<[u8]> {
@@ -140,7 +163,7 @@ pub(crate) fn subscribe(
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     hub.counters.subscribes.add(1);
     hub.counters.subscribes_refused.add(codes.iter().filter(|code| ReasonCode(**code).is_error()).count() as u64);
-    let why = wanted.iter().find_map(|one| one.refused).map(ReasonCode::name);
+    let why = wanted.iter().find_map(|one| one.why.as_deref().or(one.refused.map(ReasonCode::name)));
     let mut guard = session.lock();
     let state = &mut *guard;
     if hub.access_changes() != asked_at {
@@ -185,10 +208,8 @@ pub(crate) fn subscribe(
 }
 
 fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]) {
-    for one in wanted.iter().filter(|one| one.refused.is_none()) {
-        if let (Some(FilterAddress::Browse { name, from }), Some(hub)) = (one.address, hub.me()) {
-            browse::begin(&hub, session, name, from);
-        }
+    for one in wanted.iter().filter(|one| one.refused.is_none() && one.is_browse()) {
+        hub.me().inspect(|hub| browse::begin(hub, session, one.whole));
     }
 }
 
@@ -278,31 +299,30 @@ pub(crate) fn remove(state: &mut SessionState, whole: &str) -> bool {
 /// in the session.
 pub(crate) fn cost(whole: &str) -> usize {
     let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
-    let is_log = whole.starts_with('$') && matches!(FilterAddress::of(whole), Some(FilterAddress::Log { .. }));
+    let is_log = whole.starts_with('$')
+        && matches!(FilterAddress::of(whole, Dialect::Standard), Some(FilterAddress::Log { .. }));
     SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
 }
 
 fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeOptions) -> Wanted<'a> {
     let (filter, group) = split(whole);
-    let address = FilterAddress::of(whole);
+    let address = hub.address_of(whole);
     let is_routed = is_routed(&hub.plane.node, address);
     let reading = reading(&*hub.decider, identity, (whole, address), is_routed);
-    let refused = match address {
-        Some(FilterAddress::Invalid) => Some(ReasonCode::TOPIC_FILTER_INVALID),
-        _ if reading == Reading::None => {
-            let (client, filter) = (identity.client_id.escape_debug(), whole.escape_debug());
-            let now_ms = hub.plane.clock.now_ms();
-            hub.denials.tell(now_ms, format_args!("SUBSCRIBE from {client} ('{filter}'): it may read nothing of it"));
-            hub.note(&Event {
-                topic: whole,
-                ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
-            });
-            hub.counters.subscribes_denied.add(1);
-            Some(hub.denial())
-        }
-        _ => None,
-    };
-    Wanted { whole, filter, group, options, refused, is_new: true, address, is_routed, reading }
+    let mut wanted =
+        Wanted { whole, filter, group, options, refused: None, why: None, is_new: true, address, is_routed, reading };
+    if let Some(FilterAddress::Invalid(advice)) = address {
+        wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice.to_owned()));
+    } else if reading == Reading::None {
+        wanted.refuse(hub, &identity.client_id, Unserved(hub.denial(), "it may read nothing of it".to_owned()));
+        wanted.why = None; // the code alone says as much as the operator wants to reveal
+        hub.note(&Event {
+            topic: whole,
+            ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
+        });
+        hub.counters.subscribes_denied.add(1);
+    }
+    wanted
 }
 
 /// Adds filters to the routing table, under one lock, and to the session. Returns what the SUBACK has to wait for.
@@ -338,25 +358,19 @@ fn insert(
     let mut refused = Vec::new();
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
-        match one.address {
-            Some(FilterAddress::Browse { .. }) => continue, // browsing leaves no subscription
-            Some(FilterAddress::Log { name, group, from }) => {
-                answer = Ok(!state.subscriptions.contains(one.whole));
-                one.refused = state.subscribe_to_log(hub, one.whole, (one.options.qos, id), (name, group, from)).err();
-                if one.refused.is_some() {
-                    continue;
-                }
+        if one.is_browse() {
+            continue; // browsing leaves no subscription
+        }
+        let is_known = state.subscriptions.contains(one.whole);
+        if one.is_log() {
+            answer = Ok(!is_known);
+        }
+        if let Some(Err(unserved)) = one.feed(id).map(|feed| state.subscribe_to_feed(hub, feed)) {
+            one.refuse(hub, &session.client_id, unserved);
+            if one.is_routed && !is_known {
+                refused.push(Box::from(one.whole));
             }
-            Some(FilterAddress::Queue { .. }) => {
-                one.refused = state.subscribe_to_queue(hub, one.whole, one.options.qos, id).err();
-                if one.refused.is_some() {
-                    if one.is_routed && !state.subscriptions.contains(one.whole) {
-                        refused.push(Box::from(one.whole));
-                    }
-                    continue;
-                }
-            }
-            _ => {}
+            continue;
         }
         match answer {
             Ok(is_new) => {

@@ -2,7 +2,7 @@
 
 use primer::Node;
 use primer_core::{
-    address::{self, FilterAddress},
+    address::{self, Dialect, FilterAddress},
     topic,
 };
 
@@ -20,7 +20,8 @@ pub(crate) fn split(whole: &str) -> (&str, Option<&str>) {
 }
 
 /// Returns how much of a subscription the client may read. Rights to a queue depend on its name, whether the queue
-/// exists or not, and cover all messages or none. If the filter is routed as a shared subscription too, the result is
+/// exists or not, and cover all messages or none. A log needs such a right too, and then the right to read the topic of
+/// each record, which the session checks. If the filter is routed as a shared subscription too, the result is
 /// [`Reading::All`] only if all of its topics may be read.
 pub(crate) fn reading(
     decider: &dyn Decider,
@@ -38,22 +39,22 @@ pub(crate) fn reading(
         }
         Some(FilterAddress::Browse { name, .. }) => all_or_nothing(&format!("{}{name}", address::BROWSE)),
         Some(FilterAddress::Log { name, .. }) => all_or_nothing(&format!("{}{name}", address::LOG)),
-        Some(FilterAddress::Invalid) => Reading::None,
+        Some(FilterAddress::Invalid(_)) => Reading::None,
         Some(FilterAddress::Shared) | None => asked(split(whole).0),
     }
 }
 
 /// Returns true if the client may read all messages of a subscription. A filter that may become a shared subscription
 /// is checked as both.
-pub(crate) fn is_readable(decider: &dyn Decider, identity: &Identity, whole: &str) -> bool {
-    let address = FilterAddress::of(whole);
+pub(crate) fn is_readable(decider: &dyn Decider, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
+    let address = FilterAddress::of(whole, dialect);
     let may_be_routed = !matches!(address, Some(FilterAddress::Queue { may_be_shared: false, .. }));
     reading(decider, identity, (whole, address), may_be_routed) == Reading::All
 }
 
 /// Returns true if the client may consume from the queue of a filter.
-pub(crate) fn may_consume(decider: &dyn Decider, identity: &Identity, whole: &str) -> bool {
-    let address = FilterAddress::of(whole);
+pub(crate) fn may_consume(decider: &dyn Decider, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
+    let address = FilterAddress::of(whole, dialect);
     reading(decider, identity, (whole, address), false) == Reading::All
 }
 
@@ -62,6 +63,6 @@ pub(crate) fn is_routed(node: &Node, address: Option<FilterAddress<'_>>) -> bool
     match address {
         None | Some(FilterAddress::Shared) => true,
         Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !node.knows_queue(name),
-        Some(FilterAddress::Browse { .. } | FilterAddress::Log { .. } | FilterAddress::Invalid) => false,
+        Some(FilterAddress::Browse { .. } | FilterAddress::Log { .. } | FilterAddress::Invalid(_)) => false,
     }
 }

@@ -2,23 +2,26 @@
 //!
 //! ```text
 //! $queue/NAME                consume in the default group
-//! $share/GROUP/$queue/NAME   consume in a group
-//! $dead/NAME                 consume the dead letters of a queue; with $share/GROUP/ as above
+//! $dead/NAME                 consume the dead letters of a queue; those of a log are $dead/$log/NAME
+//! $log/NAME                  read a log and follow it
+//! $log/NAME/from/START       the same from a `Start`
 //! $browse/NAME               look into a queue, oldest message first
 //! $browse/NAME/from/POSITION the same from a position on
 //! $browse/NAME/from/TIME     the same, of what was published since (RFC 3339 in UTC: 2026-11-28T18:30:00Z)
-//! $log/NAME                  read a log and follow it; with $share/GROUP/, consume it in a group
-//! $log/NAME/from/START       the same from a `Start`
 //! ```
-//! `$queue/FILTER` is a shared subscription, as in EMQX 4, if the filter has a wildcard, or while no queue of
-//! that name has been defined or used. In the second case, the subscription also consumes from the queue as soon
-//! as the queue exists.
+//! Three parts can be added, as in `$share/GROUP/$ack/+/$queue/NAME/#`:
+//!
+//! - `$share/GROUP/` consumes in a group.
+//! - `$ack/+/` asks for explicit acknowledgements. A token takes the place of the `+` in each delivery.
+//! - `/#` asks for the original topic as the suffix of each delivery. A log takes any filter there.
+//!
+//! The topic of a delivery always matches the filter [MQTT-3.3.2-3], except in [`Dialect::Emqx`].
 
 use std::borrow::Cow;
 
 use super::{
-    Address, BROWSE, DEAD, LOG, QUEUE, STREAM,
-    start::{Start, unix_ms},
+    ACK, Address, BROWSE, DEAD, LOG, QUEUE, STREAM,
+    start::{Start, StartError, unix_ms},
 };
 use crate::{
     queue::name::{self, DEFAULT_GROUP},
@@ -27,6 +30,34 @@ use crate::{
 
 /// Group of the shared subscriptions that `$queue/FILTER` stands for.
 pub const EMQX_GROUP: &str = "$queue";
+
+/// Prefix of the filters that ask for explicit acknowledgements.
+const EXPLICIT: &str = "$ack/+/";
+
+/// Meaning of the filters that have neither `$ack/+/` nor a suffix.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// `$queue/` always names a queue, and deliveries have the topic of the filter.
+    #[default]
+    Standard,
+    /// As in EMQX: deliveries have their original topics. `$queue/FILTER` is a shared subscription if the filter has a
+    /// wildcard, or while no queue of that name has been defined or used. In the second case, the subscription also
+    /// consumes from the queue as soon as the queue exists.
+    Emqx,
+}
+
+/// Topics under which a subscription receives its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeliveryForm<'a> {
+    /// Part of the filter that names the queue or the log.
+    pub address: &'a str,
+    /// Filter of the original topics, which then follow the address.
+    pub suffix: Option<&'a str>,
+    /// True if the filter begins with `$ack/+/`.
+    pub is_explicit: bool,
+    /// True if deliveries have their original topics and nothing else.
+    pub keeps_topic: bool,
+}
 
 /// First message that a browsing client receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +79,8 @@ pub enum FilterAddress<'a> {
         group: &'a str,
         /// True if the filter is a shared subscription while there is no such queue.
         may_be_shared: bool,
+        /// Topics of the deliveries.
+        form: DeliveryForm<'a>,
     },
     /// Shows the messages of a queue once.
     Browse {
@@ -55,6 +88,8 @@ pub enum FilterAddress<'a> {
         name: &'a str,
         /// First message that is shown.
         from: BrowseStart,
+        /// Topics of the messages.
+        form: DeliveryForm<'a>,
     },
     /// Reads a log.
     Log {
@@ -64,17 +99,19 @@ pub enum FilterAddress<'a> {
         group: Option<&'a str>,
         /// First record, if the filter names one.
         from: Option<Start>,
+        /// Topics of the deliveries. Only records that match the suffix are delivered.
+        form: DeliveryForm<'a>,
     },
     /// A shared subscription in the form of EMQX 4, without a queue.
     Shared,
-    /// The prefix `$queue/`, `$dead/` or `$browse/` with a name that no queue can have.
-    Invalid,
+    /// A filter with one of the prefixes that has none of the forms, with advice for its author.
+    Invalid(&'static str),
 }
 
 impl<'a> FilterAddress<'a> {
     /// Parses a filter as the client wrote it. Returns `None` for a filter of topics.
     #[must_use]
-    pub fn of(whole: &'a str) -> Option<Self> {
+    pub fn of(whole: &'a str, dialect: Dialect) -> Option<Self> {
         let (group, filter) = match topic::split_shared(whole) {
             Ok(Some((group, filter))) => (Some(group), filter),
             _ => (None, whole),
@@ -82,33 +119,108 @@ impl<'a> FilterAddress<'a> {
         if !filter.starts_with('$') {
             return None;
         }
-        if let Address::Log(rest) = Address::of(filter) {
-            let (name, from) =
-                rest.split_once("/from/").map_or((rest, None), |(name, from)| (name, Some(from.parse())));
-            return Some(match (name::check(name).and(group.map_or(Ok(()), name::check_group)), from.transpose()) {
-                (Ok(()), Ok(from)) => FilterAddress::Log { name, group, from },
-                _ => FilterAddress::Invalid,
-            });
+        let address = filter.strip_prefix(EXPLICIT).unwrap_or(filter);
+        let is_explicit = address.len() < filter.len();
+        let form =
+            DeliveryForm { address, suffix: None, is_explicit, keeps_topic: dialect == Dialect::Emqx && !is_explicit };
+        let parsed = match Address::of(address) {
+            Address::Log(_) => log(form, group),
+            Address::Queue(_) => queue(form, group),
+            _ if filter.starts_with(ACK) => Err("$ack/+/ stands before $queue/NAME, $dead/NAME or $log/NAME"),
+            _ if filter.starts_with(BROWSE) && group.is_some() => Err("$browse/ has no groups: leave out $share/"),
+            _ if filter.starts_with(BROWSE) => browse(form),
+            _ => return None,
+        };
+        Some(parsed.unwrap_or_else(Self::Invalid))
+    }
+
+    /// Returns the form of the deliveries from a queue or a log.
+    #[must_use]
+    pub const fn form(self) -> Option<DeliveryForm<'a>> {
+        match self {
+            Self::Queue { form, .. } | Self::Browse { form, .. } | Self::Log { form, .. } => Some(form),
+            Self::Shared | Self::Invalid(_) => None,
         }
-        if let Some(rest) = filter.strip_prefix(BROWSE) {
-            return Some(if group.is_some() { FilterAddress::Invalid } else { browse(rest) });
-        }
-        let name = filter.strip_prefix(QUEUE).or_else(|| filter.starts_with(DEAD).then_some(filter))?;
-        let may_be_shared = group.is_none() && filter.starts_with(QUEUE);
-        Some(match name::check(name) {
-            Ok(()) => FilterAddress::Queue { name, group: group.unwrap_or(DEFAULT_GROUP), may_be_shared },
-            Err(_) if may_be_shared && topic::check_filter(name).is_ok() => FilterAddress::Shared,
-            Err(_) => FilterAddress::Invalid,
-        })
     }
 }
 
-fn browse(rest: &str) -> FilterAddress<'_> {
+impl DeliveryForm<'_> {
+    /// Returns the topic of a delivery. `token` is that of its lease, if the form is explicit.
+    #[must_use]
+    pub fn topic<'t>(&'t self, token: &str, original: &'t str) -> Cow<'t, str> {
+        if self.keeps_topic {
+            return original.into();
+        }
+        let mut topic = Cow::from(self.address);
+        if self.is_explicit {
+            topic = format!("{ACK}{token}/{topic}").into();
+        }
+        // `ADDRESS/#` also matches the address alone, which is enough for a message that has no topic of its own.
+        let is_needless = self.suffix == Some("#") && original == self.address;
+        let fits = topic.len() + 1 + original.len() <= usize::from(u16::MAX);
+        if self.suffix.is_some() && !is_needless && fits {
+            topic = format!("{topic}/{original}").into();
+        }
+        topic
+    }
+
+    /// Makes a suffix of all behind the first `len` bytes of the address.
+    fn cut_at(self, len: usize) -> Self {
+        match self.address.split_at_checked(len) {
+            Some((address, rest)) if !rest.is_empty() => {
+                Self { address, suffix: rest.get(1..), keeps_topic: false, ..self }
+            }
+            _ => self,
+        }
+    }
+
+    /// Makes a suffix of a `/#` at the end of the address.
+    fn cut_wildcard(self) -> Self {
+        self.cut_at(self.address.strip_suffix("/#").unwrap_or(self.address).len())
+    }
+}
+
+fn queue<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddress<'a>, &'static str> {
+    let shorthand = form.address.strip_prefix(QUEUE).filter(|_| form.keeps_topic && group.is_none());
+    if shorthand.is_some_and(|filter| name::check(filter).is_err() && topic::check_filter(filter).is_ok()) {
+        return Ok(FilterAddress::Shared);
+    }
+    let form = form.cut_wildcard();
+    let name = form.address.strip_prefix(QUEUE).unwrap_or(form.address);
+    name::check(name).map_err(|_| {
+        "a queue is $queue/NAME or $queue/NAME/#, and its name has no wildcard. To share the topics of a filter, \
+         subscribe to $share/GROUP/FILTER, or set mqtt.emqx_queues"
+    })?;
+    Ok(FilterAddress::Queue { name, group: group.unwrap_or(DEFAULT_GROUP), may_be_shared: shorthand.is_some(), form })
+}
+
+fn log<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddress<'a>, &'static str> {
+    const FROM: &str = "/from/";
+    let whole = form.address;
+    // The name ends before `/from/`, or else before the first wildcard.
+    let name_end = [FROM, "/+", "/#"].iter().filter_map(|end| whole.find(end)).min().unwrap_or(whole.len());
+    let (named, rest) = whole.split_at(name_end);
+    let start = rest.strip_prefix(FROM).map(|rest| rest.split_once('/').map_or(rest, |(start, _)| start));
+    let form = form.cut_at(name_end + start.map_or(0, |start| FROM.len() + start.len()));
+    let name = named.split_once('/').map_or("", |(_, name)| name);
+    name::check(name).map_err(|_| "a log is $log/NAME, $log/NAME/from/START or $log/NAME/from/START/FILTER")?;
+    group.map_or(Ok(()), name::check_group).map_err(|_| "the name of a group has at most 255 bytes")?;
+    form.suffix.map_or(Ok(()), topic::check_filter).map_err(|_| "the filter behind START is empty")?;
+    let from = start.map(str::parse).transpose().map_err(|_| StartError::ADVICE)?;
+    if form.is_explicit && group.is_none() {
+        return Err("only a group of a log takes answers: subscribe to $share/GROUP/$ack/+/$log/NAME");
+    }
+    Ok(FilterAddress::Log { name, group, from, form })
+}
+
+fn browse(form: DeliveryForm<'_>) -> Result<FilterAddress<'_>, &'static str> {
+    let form = form.cut_wildcard();
+    let rest = form.address.strip_prefix(BROWSE).unwrap_or_default();
     let (name, from) = rest.rsplit_once("/from/").unwrap_or((rest, "0"));
     let start = from.parse().map(BrowseStart::Position).ok().or_else(|| unix_ms(from).map(BrowseStart::Time));
     match (name::check(name), start) {
-        (Ok(()), Some(from)) => FilterAddress::Browse { name, from },
-        _ => FilterAddress::Invalid,
+        (Ok(()), Some(from)) => Ok(FilterAddress::Browse { name, from, form }),
+        _ => Err("a look into a queue is $browse/NAME, $browse/NAME/from/POSITION or $browse/NAME/from/TIME"),
     }
 }
 
@@ -132,35 +244,98 @@ pub fn queue_rule_topic(queue: &str) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn filters_name_queues_groups_and_looks() {
-        let queue = |name, group, may_be_shared| Some(FilterAddress::Queue { name, group, may_be_shared });
-        for (filter, wanted) in [
-            ("a/b", None),
-            ("$SYS/#", None),
-            ("$share/g/a", None),
-            ("$queue/jobs", queue("jobs", "default", true)),
-            ("$queue/a/b", queue("a/b", "default", true)),
-            ("$share/g/$queue/jobs", queue("jobs", "g", false)),
-            ("$dead/jobs", queue("$dead/jobs", "default", false)),
-            ("$queue/$dead/jobs", queue("$dead/jobs", "default", true)),
-            ("$share/g/$dead/jobs", queue("$dead/jobs", "g", false)),
-            ("$queue/a/+", Some(FilterAddress::Shared)),
-            ("$queue/#", Some(FilterAddress::Shared)),
-            ("$queue//a", Some(FilterAddress::Shared)),
-            ("$share/g/$queue/a/+", Some(FilterAddress::Invalid)),
-            ("$queue/", Some(FilterAddress::Invalid)),
-            ("$dead/a/#", Some(FilterAddress::Invalid)),
-            ("$browse/jobs", Some(FilterAddress::Browse { name: "jobs", from: BrowseStart::Position(0) })),
-            (
-                "$browse/$dead/jobs/from/17",
-                Some(FilterAddress::Browse { name: "$dead/jobs", from: BrowseStart::Position(17) }),
-            ),
-            ("$browse/jobs/from/x", Some(FilterAddress::Invalid)),
-            ("$browse/+", Some(FilterAddress::Invalid)),
-        ] {
-            assert_eq!(FilterAddress::of(filter), wanted, "{filter}");
+    /// Returns the meaning of a filter in words.
+    fn meaning(filter: &str, dialect: Dialect) -> String {
+        match FilterAddress::of(filter, dialect) {
+            None => "topics".to_owned(),
+            Some(FilterAddress::Queue { name, group, may_be_shared: false, .. }) => format!("queue {name} in {group}"),
+            Some(FilterAddress::Queue { name, .. }) => format!("queue {name} or shared"),
+            Some(FilterAddress::Browse { name, from, .. }) => format!("browse {name} {from:?}"),
+            Some(FilterAddress::Log { name, group, from, form }) => {
+                format!("log {name} {group:?} {from:?} {:?}", form.suffix)
+            }
+            Some(FilterAddress::Shared) => "shared".to_owned(),
+            Some(FilterAddress::Invalid(_)) => "invalid".to_owned(),
         }
+    }
+
+    #[test]
+    fn filters_name_queues_groups_logs_and_looks() {
+        for (filter, wanted) in [
+            ("a/b", "topics"),
+            ("$SYS/#", "topics"),
+            ("$share/g/a", "topics"),
+            ("$queue/a/b", "queue a/b in default"),
+            ("$queue/a/b/#", "queue a/b in default"),
+            ("$share/g/$ack/+/$queue/jobs/#", "queue jobs in g"),
+            ("$queue/$dead/jobs", "queue $dead/jobs in default"),
+            ("$share/g/$dead/jobs/#", "queue $dead/jobs in g"),
+            ("$dead/$log/plant", "queue $dead/$log/plant in default"),
+            ("$browse/jobs/#", "browse jobs Position(0)"),
+            ("$browse/$dead/jobs/from/17", "browse $dead/jobs Position(17)"),
+            ("$browse/a/b/from/1970-01-01T00:00:00Z", "browse a/b Time(0)"),
+            ("$log/a/b", "log a/b None None None"),
+            ("$stream/a/+/from/x", r#"log a None None Some("+/from/x")"#),
+            ("$log/a/from/7/plant/from/#", r#"log a None Some(Offset(7)) Some("plant/from/#")"#),
+            ("$share/g/$ack/+/$log/a/#", r##"log a Some("g") None Some("#")"##),
+        ] {
+            assert_eq!(meaning(filter, Dialect::Standard), wanted, "{filter}");
+        }
+        for wrong in [
+            "$queue/a/+",
+            "$queue/#",
+            "$queue/",
+            "$browse/jobs/from/x",
+            "$browse/+",
+            "$ack/#",
+            "$ack/+/a/b",
+            "$ack/+/$browse/jobs",
+            "$ack/+/$log/a",
+            "$log/#",
+            "$log/a/from/+",
+            "$log/a/from/7/",
+        ] {
+            assert_eq!(meaning(wrong, Dialect::Standard), "invalid", "{wrong}");
+        }
+    }
+
+    #[test]
+    fn emqx_has_a_shorthand_for_shared_subscriptions() {
+        for (filter, wanted) in [
+            ("$queue/jobs", "queue jobs or shared"),
+            ("$queue/a/+", "shared"),
+            ("$queue/a/#", "shared"),
+            ("$queue//a", "shared"),
+            ("$queue/", "invalid"),
+            ("$share/g/$queue/a/+", "invalid"),
+            ("$share/g/$queue/a/#", "queue a in g"),
+            ("$ack/+/$queue/a", "queue a in default"),
+        ] {
+            assert_eq!(meaning(filter, Dialect::Emqx), wanted, "{filter}");
+        }
+    }
+
+    /// Regression: deliveries had their original topics, and Node-RED threw them away. [MQTT-3.3.2-3]
+    #[test]
+    fn the_topic_of_a_delivery_matches_its_filter() {
+        let longest = "a".repeat(usize::from(u16::MAX));
+        for (filter, original, wanted) in [
+            ("$queue/alarms", "plant/7", "$queue/alarms"),
+            ("$queue/alarms/#", "plant/7", "$queue/alarms/plant/7"),
+            ("$queue/alarms/#", "$queue/alarms", "$queue/alarms"),
+            ("$queue/alarms/#", &longest, "$queue/alarms"),
+            ("$ack/+/$dead/alarms", "plant/7", "$ack/1f/$dead/alarms"),
+            ("$ack/+/$queue/alarms/#", "plant/7", "$ack/1f/$queue/alarms/plant/7"),
+            ("$stream/t/from/1h", "plant/7", "$stream/t/from/1h"),
+            ("$log/t/from/1h/plant/+", "plant/7", "$log/t/from/1h/plant/7"),
+            ("$log/t/+/t", "$log/t", "$log/t/$log/t"),
+        ] {
+            let form = FilterAddress::of(filter, Dialect::Standard).and_then(FilterAddress::form).unwrap();
+            assert_eq!(form.topic("1f", original), wanted);
+            assert!(topic::matches(filter, wanted), "{filter}");
+        }
+        let form = FilterAddress::of("$queue/alarms", Dialect::Emqx).and_then(FilterAddress::form).unwrap();
+        assert_eq!(form.topic("1f", "plant/7"), "plant/7");
     }
 
     #[test]
@@ -189,7 +364,5 @@ mod tests {
         ] {
             assert_eq!(unix_ms(text), wanted, "{text}");
         }
-        let wanted = Some(FilterAddress::Browse { name: "a/b", from: BrowseStart::Time(0) });
-        assert_eq!(FilterAddress::of("$browse/a/b/from/1970-01-01T00:00:00Z"), wanted);
     }
 }

@@ -9,6 +9,8 @@ pub enum Start {
     Earliest,
     /// The next record that is appended: `latest`.
     Latest,
+    /// The last record of each topic, and then the next record that is appended: `last`. Only for readers.
+    Last,
     /// The record with this offset: `17`.
     Offset(u64),
     /// The first record from this time on, in milliseconds since 1970: `2026-12-01` or `2026-12-01T18:30:00Z`.
@@ -19,8 +21,13 @@ pub enum Start {
 
 /// Error for a text that is no [`Start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("give earliest, latest, an offset, a time such as 2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d")]
+#[error("{}", Self::ADVICE)]
 pub struct StartError;
+
+impl StartError {
+    pub(super) const ADVICE: &str =
+        "give earliest, latest, last, an offset, a time such as 2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d";
+}
 
 impl FromStr for Start {
     type Err = StartError;
@@ -30,6 +37,7 @@ impl FromStr for Start {
         let unit_ms = match (digits, unit) {
             ("", "earliest") => return Ok(Self::Earliest),
             ("", "latest") => return Ok(Self::Latest),
+            ("", "last") => return Ok(Self::Last),
             (_, "") => return digits.parse().map(Self::Offset).map_err(|_| StartError),
             (_, "ms") => 1,
             (_, "s") => 1_000,
@@ -96,10 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn starts_have_five_forms() {
+    fn starts_have_six_forms() {
         for (text, start) in [
             ("earliest", Start::Earliest),
             ("latest", Start::Latest),
+            ("last", Start::Last),
             ("17", Start::Offset(17)),
             ("2h", Start::Ago(Duration::from_secs(7_200))),
             ("1970-01-02", Start::Time(86_400_000)),

@@ -177,7 +177,7 @@ impl<T: Item> Backlog<T> {
         lost.is_some()
     }
 
-    /// Returns a leased message, so that loaded content can be added.
+    /// Returns a leased message, for a change that leaves its cost as it is.
     pub fn get_mut(&mut self, position: Position) -> Option<&mut T> {
         let index = self.find(position)?;
         self.entries.get_mut(index)?.item.as_mut()

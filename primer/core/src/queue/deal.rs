@@ -1,15 +1,14 @@
 //! Dealing: the assignment of messages to consumers.
 
 use super::{
-    ConsumerId, Content, Death, Event, Fate, GroupId, LeaseId, Mode, Position, Queue, leases::Lease, line::Slot,
-    waits::Waiting,
+    Attempts, ConsumerId, Content, Credit, Death, Event, Fate, GroupId, LeaseId, Loan, Mode, Position, Queue, Verdict,
+    group::Lease, line::Slot, waits::Waiting,
 };
 
 /// A message that can be delivered now.
 pub(super) struct Ready<T> {
     pub(super) position: u64,
-    /// Number of earlier deliveries.
-    pub(super) attempts: u32,
+    pub(super) attempts: Attempts,
     pub(super) item: T,
 }
 
@@ -24,7 +23,7 @@ pub(super) enum Look<T> {
 
 impl<T: Content> Queue<T> {
     /// Leases messages to consumers, as long as there are messages and credit. The consumers of a group take turns. Of
-    /// the next two consumers, the one with more free credit gets the message.
+    /// the next two consumers, the one that holds fewer messages gets the message.
     pub fn deal(&mut self, now_ms: u64) {
         if self.is_paused || self.holds > 0 || self.len == 0 {
             return;
@@ -45,18 +44,24 @@ impl<T: Content> Queue<T> {
     /// not included: if [`take_to_load`](Self::take_to_load) returns any, load them and pull again.
     pub fn pull(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId, messages_max: u32) {
         let Some(Some(known)) = self.groups.get_mut(usize::from(group.0)) else { return };
-        known.forgive_all(consumer);
-        let Some(known) = known.consumer(consumer) else { return };
-        let (has, credit) = (known.leased, known.credit.messages);
-        self.set_credit(group, consumer, has.saturating_add(messages_max));
+        known.with_window(consumer, |window| window.hear(now_ms));
+        let Some(window) = known.consumer(consumer).map(|known| &known.window) else { return };
+        let credit = window.credit();
+        let messages = window.len().saturating_add(messages_max);
+        self.set_credit(group, consumer, Credit { messages, is_adaptive: false, ..credit });
         self.deal(now_ms);
         self.set_credit(group, consumer, credit);
     }
 
-    /// Frees the credit for messages that a consumer of an at-most-once group has taken.
-    pub fn taken(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
-        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
-            group.release(consumer, messages);
+    /// Frees the credit for one message that a consumer of an at-most-once group has taken.
+    pub fn taken(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
+        let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) else { return };
+        let mut loans = group.consumer(consumer).into_iter().flat_map(|known| known.window.loans());
+        // A group that has changed its mode can have messages of both kinds.
+        let unleased = loans.find(|loan| !group.leases.contains_key(&loan.position));
+        drop(loans);
+        if let Some(loan) = unleased {
+            group.with_window(consumer, |window| window.answer(now_ms, loan.lease, Verdict::Ack));
         }
     }
 
@@ -64,8 +69,7 @@ impl<T: Content> Queue<T> {
     #[must_use]
     pub fn has(&self, group: GroupId, consumer: ConsumerId) -> u32 {
         let group = self.groups.get(usize::from(group.0)).and_then(Option::as_ref);
-        let found = group.and_then(|group| group.consumers.iter().find(|one| one.id == consumer));
-        found.map_or(0, |consumer| consumer.leased)
+        group.and_then(|group| group.consumer(consumer)).map_or(0, |consumer| consumer.window.len())
     }
 
     fn has_taker(&self, slot: usize) -> bool {
@@ -113,7 +117,7 @@ impl<T: Content> Queue<T> {
                 continue;
             }
             let (line, position) = fresh?;
-            let look = self.look_in(line, slot, now_ms, position, 0);
+            let look = self.look_in(line, slot, now_ms, position, Attempts::default());
             if !matches!(look, Look::Cold) {
                 *self.groups.get_mut(slot)?.as_mut()?.cursors.get_mut(line)? = position + 1;
             }
@@ -147,13 +151,20 @@ impl<T: Content> Queue<T> {
 
     /// Checks whether a message can be delivered to a group now. Ends a message that has expired, was refused by its
     /// store, or has been delivered too often. Puts a scheduled message aside until its time.
-    pub(super) fn look(&mut self, slot: usize, now_ms: u64, position: u64, attempts: u32) -> Look<T> {
+    pub(super) fn look(&mut self, slot: usize, now_ms: u64, position: u64, attempts: Attempts) -> Look<T> {
         let Some((line, _)) = self.find(position) else { return Look::Not };
         self.look_in(line, slot, now_ms, position, attempts)
     }
 
     /// Same as [`look`](Self::look) for a message whose line is known.
-    pub(super) fn look_in(&mut self, line: usize, slot: usize, now_ms: u64, position: u64, attempts: u32) -> Look<T> {
+    pub(super) fn look_in(
+        &mut self,
+        line: usize,
+        slot: usize,
+        now_ms: u64,
+        position: u64,
+        attempts: Attempts,
+    ) -> Look<T> {
         let Some(entry) = self.lines.get(line).and_then(|line| line.get(position)) else { return Look::Not };
         if entry.wanted & (1 << slot) == 0 {
             return Look::Not;
@@ -170,26 +181,27 @@ impl<T: Content> Queue<T> {
             Slot::Gone => return Look::Not,
         };
         if is_expired {
-            self.finish(slot, position, Fate::Expired, attempts);
+            self.finish(slot, position, Fate::Expired, attempts.failed);
             return Look::Not;
         }
         if let Some(Some(group)) = self.groups.get(slot)
             && let Some(before) = group.attempts_before.get(&position)
         {
-            attempts = attempts.max(*before);
+            // The message may be the reason why the last process has ended.
+            attempts = Attempts { failed: attempts.failed.max(*before), unanswered: attempts.unanswered.max(1) };
         }
         // The node stopped, or the limit was lowered, before the last delivery ended.
-        if self.terms.deliveries_max > 0 && attempts >= self.terms.deliveries_max {
-            self.finish(slot, position, Fate::Dead(Death::Deliveries), attempts);
+        if attempts.is_used_up(self.terms.deliveries_max) {
+            self.finish(slot, position, Fate::Dead(Death::Deliveries), attempts.failed);
             return Look::Not;
         }
-        if attempts == 0
+        if !attempts.is_redelivery()
             && let Some(due_ms) = self.due.get(&position).copied().filter(|due_ms| *due_ms > now_ms)
         {
             let key = item.as_ref().and_then(T::key);
             if let Some(Some(group)) = self.groups.get_mut(slot) {
                 let key = key.filter(|_| group.keys.is_some());
-                group.waits.insert(due_ms, position, Waiting { attempts: 0, key });
+                group.waits.insert(due_ms, position, Waiting { attempts, key });
             }
             return Look::Not;
         }
@@ -205,26 +217,35 @@ impl<T: Content> Queue<T> {
         Look::Ready(Ready { position, attempts, item })
     }
 
-    /// Delivers a message to a consumer.
+    /// Delivers a message to a consumer. A suspect goes back to its place if the consumer holds other messages.
     pub(super) fn give(&mut self, slot: usize, now_ms: u64, consumer: ConsumerId, ready: Ready<T>, key: Option<u64>) {
         let Ready { position, attempts, item } = ready;
-        let attempt = attempts + 1;
         let Some(Some(group)) = self.groups.get_mut(slot) else { return };
-        let mut lease = None;
         let is_once = group.options.mode == Mode::AtMostOnce;
-        let lease_ms = group.charge(consumer);
+        // Without a limit no message becomes a dead letter, so there is no culprit to find.
+        let is_isolated = attempts.is_suspect() && self.terms.deliveries_max > 0 && !is_once;
+        let lease = LeaseId(self.next_lease);
+        if !group.lend(now_ms, consumer, Loan { lease, position, attempts }, is_isolated) {
+            self.give_back(slot, position, attempts, key);
+            return;
+        }
+        self.next_lease += 1;
         if is_once {
-            self.finish(slot, position, Fate::Acked, attempt);
+            // The message keeps its credit until it is taken, however long that takes.
+            group.with_window(consumer, |window| window.extend(now_ms, lease, Some(u64::MAX)));
+            self.finish(slot, position, Fate::Acked, attempts.number());
         } else {
-            let id = LeaseId(self.next_lease);
-            self.next_lease += 1;
-            let deadline_ms = lease_ms.map_or(u64::MAX, |lease_ms| now_ms.saturating_add(lease_ms));
-            group.leases.insert(position, Lease { id, consumer, deadline_ms, attempt, key });
-            lease = Some(id);
+            group.leases.insert(position, Lease { consumer, key });
         }
         self.counts.delivered += 1;
-        self.counts.redelivered += u64::from(attempt > 1);
-        let position = Position(position);
-        self.events.push(Event::Deliver { group: GroupId(slot as u8), consumer, lease, position, attempt, item });
+        self.counts.redelivered += u64::from(attempts.is_redelivery());
+        self.events.push(Event::Deliver {
+            group: GroupId(slot as u8),
+            consumer,
+            lease: (!is_once).then_some(lease),
+            position: Position(position),
+            attempts,
+            item,
+        });
     }
 }

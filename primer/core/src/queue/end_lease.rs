@@ -1,23 +1,21 @@
 //! The end of leases: by a consumer's verdict, by expiry, or because the consumer leaves.
 
 use super::{
-    ConsumerId, Content, Death, Fate, GroupId, LeaseId, Position, Queue, group::rank, leases::Lease, waits::Waiting,
+    Attempts, ConsumerId, Content, Credit, Death, Fate, GroupId, LeaseId, Loan, Others, Position, Queue, Verdict,
+    Window, group::rank, waits::Waiting,
 };
 
-/// Verdict of a consumer on a message.
+/// Delivery that a consumer answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// The consumer has finished the message.
-    Ack,
-    /// The message is delivered again after a delay.
-    Nack {
-        /// Delay in milliseconds; `None` for the queue's retry delay.
-        delay_ms: Option<u64>,
-    },
-    /// The message moves to the dead letters.
-    Reject,
-    /// The consumer has not looked at the message. The message is delivered again, and this delivery does not count.
-    Release,
+pub struct Receipt {
+    /// Group of the consumer.
+    pub group: GroupId,
+    /// Consumer that has received the message.
+    pub consumer: ConsumerId,
+    /// Position of the message.
+    pub position: Position,
+    /// Lease of the message.
+    pub lease: LeaseId,
 }
 
 /// The lease is over, because its time was up or the message is gone. The message has not changed.
@@ -31,79 +29,67 @@ impl<T: Content> Queue<T> {
     ///
     /// # Errors
     /// [`Stale`] if the lease is over.
-    pub fn end_lease(
-        &mut self,
-        now_ms: u64,
-        group: GroupId,
-        position: Position,
-        lease: LeaseId,
-        verdict: Verdict,
-    ) -> Result<(), Stale> {
+    pub fn end_lease(&mut self, now_ms: u64, receipt: Receipt, verdict: Verdict) -> Result<(), Stale> {
+        let Receipt { group, consumer, position: Position(position), lease } = receipt;
         let slot = usize::from(group.0);
         let Some(Some(known)) = self.groups.get_mut(slot) else { return Err(Stale) };
-        let held = match known.leases.take(position.0, lease) {
-            Ok(held) => held,
-            Err(other) => {
-                known.forgive(lease);
-                let is_free = other.is_none() && lease >= known.first_lease && self.wants(slot, position.0);
-                if verdict != Verdict::Ack || !is_free {
-                    return Err(Stale);
-                }
-                self.finish(slot, position.0, Fate::Acked, 0);
-                return Ok(());
-            }
-        };
-        known.release(held.consumer, 1);
-        match verdict {
-            Verdict::Ack => self.done(slot, position.0, &held, Fate::Acked),
-            Verdict::Reject => self.done(slot, position.0, &held, Fate::Dead(Death::Rejected)),
-            Verdict::Nack { delay_ms } => self.retry(slot, now_ms, position.0, &held, delay_ms),
-            Verdict::Release => {
-                self.note_expiry(position.0);
-                self.give_back(slot, position.0, held.attempt - 1, held.key);
-            }
+        let answered = known.with_window(consumer, |window| window.answer(now_ms, lease, verdict));
+        if let Some(loan) = answered.flatten() {
+            self.end_loan(slot, now_ms, loan, verdict);
+            return Ok(());
         }
+        let is_elsewhere = known.leases.get(&position).is_some_and(|other| other.consumer != consumer);
+        let is_of_group = lease >= known.first_lease;
+        if verdict != Verdict::Ack || is_elsewhere || !is_of_group || !self.wants(slot, position) {
+            return Err(Stale);
+        }
+        self.finish(slot, position, Fate::Acked, 0);
         Ok(())
     }
 
-    /// Extends a lease: it ends `lease_ms` from now.
+    /// Extends a lease: it ends `lease_ms` from now, or after the consumer's usual time.
     ///
     /// # Errors
     /// [`Stale`] if the lease is over.
-    pub fn extend(
-        &mut self,
-        now_ms: u64,
-        group: GroupId,
-        position: Position,
-        lease: LeaseId,
-        lease_ms: u64,
-    ) -> Result<(), Stale> {
-        let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) else { return Err(Stale) };
-        let deadline_ms = now_ms.saturating_add(lease_ms);
-        group.leases.extend(position.0, lease, deadline_ms).then_some(()).ok_or(Stale)
+    pub fn extend(&mut self, now_ms: u64, receipt: Receipt, lease_ms: Option<u64>) -> Result<(), Stale> {
+        let Some(Some(group)) = self.groups.get_mut(usize::from(receipt.group.0)) else { return Err(Stale) };
+        let extended = group.with_window(receipt.consumer, |window| window.extend(now_ms, receipt.lease, lease_ms));
+        if extended == Some(true) { Ok(()) } else { Err(Stale) }
     }
 
-    /// Removes a consumer from its group. The messages of the consumer are delivered again.
+    /// Takes back all messages of a consumer that has not seen them, and gives the consumer no more.
+    pub fn release_all(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
+        let Some(Some(known)) = self.groups.get_mut(usize::from(group.0)) else { return };
+        let emptied = known.with_window(consumer, |window| std::mem::replace(window, Window::new(Credit::default())));
+        for loan in emptied.iter().flat_map(Window::loans) {
+            self.end_loan(usize::from(group.0), now_ms, loan, Verdict::Release);
+        }
+    }
+
+    /// Removes a consumer from its group. Its messages are delivered again, as [`Window::close`] decides.
     pub fn detach(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let slot = usize::from(group.0);
         let Some(Some(known)) = self.groups.get_mut(slot) else { return };
-        if !known.drop_consumer(consumer) {
-            return;
-        }
-        let had = known.leases.remove_of(consumer);
+        let Some(window) = known.drop_consumer(consumer) else { return };
         known.orphan(consumer);
-        for (position, lease) in had {
-            self.retry(slot, now_ms, position, &lease, None);
+        for (loan, verdict) in window.close() {
+            self.end_loan(slot, now_ms, loan, verdict);
         }
     }
 
     /// Ends the leases that have expired.
     pub(super) fn end_leases(&mut self, slot: usize, now_ms: u64) {
-        loop {
-            let Some(Some(group)) = self.groups.get_mut(slot) else { return };
-            let Some((position, lease)) = group.leases.pop_over(now_ms) else { return };
-            group.note_overdue(lease.id, lease.consumer);
-            self.retry(slot, now_ms, position, &lease, None);
+        let Some(Some(group)) = self.groups.get_mut(slot) else { return };
+        let others = Others {
+            has_consumers: group.consumers.len() > 1,
+            has_messages: group.pending > group.leases.len() + group.waits.len(),
+        };
+        for (loan, verdict) in group.expire(now_ms, others) {
+            let verdict = match verdict {
+                Verdict::Nack { delay_ms } => Verdict::Nack { delay_ms: delay_ms.max(Some(self.terms.retry_delay_ms)) },
+                other => other,
+            };
+            self.end_loan(slot, now_ms, loan, verdict);
         }
     }
 
@@ -115,43 +101,50 @@ impl<T: Content> Queue<T> {
             self.due.remove(&position);
             match key {
                 // The message has not been delivered yet, so its key was free during the delay.
-                Some(key) if attempts == 0 => self.arrive(slot, key, position),
+                Some(key) if !attempts.is_redelivery() => self.arrive(slot, key, position),
                 key => self.give_back(slot, position, attempts, key),
             }
         }
     }
 
-    fn done(&mut self, slot: usize, position: u64, lease: &Lease, fate: Fate) {
-        self.finish(slot, position, fate, lease.attempt);
-        if let Some(key) = lease.key {
-            self.free_key(slot, key);
-        }
-    }
-
-    /// Schedules the next delivery of a message after a failed one, or gives the message up.
-    fn retry(&mut self, slot: usize, now_ms: u64, position: u64, lease: &Lease, delay_ms: Option<u64>) {
-        let deliveries_max = self.terms.deliveries_max;
-        if deliveries_max > 0 && lease.attempt >= deliveries_max {
-            self.done(slot, position, lease, Fate::Dead(Death::Deliveries));
+    /// Finishes a message that has left a consumer's window, gives it up, or schedules its next delivery.
+    fn end_loan(&mut self, slot: usize, now_ms: u64, loan: Loan, verdict: Verdict) {
+        let Loan { position, attempts, .. } = loan;
+        let Some(Some(group)) = self.groups.get_mut(slot) else { return };
+        let Some(lease) = group.leases.remove(&position) else { return }; // an at-most-once message has no lease
+        let attempts = attempts.after(verdict);
+        let fate = match verdict {
+            Verdict::Ack => Some(Fate::Acked),
+            Verdict::Reject => Some(Fate::Dead(Death::Rejected)),
+            _ => attempts.is_used_up(self.terms.deliveries_max).then_some(Fate::Dead(Death::Deliveries)),
+        };
+        if let Some(fate) = fate {
+            self.finish(slot, position, fate, attempts.failed);
+            if let Some(key) = lease.key {
+                self.free_key(slot, key);
+            }
             return;
         }
         self.note_expiry(position);
-        let delay_ms = delay_ms.unwrap_or(self.terms.retry_delay_ms);
+        let delay_ms = match verdict {
+            Verdict::Nack { delay_ms: Some(delay_ms) } => delay_ms,
+            Verdict::Nack { delay_ms: None } | Verdict::Crash => self.terms.retry_delay_ms,
+            _ => 0,
+        };
         if delay_ms == 0 || !self.wants(slot, position) {
-            self.give_back(slot, position, lease.attempt, lease.key);
+            self.give_back(slot, position, attempts, lease.key);
         } else if let Some(Some(group)) = self.groups.get_mut(slot) {
-            let waiting = Waiting { attempts: lease.attempt, key: lease.key };
-            group.waits.insert(now_ms.saturating_add(delay_ms), position, waiting);
+            group.waits.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key: lease.key });
         }
     }
 
     /// Makes a message ready for another delivery, ahead of the messages behind it.
-    fn give_back(&mut self, slot: usize, position: u64, attempts: u32, key: Option<u64>) {
+    pub(super) fn give_back(&mut self, slot: usize, position: u64, attempts: Attempts, key: Option<u64>) {
         if let Some(key) = key {
             self.return_to_key(slot, key, position, attempts);
             return;
         }
-        let Some((line, _)) = self.find(position) else { return };
+        let Some((line, _)) = self.find(position).filter(|_| self.wants(slot, position)) else { return };
         let priority = self.lines.get(line).map_or(0, |line| line.priority);
         if let Some(Some(group)) = self.groups.get_mut(slot) {
             group.returned.insert(rank(priority, position), attempts);

@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::name::DEFAULT_GROUP;
-use super::{ConsumerId, Content, Fate, GroupId, LeaseId, Position, Queue, leases::Leases, sticky::Keys, waits::Waits};
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use super::{
+    Attempts, ConsumerId, Content, Credit, Fate, GroupId, LeaseId, Loan, Others, Position, Queue, Verdict, Window,
+    name::DEFAULT_GROUP, sticky::Keys, waits::Waits,
+};
 use crate::limits::GROUPS_MAX;
 
 /// Delivery guarantee of a group.
@@ -35,15 +40,6 @@ pub struct GroupOptions {
     pub order: Order,
 }
 
-/// Flow control of a consumer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Credit {
-    /// Maximum number of messages that the consumer holds at a time.
-    pub messages: u32,
-    /// Duration of each lease in milliseconds; `None` for leases that last until the consumer leaves.
-    pub lease_ms: Option<u64>,
-}
-
 /// Figures of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GroupFigures {
@@ -55,6 +51,14 @@ pub struct GroupFigures {
     pub waiting: usize,
     /// Consumers of the group.
     pub consumers: usize,
+}
+
+impl GroupFigures {
+    /// Returns the number of messages that wait only for a consumer.
+    #[must_use]
+    pub const fn ready(&self) -> usize {
+        self.pending.saturating_sub(self.leased + self.waiting)
+    }
 }
 
 /// A group without a consumer.
@@ -71,12 +75,7 @@ pub struct Idle {
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub(super) id: ConsumerId,
-    pub(super) credit: Credit,
-    /// Number of messages charged to the consumer's credit. After its lease has expired, a message counts until the
-    /// consumer responds.
-    pub(super) leased: u32,
-    /// Number of messages in `leased` with an expired lease.
-    pub(super) overdue: u32,
+    pub(super) window: Window,
     /// True while the consumer is in the ring.
     pub(super) is_free: bool,
     /// True while the consumer gets no messages, whatever its credit.
@@ -84,15 +83,22 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub(super) const fn free(&self) -> u32 {
-        if self.is_standby { 0 } else { self.credit.messages.saturating_sub(self.leased) }
+    pub(super) fn free(&self) -> u32 {
+        if self.is_standby { 0 } else { self.window.free() }
     }
 
-    /// Returns true if the consumer can own keys. A consumer without credit, or with expired leases for all of its
-    /// credit, would block the keys.
-    pub(super) const fn can_own(&self) -> bool {
-        self.credit.messages > self.overdue && !self.is_standby
+    /// Returns true if the consumer can own keys. A consumer that is silent or has no credit would block the keys.
+    pub(super) fn can_own(&self) -> bool {
+        self.window.credit().messages > 0 && !self.window.is_resting() && !self.is_standby
     }
+}
+
+/// Message that a consumer holds. The consumer's window has the rest of the lease.
+#[derive(Debug)]
+pub(super) struct Lease {
+    pub(super) consumer: ConsumerId,
+    /// Key that the message blocks, in a group that keeps keys in order.
+    pub(super) key: Option<u64>,
 }
 
 /// Sort key of a message that is to be delivered again: priority, highest first, then position.
@@ -110,19 +116,22 @@ pub(super) struct ConsumerGroup {
     /// For each line, the position from which on nothing has been dealt.
     pub(super) cursors: Vec<u64>,
     pub(super) pending: usize,
-    /// Messages to deliver again, with the number of earlier deliveries.
-    pub(super) returned: BTreeMap<Rank, u32>,
+    /// Messages to deliver again, with their earlier deliveries.
+    pub(super) returned: BTreeMap<Rank, Attempts>,
     /// Messages that are not ready before a certain time.
     pub(super) waits: Waits,
-    pub(super) leases: Leases,
+    /// Leases by position.
+    pub(super) leases: HashMap<u64, Lease, FixedState>,
+    /// No window has a deadline before this time.
+    pub(super) soonest_ms: u64,
     /// First lease identifier of this group. Older leases belong to a removed group with the same [`GroupId`] and have
     /// no effect here.
     pub(super) first_lease: LeaseId,
-    /// Expired leases to which the consumers have not responded yet.
-    pub(super) overdue: BTreeMap<LeaseId, ConsumerId>,
     pub(super) consumers: Vec<Consumer>,
     /// Consumers with free credit, in the order of their turns.
     pub(super) ring: VecDeque<ConsumerId>,
+    /// Consumers that get nothing because a suspect waits for the first idle one.
+    draining: Vec<ConsumerId>,
     pub(super) keys: Option<Box<Keys>>,
     /// Number of deliveries in previous runs, by position.
     pub(super) attempts_before: BTreeMap<u64, u32>,
@@ -140,11 +149,12 @@ impl ConsumerGroup {
             pending: 0,
             returned: BTreeMap::new(),
             waits: Waits::default(),
-            leases: Leases::default(),
+            leases: HashMap::default(),
+            soonest_ms: u64::MAX,
             first_lease,
-            overdue: BTreeMap::new(),
             consumers: Vec::new(),
             ring: VecDeque::new(),
+            draining: Vec::new(),
             keys: (options.order == Order::ByKey).then(Box::default),
             attempts_before: BTreeMap::new(),
             idle_since_ms: None,
@@ -153,16 +163,20 @@ impl ConsumerGroup {
     }
 
     /// Returns the consumer with this identifier.
-    pub(super) fn consumer(&mut self, id: ConsumerId) -> Option<&mut Consumer> {
-        let at = self.consumers.binary_search_by_key(&id, |consumer| consumer.id).ok()?;
-        self.consumers.get_mut(at)
+    pub(super) fn consumer(&self, id: ConsumerId) -> Option<&Consumer> {
+        self.consumers.get(self.index_of(id)?)
     }
 
-    /// Returns the consumer whose turn it is: of the next two, the one with more free credit.
+    fn index_of(&self, id: ConsumerId) -> Option<usize> {
+        self.consumers.binary_search_by_key(&id, |consumer| consumer.id).ok()
+    }
+
+    /// Returns the consumer whose turn it is: of the next two, the one that holds fewer messages. Free credit
+    /// would favour a consumer that fails at once, because its window grows.
     pub(super) fn next_consumer(&mut self) -> Option<ConsumerId> {
         let first = *self.ring.front()?;
         if let Some(second) = self.ring.get(1).copied()
-            && self.free_of(second) > self.free_of(first)
+            && self.held_by(second) < self.held_by(first)
         {
             self.ring.swap(0, 1);
             return Some(second);
@@ -170,92 +184,82 @@ impl ConsumerGroup {
         Some(first)
     }
 
-    pub(super) fn free_of(&self, id: ConsumerId) -> u32 {
-        let found = self.consumers.binary_search_by_key(&id, |consumer| consumer.id);
-        found.ok().and_then(|at| self.consumers.get(at)).map_or(0, Consumer::free)
+    fn held_by(&self, id: ConsumerId) -> u32 {
+        self.consumer(id).map_or(0, |consumer| consumer.window.len())
     }
 
-    /// Charges a message to a consumer's credit. Returns the duration of the lease.
-    pub(super) fn charge(&mut self, id: ConsumerId) -> Option<u64> {
-        let consumer = self.consumer(id)?;
-        consumer.leased += 1;
+    pub(super) fn free_of(&self, id: ConsumerId) -> u32 {
+        self.consumer(id).map_or(0, Consumer::free)
+    }
+
+    /// Changes a consumer, and then the ring, the keys and the deadline, which depend on the consumer.
+    #[inline]
+    pub(super) fn with_consumer<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
+        let index = self.index_of(id)?;
+        let consumer = self.consumers.get_mut(index)?;
+        let could_own = consumer.can_own();
+        let result = change(consumer);
+        self.soonest_ms = self.soonest_ms.min(consumer.window.deadline_ms());
         let is_free = consumer.free() > 0;
-        consumer.is_free = is_free;
-        let lease_ms = consumer.credit.lease_ms;
-        if is_free && self.ring.len() == 1 {
-            return lease_ms; // the only consumer with free credit has every turn
-        }
-        let at = if self.ring.front() == Some(&id) { Some(0) } else { self.ring.iter().position(|one| *one == id) };
-        if let Some(at) = at {
-            self.ring.remove(at);
+        if is_free != consumer.is_free {
+            consumer.is_free = is_free;
             if is_free {
                 self.ring.push_back(id);
+            } else {
+                leave_ring(&mut self.ring, id);
             }
         }
-        lease_ms
-    }
-
-    /// Frees the credit of a consumer for a number of messages.
-    pub(super) fn release(&mut self, id: ConsumerId, messages: u32) {
-        let Some(consumer) = self.consumer(id) else { return };
-        consumer.leased = consumer.leased.saturating_sub(messages);
-        if !consumer.is_free {
-            self.offer(id);
-        }
-    }
-
-    /// Adds a consumer with free credit to the ring.
-    fn offer(&mut self, id: ConsumerId) {
-        let Some(consumer) = self.consumer(id) else { return };
-        if consumer.free() > 0 && !consumer.is_free {
-            consumer.is_free = true;
-            self.ring.push_back(id);
-        }
-    }
-
-    /// Records an expired lease. The message still uses the consumer's credit until the consumer responds, so that a
-    /// consumer that is stuck receives no further messages.
-    pub(super) fn note_overdue(&mut self, lease: LeaseId, id: ConsumerId) {
-        let Some(consumer) = self.consumer(id) else { return };
-        consumer.overdue += 1;
-        self.overdue.insert(lease, id);
-        self.review_keys(id);
-    }
-
-    /// Frees the credit of an expired lease, because the consumer has responded to the message.
-    pub(super) fn forgive(&mut self, lease: LeaseId) {
-        if let Some(id) = self.overdue.remove(&lease) {
-            self.forgive_messages(id, 1);
-        }
-    }
-
-    /// Frees the credit of all expired leases of a consumer that is active again without a response to the messages.
-    pub(super) fn forgive_all(&mut self, id: ConsumerId) {
-        let owes = self.consumer(id).map_or(0, |consumer| consumer.overdue);
-        if owes > 0 {
-            self.overdue.retain(|_, of| *of != id);
-            self.forgive_messages(id, owes);
-        }
-    }
-
-    fn forgive_messages(&mut self, id: ConsumerId, messages: u32) {
-        if let Some(consumer) = self.consumer(id) {
-            assert!(consumer.overdue >= messages, "a consumer is forgiven only leases that are overdue");
-            consumer.overdue -= messages;
-            self.release(id, messages);
+        if consumer.can_own() != could_own {
             self.review_keys(id);
         }
+        Some(result)
     }
 
-    /// Removes a consumer and its expired leases. Returns false if there is no such consumer.
-    pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> bool {
-        let Ok(at) = self.consumers.binary_search_by_key(&id, |one| one.id) else { return false };
-        let gone = self.consumers.remove(at);
-        self.ring.retain(|one| *one != id);
-        if gone.overdue > 0 {
-            self.overdue.retain(|_, of| *of != id);
+    /// Does the same for a change of the consumer's window.
+    #[inline]
+    pub(super) fn with_window<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Window) -> R) -> Option<R> {
+        self.with_consumer(id, |consumer| change(&mut consumer.window))
+    }
+
+    /// Gives a message to a consumer as [`Window::lend`] does, and ends the consumer's turn.
+    pub(super) fn lend(&mut self, now_ms: u64, id: ConsumerId, loan: Loan, is_isolated: bool) -> bool {
+        if self.with_window(id, |window| window.lend(now_ms, loan, is_isolated)) != Some(true) {
+            self.draining.push(id);
+            return false;
+        }
+        if self.ring.len() > 1 && self.free_of(id) > 0 {
+            leave_ring(&mut self.ring, id);
+            self.ring.push_back(id);
+        }
+        if is_isolated {
+            while let Some(other) = self.draining.pop() {
+                self.with_window(other, Window::stop_draining);
+            }
         }
         true
+    }
+
+    /// Ends the leases and the rests whose time is up. Returns the messages that the consumers lose.
+    pub(super) fn expire(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
+        if now_ms < self.soonest_ms {
+            return Vec::new();
+        }
+        let due = self.consumers.iter().filter(|consumer| consumer.window.deadline_ms() <= now_ms);
+        let due: Vec<ConsumerId> = due.map(|consumer| consumer.id).collect();
+        let mut lost = Vec::new();
+        for id in due {
+            lost.extend(self.with_window(id, |window| window.expire(now_ms, others)).unwrap_or_default());
+        }
+        self.soonest_ms = self.consumers.iter().map(|consumer| consumer.window.deadline_ms()).min().unwrap_or(u64::MAX);
+        lost
+    }
+
+    /// Removes a consumer, and returns its window.
+    pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> Option<Window> {
+        let gone = self.consumers.remove(self.index_of(id)?);
+        leave_ring(&mut self.ring, id);
+        self.draining.retain(|other| *other != id);
+        Some(gone.window)
     }
 
     /// Removes a finished message from the lists of the group. Returns the key held by the message
@@ -271,12 +275,16 @@ impl ConsumerGroup {
             self.attempts_before.remove(&position);
         }
         let waiting = self.waits.remove(position)?;
-        waiting.key.filter(|_| waiting.attempts > 0)
+        waiting.key.filter(|_| waiting.attempts.is_redelivery())
     }
 
     /// Releases memory that an idle group does not need.
     pub(super) fn give_back(&mut self) {
-        self.leases.give_back();
+        if self.leases.is_empty() {
+            self.leases = HashMap::default();
+        }
+        self.consumers.iter_mut().for_each(|consumer| consumer.window.shrink());
+        self.consumers.shrink_to_fit();
         self.ring.shrink_to_fit();
         if let Some(keys) = self.keys.as_mut().filter(|keys| keys.busy.is_empty()) {
             **keys = Keys::default();
@@ -284,7 +292,14 @@ impl ConsumerGroup {
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
-        self.leases.next_deadline_ms().into_iter().chain(self.waits.next_deadline_ms()).min()
+        let of_windows = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
+        of_windows.into_iter().chain(self.waits.next_deadline_ms()).min()
+    }
+}
+
+fn leave_ring(ring: &mut VecDeque<ConsumerId>, id: ConsumerId) {
+    if let Some(index) = ring.iter().position(|other| *other == id) {
+        ring.remove(index);
     }
 }
 
@@ -379,23 +394,21 @@ impl<T: Content> Queue<T> {
         self.next_consumer = self.next_consumer.checked_add(1)?;
         group.idle_since_ms = None;
         assert!(group.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
-        group.consumers.push(Consumer { id, credit, leased: 0, overdue: 0, is_free: false, is_standby: false });
-        group.offer(id);
-        group.review_keys(id);
+        group.consumers.push(Consumer {
+            id,
+            window: Window::new(Credit::default()),
+            is_free: false,
+            is_standby: false,
+        });
+        group.with_window(id, |window| window.set_credit(credit));
         Some(id)
     }
 
-    /// Changes the number of messages that a consumer can hold.
-    pub fn set_credit(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
-        let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) else { return };
-        let Some(known) = group.consumer(consumer) else { return };
-        known.credit.messages = messages;
-        if known.free() == 0 && known.is_free {
-            known.is_free = false;
-            group.ring.retain(|one| *one != consumer);
+    /// Changes the credit of a consumer.
+    pub fn set_credit(&mut self, group: GroupId, consumer: ConsumerId, credit: Credit) {
+        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
+            group.with_window(consumer, |window| window.set_credit(credit));
         }
-        group.offer(consumer);
-        group.review_keys(consumer);
     }
 
     pub(super) fn note_work(&mut self, slot: usize) {
@@ -422,7 +435,7 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Restores the number of deliveries of a message to a group after a restart.
+    /// Restores the number of failed deliveries of a message to a group after a restart. The message is a suspect.
     pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
         if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
             group.attempts_before.insert(position.0, attempts);

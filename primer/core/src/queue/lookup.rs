@@ -33,7 +33,7 @@ impl<T: Content> Queue<T> {
 
     /// Returns true if a consumer of any group has the message.
     pub(super) fn is_leased(&self, position: u64) -> bool {
-        self.groups.iter().flatten().any(|group| group.leases.contains(position))
+        self.groups.iter().flatten().any(|group| group.leases.contains_key(&position))
     }
 
     /// Ends a message for one group. Removes the message once no group needs it.

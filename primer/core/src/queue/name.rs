@@ -2,7 +2,8 @@
 //!
 //! A name has levels, like a topic: `jobs`, `plant/7/alarms`. Names are case-sensitive and have 1 to 255 bytes of
 //! UTF-8. A name has to fit into a topic and a filter: no `+`, `#`, NUL or control character, and no empty level. Names
-//! that begin with `$` are reserved for the node, except for the dead letters of a queue, `$dead/NAME`.
+//! that begin with `$` are reserved for the node, except for the dead letters of a queue, `$dead/NAME`, and those
+//! of a log, `$dead/$log/NAME`.
 //!
 //! A pattern is a name in which `+` matches one level, and `#` at the end any number of levels. If several patterns
 //! match a name, the closest one applies. The first level in which two patterns differ decides: a literal level comes
@@ -12,6 +13,9 @@ use crate::limits::NAME_BYTES_MAX;
 
 /// Prefix of the queues of dead letters.
 pub const DEAD: &str = "$dead/";
+
+/// Prefix of the queues with the dead letters of logs.
+pub const DEAD_OF_LOG: &str = "$dead/$log/";
 
 /// Queue of the delayed publishes in a cluster. Clients and programs cannot use the name.
 pub const DELAYED: &str = "$delayed";
@@ -54,7 +58,7 @@ pub enum NameError {
 /// # Errors
 /// [`NameError`] if the name is invalid; see the description of the module.
 pub fn check(name: &str) -> Result<(), NameError> {
-    let plain = name.strip_prefix(DEAD).unwrap_or(name);
+    let plain = name.strip_prefix(DEAD_OF_LOG).or_else(|| name.strip_prefix(DEAD)).unwrap_or(name);
     if plain.starts_with(DEAD) {
         return Err(NameError::DeadOfDead);
     }
@@ -138,7 +142,7 @@ mod tests {
 
     #[test]
     fn names_that_are_none_say_why() {
-        for good in ["jobs", "plant/7/alarms", "Ünïcode", "a b", "$dead/jobs", "x$"] {
+        for good in ["jobs", "plant/7/alarms", "Ünïcode", "a b", "$dead/jobs", "$dead/$log/a", "x$"] {
             assert_eq!(check(good), Ok(()), "{good}");
         }
         let long = "x".repeat(256);

@@ -106,17 +106,14 @@ impl<T: Content> Queue<T> {
     /// Returns the credit of a consumer, with true while the consumer is on standby.
     #[must_use]
     pub fn credit(&self, group: GroupId, consumer: ConsumerId) -> Option<(Credit, bool)> {
-        let all = &self.groups.get(usize::from(group.0))?.as_ref()?.consumers;
-        all.get(all.binary_search_by_key(&consumer, |one| one.id).ok()?).map(|one| (one.credit, one.is_standby))
+        let known = self.groups.get(usize::from(group.0))?.as_ref()?.consumer(consumer)?;
+        Some((known.window.credit(), known.is_standby))
     }
 
     /// Stops or resumes the deliveries to a consumer. The consumer keeps its credit and its leases.
     pub fn set_standby(&mut self, group: GroupId, consumer: ConsumerId, is_standby: bool) {
-        let known = self.groups.get_mut(usize::from(group.0)).and_then(|group| group.as_mut()?.consumer(consumer));
-        if let Some(known) = known.filter(|known| known.is_standby != is_standby) {
-            known.is_standby = is_standby;
-            let messages = known.credit.messages;
-            self.set_credit(group, consumer, messages);
+        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
+            group.with_consumer(consumer, |known| known.is_standby = is_standby);
         }
     }
 }

@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use hashbrown::{HashMap, hash_map::Entry};
 
 use super::{
-    ConsumerId, Content, Queue,
+    Attempts, ConsumerId, Content, Queue,
     deal::{Look, Ready},
     group::ConsumerGroup,
 };
@@ -16,8 +16,8 @@ use crate::limits::ASIDE_MAX;
 /// A key with a message in flight, or with messages set aside.
 #[derive(Debug, Default)]
 pub(super) struct Key {
-    /// Positions of the messages set aside, with the number of earlier deliveries.
-    pub(super) waiting: VecDeque<(u64, u32)>,
+    /// Positions of the messages set aside, with their earlier deliveries.
+    pub(super) waiting: VecDeque<(u64, Attempts)>,
 }
 
 /// Keys of a group. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next
@@ -50,7 +50,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Reassigns keys after a change to a consumer's credit or expired leases.
+    /// Reassigns keys after a change to a consumer's credit, or the beginning or end of its rest.
     pub(super) fn review_keys(&mut self, id: ConsumerId) {
         if self.keys.is_none() {
             return;
@@ -196,7 +196,7 @@ impl<T: Content> Queue<T> {
     /// be loaded first.
     fn next_in_line(&mut self, slot: usize, now_ms: u64) -> Option<Look<T>> {
         let (line, position) = self.next_fresh(slot)?;
-        let look = self.look_in(line, slot, now_ms, position, 0);
+        let look = self.look_in(line, slot, now_ms, position, Attempts::default());
         if !matches!(look, Look::Cold) {
             *self.groups.get_mut(slot)?.as_mut()?.cursors.get_mut(line)? = position + 1;
         }
@@ -261,7 +261,7 @@ impl<T: Content> Queue<T> {
         let mut is_new = false;
         self.with_keys(slot, |keys| {
             is_new = !keys.busy.contains_key(&key);
-            keys.busy.entry(key).or_default().waiting.push_back((position, 0));
+            keys.busy.entry(key).or_default().waiting.push_back((position, Attempts::default()));
             keys.aside += 1;
         });
         if is_new {
@@ -270,7 +270,7 @@ impl<T: Content> Queue<T> {
     }
 
     /// Puts a message back in front of the other messages of its key, to be delivered next.
-    pub(super) fn return_to_key(&mut self, slot: usize, key: u64, position: u64, attempts: u32) {
+    pub(super) fn return_to_key(&mut self, slot: usize, key: u64, position: u64, attempts: Attempts) {
         self.with_keys(slot, |keys| {
             keys.busy.entry(key).or_default().waiting.push_front((position, attempts));
             keys.aside += 1;

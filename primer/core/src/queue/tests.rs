@@ -13,6 +13,7 @@ mod peek_tests;
 mod schedule_tests;
 mod steps_tests;
 mod stored_tests;
+mod worker_tests;
 
 use std::{cell::Cell, rc::Rc};
 
@@ -88,13 +89,29 @@ struct Given {
     consumer: ConsumerId,
     lease: Option<LeaseId>,
     position: Position,
-    attempt: u32,
+    attempts: Attempts,
     id: u64,
 }
 
+impl Queue<Letter> {
+    fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
+        if let Some((credit, _)) = self.credit(group, consumer) {
+            self.set_credit(group, consumer, Credit { messages, ..credit });
+        }
+    }
+}
+
 impl Given {
+    fn attempt(&self) -> u32 {
+        self.attempts.number()
+    }
+
+    fn receipt(&self) -> Receipt {
+        Receipt { group: self.group, consumer: self.consumer, position: self.position, lease: self.lease.unwrap() }
+    }
+
     fn settle(&self, queue: &mut Queue<Letter>, now_ms: u64, verdict: Verdict) -> Result<(), Stale> {
-        queue.end_lease(now_ms, self.group, self.position, self.lease.unwrap(), verdict)
+        queue.end_lease(now_ms, self.receipt(), verdict)
     }
 
     fn ack(&self, queue: &mut Queue<Letter>) {
@@ -103,7 +120,7 @@ impl Given {
 }
 
 fn credit(messages: u32) -> Credit {
-    Credit { messages, lease_ms: Some(10) }
+    Credit { messages, is_adaptive: false, lease_ms: Some(10) }
 }
 
 fn queue(terms: Terms) -> Queue<Letter> {
@@ -163,8 +180,8 @@ fn tick(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
 
 fn given(events: Vec<Event<Letter>>) -> Vec<Given> {
     let given = events.into_iter().filter_map(|event| match event {
-        Event::Deliver { group, consumer, lease, position, attempt, item } => {
-            Some(Given { group, consumer, lease, position, attempt, id: item.id })
+        Event::Deliver { group, consumer, lease, position, attempts, item } => {
+            Some(Given { group, consumer, lease, position, attempts, id: item.id })
         }
         _ => None,
     });

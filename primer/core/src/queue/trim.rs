@@ -43,7 +43,7 @@ impl<T: Content> Queue<T> {
     /// nothing is trimmed.
     fn could_have_room(&self, cost: usize) -> bool {
         let groups = self.groups.iter().flatten();
-        let mut leased: Vec<u64> = groups.flat_map(|group| group.leases.positions()).collect();
+        let mut leased: Vec<u64> = groups.flat_map(|group| group.leases.keys().copied()).collect();
         leased.sort_unstable();
         leased.dedup();
         let costs = leased.iter().filter_map(|position| Some(self.find(*position)?.1.cost as usize));

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+use super::verdict::Attempts;
+
 /// A message with a delay.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiting {
-    /// Number of earlier deliveries; 0 for a scheduled message.
-    pub(super) attempts: u32,
+    /// Earlier deliveries; none for a scheduled message.
+    pub(super) attempts: Attempts,
     /// Key of the message, if the key is known and the group keeps keys in order. During a retry delay, the
     /// message holds its key.
     pub(super) key: Option<u64>,
@@ -71,6 +73,6 @@ impl Waits {
 
     /// Returns the keys held by messages during a retry delay.
     pub(super) fn keys_held(&self) -> impl Iterator<Item = u64> {
-        self.by_time.values().filter(|waiting| waiting.attempts > 0).filter_map(|waiting| waiting.key)
+        self.by_time.values().filter(|waiting| waiting.attempts.is_redelivery()).filter_map(|waiting| waiting.key)
     }
 }

@@ -1,12 +1,18 @@
 //! Dealer of a consumer group: assigns a window of records to consumers, and keeps the group's progress.
 //!
-//! The dealer runs at the head. Its host reads the records, and commits the [`Progress`] as an entry of the log.
+//! The dealer runs at the head. Its host reads the records, moves the dead letters to their queue, and commits the
+//! [`Progress`] as an entry of the log. Prefetch, leases and blame are those of queues: see [`Window`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use primer_core::queue::{Attempts, Credit, LeaseId, Loan, Others, Verdict, Window};
 
 use super::{
-    limits::{CONSUMER_SILENT_MS, DEAL_BYTES, HORIZON, WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX},
-    wire::Progress,
+    limits::{
+        CONSUMER_SILENT_MS, DEAL_BYTES, HORIZON, RETRY_DELAY_MS_MAX, RETRY_STEP_MS, WINDOW_BYTES_MAX,
+        WINDOW_RECORDS_MAX,
+    },
+    wire::{Progress, Tried},
 };
 
 /// Dealer of records of the type `T`. Consumers are numbers.
@@ -14,7 +20,10 @@ use super::{
 pub struct Dealer<T> {
     /// Options and horizon, and the offset from which no record is acknowledged.
     progress: Progress,
+    /// Unacknowledged offsets below that offset.
     pending: BTreeSet<u64>,
+    /// Deliveries by earlier dealers, of records that are not in the window yet.
+    tried_before: BTreeMap<u64, Attempts>,
     /// Offset below which an earlier dealer may have delivered records.
     doubtful_below: u64,
     /// Offset behind the last record that may have been delivered.
@@ -23,8 +32,40 @@ pub struct Dealer<T> {
     cursor: u64,
     window: BTreeMap<u64, Slot<T>>,
     bytes: usize,
-    /// Time of the last request of each consumer.
-    heard: BTreeMap<u64, u64>,
+    members: BTreeMap<u64, Member>,
+    /// Records of the window that wait for their move to the dead letters.
+    dead: BTreeMap<u64, Death>,
+    deliveries_max: u32,
+    next_lease: u64,
+}
+
+/// Record for a consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dealt<T> {
+    /// The record.
+    pub record: T,
+    /// Earlier deliveries, as far as they are known.
+    pub attempts: Attempts,
+    /// True if an earlier dealer may have delivered the record.
+    pub is_doubtful: bool,
+}
+
+/// Reason why a record goes to the dead letters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Death {
+    /// A consumer has rejected the record, with a reason in words or without.
+    Rejected(Option<String>),
+    /// The record has failed too often.
+    Deliveries,
+    /// No consumer of the group can take the record, and the group cannot go on without it.
+    Declined,
+}
+
+#[derive(Debug)]
+struct Member {
+    /// Time of the last request.
+    heard_ms: u64,
+    window: Window,
 }
 
 #[derive(Debug)]
@@ -32,9 +73,19 @@ struct Slot<T> {
     record: T,
     bytes: usize,
     key: Option<u64>,
-    attempts: u32,
-    holder: Option<u64>,
+    attempts: Attempts,
+    holder: Option<(u64, LeaseId)>,
     due_ms: u64,
+    /// Consumers that cannot take the record.
+    declined_by: Vec<u64>,
+}
+
+/// Consumer that can take more records in the present deal.
+struct Turn {
+    consumer: u64,
+    /// Index of the consumer among those that have asked.
+    index: usize,
+    bytes: usize,
 }
 
 impl Progress {
@@ -51,101 +102,174 @@ impl<T: Clone> Dealer<T> {
     pub fn new(mut progress: Progress, end: u64) -> Self {
         let doubtful_below = if progress.is_at_most_once { 0 } else { progress.horizon.min(end) };
         let pending = std::mem::take(&mut progress.pending).into_iter().collect();
+        let tried = std::mem::take(&mut progress.tried).into_iter();
         Self {
             progress,
             pending,
+            tried_before: tried
+                .map(|Tried { offset, failed, unanswered }| (offset, Attempts { failed, unanswered }))
+                .collect(),
             doubtful_below,
             dealt_below: doubtful_below,
             cursor: 0,
             window: BTreeMap::new(),
             bytes: 0,
-            heard: BTreeMap::new(),
+            members: BTreeMap::new(),
+            dead: BTreeMap::new(),
+            deliveries_max: 0,
+            next_lease: 0,
         }
+    }
+
+    /// Sets the number of failed deliveries after which a record goes to the dead letters; 0 for no limit.
+    pub const fn set_deliveries_max(&mut self, deliveries_max: u32) {
+        self.deliveries_max = deliveries_max;
     }
 
     /// Adds the next record of the log to the window, unless the window is full or the record is acknowledged.
     pub fn offer(&mut self, offset: u64, key: Option<u64>, bytes: usize, record: T) {
-        if self.wanted() == Some(offset) {
-            let (key, attempts) = (key.filter(|_| self.progress.is_by_key), u32::from(offset < self.doubtful_below));
-            self.window.insert(offset, Slot { record, bytes, key, attempts, holder: None, due_ms: 0 });
-            (self.cursor, self.bytes) = (offset + 1, self.bytes + bytes);
+        if self.wanted() != Some(offset) {
+            return;
         }
+        let key = key.filter(|_| self.progress.is_by_key);
+        let attempts = self.tried_before.remove(&offset).unwrap_or_default();
+        let slot = Slot { record, bytes, key, attempts, holder: None, due_ms: 0, declined_by: Vec::new() };
+        self.window.insert(offset, slot);
+        self.cursor = offset + 1;
+        self.bytes += bytes;
     }
 
-    /// Passes over the records up to an offset, which the log does not have any more.
+    /// Passes over the records up to an offset, which the log does not have any more or the group does not want.
     pub fn skip_to(&mut self, offset: u64) {
         self.advance_to(self.cursor);
-        self.pending.retain(|pending| !(self.cursor..offset).contains(pending));
+        while let Some(skipped) = self.pending.range(self.cursor..).next().copied().filter(|first| *first < offset) {
+            self.pending.remove(&skipped);
+        }
+        while self.tried_before.first_key_value().is_some_and(|(first, _)| *first < offset) {
+            self.tried_before.pop_first();
+        }
         self.progress.next = self.progress.next.max(offset);
     }
 
-    /// Notes that a consumer is alive.
-    pub fn hear(&mut self, now_ms: u64, consumer: u64) {
-        self.heard.insert(consumer, now_ms);
-    }
-
-    /// Ends the leases of a consumer.
-    pub fn leave(&mut self, consumer: u64) {
-        self.heard.remove(&consumer);
-        let held: Vec<u64> =
-            self.window.iter().filter(|(_, slot)| slot.holder == Some(consumer)).map(|(offset, _)| *offset).collect();
-        held.into_iter().for_each(|offset| self.give_back(consumer, offset, 0));
-    }
-
-    /// Ends the leases of silent consumers.
-    pub fn expire(&mut self, now_ms: u64) {
-        let silent: Vec<u64> = self
-            .heard
-            .iter()
-            .filter(|(_, at_ms)| now_ms >= **at_ms + CONSUMER_SILENT_MS)
-            .map(|(consumer, _)| *consumer)
-            .collect();
-        silent.into_iter().for_each(|consumer| self.leave(consumer));
-    }
-
-    /// Acknowledges a record. A late acknowledgement counts too, because the record was handled.
-    pub fn acknowledge(&mut self, offset: u64) {
-        let is_near = offset < self.progress.next.saturating_add(WINDOW_RECORDS_MAX as u64);
-        if offset < self.dealt_below && is_near {
-            self.bytes -= self.window.remove(&offset).map_or(0, |slot| slot.bytes);
-            self.finish(offset);
+    /// Notes that a consumer is alive. Only a request for records has a credit.
+    pub fn hear(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
+        let new = || Member { heard_ms: now_ms, window: Window::new(Credit::default()) };
+        let member = self.members.entry(consumer).or_insert_with(new);
+        member.heard_ms = now_ms;
+        if let Some(credit) = credit {
+            member.window.set_credit(credit);
         }
     }
 
-    /// Ends a lease. The record is delivered again from `due_ms` on, unless the group gets each record at most once.
-    pub fn give_back(&mut self, consumer: u64, offset: u64, due_ms: u64) {
-        if let Some(slot) = self.window.get_mut(&offset).filter(|slot| slot.holder == Some(consumer)) {
-            (slot.holder, slot.due_ms) = (None, due_ms);
-            if self.progress.is_at_most_once {
-                self.acknowledge(offset);
+    /// Removes a consumer that has answered all records that it has seen. The others were still on their way.
+    pub fn leave(&mut self, now_ms: u64, consumer: u64) {
+        for loan in self.remove_member(consumer).iter().flat_map(Window::loans) {
+            self.end_loan(now_ms, loan.position, Verdict::Release, None);
+        }
+    }
+
+    /// Removes the consumers whose nodes were silent up to `listened_ms`, and ends the leases whose time is up.
+    pub fn expire(&mut self, now_ms: u64, listened_ms: u64) {
+        let silent = self.members.iter().filter(|(_, member)| listened_ms >= member.heard_ms + CONSUMER_SILENT_MS);
+        let mut lost = Vec::new();
+        for consumer in silent.map(|(consumer, _)| *consumer).collect::<Vec<_>>() {
+            lost.extend(self.remove_member(consumer).into_iter().flat_map(Window::close));
+        }
+        let others = Others { has_consumers: self.members.len() > 1, has_messages: self.window.len() > self.held() };
+        for member in self.members.values_mut() {
+            lost.extend(member.window.expire(now_ms, others));
+        }
+        for (loan, verdict) in lost {
+            self.end_loan(now_ms, loan.position, verdict, None);
+        }
+    }
+
+    /// Ends a lease with the verdict of its consumer. `why` is the reason of a rejection. A late acknowledgement counts
+    /// too, because the record was handled.
+    pub fn settle(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict, why: Option<String>) {
+        if self.take_back(now_ms, consumer, offset, verdict) {
+            self.end_loan(now_ms, offset, verdict, why);
+        } else if verdict == Verdict::Ack {
+            self.acknowledge(now_ms, offset);
+        }
+    }
+
+    /// Ends the lease of a record that its consumer cannot take. The record waits for another consumer.
+    pub fn decline(&mut self, now_ms: u64, consumer: u64, offset: u64) {
+        if !self.take_back(now_ms, consumer, offset, Verdict::Release) {
+            return;
+        }
+        if self.progress.is_at_most_once {
+            self.dead.insert(offset, Death::Declined);
+        } else if let Some(slot) = self.window.get_mut(&offset) {
+            slot.declined_by.push(consumer);
+        }
+    }
+
+    /// Lets a lease last `lease_ms` from now, or the usual time.
+    pub fn extend(&mut self, now_ms: u64, consumer: u64, offset: u64, lease_ms: Option<u64>) {
+        let lease = self.lease_of(consumer, offset);
+        if let Some((member, lease)) = self.members.get_mut(&consumer).zip(lease) {
+            member.window.extend(now_ms, lease, lease_ms);
+        }
+    }
+
+    /// Finishes a record that is handled, or is among the dead letters.
+    pub fn acknowledge(&mut self, now_ms: u64, offset: u64) {
+        let is_near = offset < self.progress.next.saturating_add(WINDOW_RECORDS_MAX as u64);
+        if offset >= self.dealt_below || !is_near {
+            return;
+        }
+        if let Some(slot) = self.window.remove(&offset) {
+            self.bytes -= slot.bytes;
+            // After a late acknowledgement, another consumer may hold the record.
+            if let Some((holder, lease)) = slot.holder
+                && let Some(member) = self.members.get_mut(&holder)
+            {
+                member.window.answer(now_ms, lease, Verdict::Release);
             }
         }
+        self.dead.remove(&offset);
+        self.tried_before.remove(&offset);
+        self.finish(offset);
     }
 
-    /// Deals records in turn to consumers, each given with its prefetch. Returns the records of each consumer with the
-    /// number of their delivery, and true if the progress has to be committed before they are delivered.
-    pub fn deal(&mut self, now_ms: u64, consumers: &[(u64, usize)]) -> (Vec<Vec<(T, u32)>>, bool) {
-        let mut held = BTreeMap::<u64, usize>::new();
-        self.window.values().filter_map(|slot| slot.holder).for_each(|holder| *held.entry(holder).or_default() += 1);
+    /// Deals records in turn to the consumers that have asked. Returns the records of each consumer, and true if the
+    /// progress has to be committed before they are delivered.
+    pub fn deal(&mut self, now_ms: u64, consumers: &[u64]) -> (Vec<Vec<Dealt<T>>>, bool) {
         let mut hands = vec![Vec::new(); consumers.len()];
-        let credit =
-            |(consumer, prefetch): &(u64, usize)| prefetch.saturating_sub(held.get(consumer).copied().unwrap_or(0));
-        let turns = consumers.iter().zip(&mut hands).map(|(one, hand)| (one.0, credit(one), 0, hand));
-        let mut turns: std::collections::VecDeque<_> = turns.filter(|(_, credit, ..)| *credit > 0).collect();
-        let (mut keys, mut dealt) = (BTreeSet::new(), Vec::new());
+        let turns = consumers.iter().enumerate().map(|(index, consumer)| Turn { consumer: *consumer, index, bytes: 0 });
+        let mut turns: VecDeque<Turn> = turns.collect();
+        let mut keys = BTreeSet::new();
+        let mut dealt = Vec::new();
         for (offset, slot) in &mut self.window {
-            if slot.key.is_some_and(|key| !keys.insert(key)) || slot.holder.is_some() || now_ms < slot.due_ms {
+            if turns.is_empty() {
+                break;
+            }
+            let waits_for_key = slot.key.is_some_and(|key| !keys.insert(key));
+            if waits_for_key || slot.holder.is_some() || now_ms < slot.due_ms || self.dead.contains_key(offset) {
                 continue;
             }
-            let Some((consumer, credit, bytes, hand)) = turns.pop_front() else { break };
-            (slot.holder, slot.attempts) = (Some(consumer), slot.attempts.saturating_add(1));
-            hand.push((slot.record.clone(), slot.attempts));
+            let loan = Loan { lease: LeaseId(self.next_lease), position: *offset, attempts: slot.attempts };
+            let is_isolated = slot.attempts.is_suspect() && self.deliveries_max > 0;
+            let Some(mut turn) = lend(&mut self.members, &mut turns, now_ms, loan, is_isolated, &slot.declined_by)
+            else {
+                continue;
+            };
+            self.next_lease += 1;
+            slot.holder = Some((turn.consumer, loan.lease));
+            let is_doubtful = *offset < self.doubtful_below;
+            hands[turn.index].push(Dealt { record: slot.record.clone(), attempts: slot.attempts, is_doubtful });
             dealt.push(*offset);
-            if credit > 1 && bytes + slot.bytes < DEAL_BYTES {
-                turns.push_back((consumer, credit - 1, bytes + slot.bytes, hand));
+            turn.bytes += slot.bytes;
+            if turn.bytes < DEAL_BYTES {
+                turns.push_back(turn);
             }
         }
-        let Some(last) = dealt.last() else { return (hands, false) };
+        let Some(last) = dealt.last() else {
+            self.give_up_declined();
+            return (hands, false);
+        };
         self.dealt_below = self.dealt_below.max(last + 1);
         let is_beyond = self.dealt_below > self.progress.horizon;
         if is_beyond {
@@ -159,10 +283,22 @@ impl<T: Clone> Dealer<T> {
 
     /// Returns the progress to commit.
     pub fn progress(&mut self) -> Progress {
-        if self.heard.is_empty() {
+        if self.members.is_empty() {
             self.progress.horizon = self.dealt_below; // the next dealer marks no more records than it has to
         }
-        Progress { pending: self.pending.iter().copied().collect(), ..self.progress.clone() }
+        let of_window = self.window.iter().map(|(offset, slot)| (offset, &slot.attempts));
+        let tried = of_window.chain(&self.tried_before).filter(|(_, attempts)| attempts.is_redelivery());
+        let tried = tried.map(|(&offset, &Attempts { failed, unanswered })| Tried { offset, failed, unanswered });
+        Progress { pending: self.pending.iter().copied().collect(), tried: tried.collect(), ..self.progress.clone() }
+    }
+
+    /// Returns the records that have to move to the dead letters, each with its number of failed deliveries. The host
+    /// [acknowledges](Self::acknowledge) a record after its move.
+    pub fn dead(&self) -> impl Iterator<Item = (&T, &Death, u32)> {
+        self.dead.iter().filter_map(|(offset, death)| {
+            let slot = self.window.get(offset)?;
+            Some((&slot.record, death, slot.attempts.failed))
+        })
     }
 
     /// Returns the offset of the next record for the window; `None` while the window is full.
@@ -181,13 +317,69 @@ impl<T: Clone> Dealer<T> {
     /// Returns the number of consumers.
     #[must_use]
     pub fn consumers(&self) -> usize {
-        self.heard.len()
+        self.members.len()
     }
 
     /// Returns the number of bytes in the window.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    fn held(&self) -> usize {
+        self.members.values().map(|member| member.window.len() as usize).sum()
+    }
+
+    fn lease_of(&self, consumer: u64, offset: u64) -> Option<LeaseId> {
+        let (holder, lease) = self.window.get(&offset)?.holder?;
+        (holder == consumer).then_some(lease)
+    }
+
+    fn remove_member(&mut self, consumer: u64) -> Option<Window> {
+        let member = self.members.remove(&consumer)?;
+        for slot in self.window.values_mut() {
+            slot.declined_by.retain(|other| *other != consumer);
+        }
+        Some(member.window)
+    }
+
+    /// Takes a record from the consumer that answers for it. Returns false if the lease is over.
+    fn take_back(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict) -> bool {
+        let Some(member) = self.members.get_mut(&consumer) else { return false };
+        member.window.hear(now_ms);
+        let holder =
+            self.window.get_mut(&offset).and_then(|slot| slot.holder.take_if(|(holder, _)| *holder == consumer));
+        holder.and_then(|(_, lease)| member.window.answer(now_ms, lease, verdict)).is_some()
+    }
+
+    /// Finishes a record that has left a consumer's window, gives it up, or schedules its next delivery.
+    fn end_loan(&mut self, now_ms: u64, offset: u64, verdict: Verdict, why: Option<String>) {
+        let Some(slot) = self.window.get_mut(&offset) else { return };
+        slot.holder = None;
+        slot.attempts = slot.attempts.after(verdict);
+        if verdict == Verdict::Reject {
+            self.dead.insert(offset, Death::Rejected(why));
+        } else if verdict == Verdict::Ack || self.progress.is_at_most_once {
+            self.acknowledge(now_ms, offset);
+        } else if slot.attempts.is_used_up(self.deliveries_max) {
+            self.dead.insert(offset, Death::Deliveries);
+        } else if let Verdict::Nack { delay_ms } = verdict {
+            // A record that fails again and again comes more and more slowly.
+            let steps = u64::from(slot.attempts.failed - 1).pow(2);
+            let usual_ms = steps.saturating_mul(RETRY_STEP_MS).min(RETRY_DELAY_MS_MAX);
+            slot.due_ms = now_ms.saturating_add(delay_ms.unwrap_or(usual_ms));
+        }
+    }
+
+    /// Gives up the records that all consumers have declined, once they keep later records out of the window. Until
+    /// then, a consumer with more rights may still come.
+    fn give_up_declined(&mut self) {
+        let is_stuck = (!self.is_half_empty() || self.wanted().is_none()) && self.held() == 0;
+        if !is_stuck || self.members.is_empty() {
+            return;
+        }
+        let declined = self.window.iter().filter(|(_, slot)| slot.declined_by.len() == self.members.len());
+        self.dead.extend(declined.map(|(offset, _)| (*offset, Death::Declined)));
     }
 
     fn finish(&mut self, offset: u64) {
@@ -201,51 +393,28 @@ impl<T: Clone> Dealer<T> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const END: u64 = 40;
-
-    proptest! {
-        /// Consumers acknowledge, give back and leave at random, while dealers die and start from the last commit.
-        #[test]
-        fn promises_hold(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
-            let mut stored = Progress { is_at_most_once, is_by_key: true, ..Progress::default() };
-            let mut dealer = Dealer::new(stored.clone(), END);
-            let (mut held, mut seen, mut acked) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-            let calm = (0..6 * END).map(|turn| (0, turn % 3));
-            for (step, consumer) in steps.into_iter().chain(calm) {
-                (0..END).for_each(|offset| dealer.offer(offset, Some(offset % 5), 1, offset));
-                dealer.hear(0, consumer);
-                let (hands, must_commit) = dealer.deal(0, &[(consumer, 2)]);
-                if must_commit || step == 7 {
-                    stored = dealer.progress();
-                }
-                for (offset, attempt) in hands.concat() {
-                    assert!(seen.insert(offset) || attempt > 1 && !is_at_most_once, "{offset} comes again unmarked");
-                    assert!(is_at_most_once || offset < 5 || acked.contains(&(offset - 5)), "{offset} is early");
-                    held.push((consumer, offset));
-                }
-                assert!(held.iter().filter(|(holder, _)| *holder == consumer).count() <= 2);
-                for (_, offset) in held.extract_if(.., |(holder, _)| *holder == consumer && step < 4) {
-                    match step {
-                        2 => dealer.give_back(consumer, offset, 0),
-                        3 => dealer.leave(consumer),
-                        _ => {
-                            dealer.acknowledge(offset);
-                            acked.insert(offset);
-                        }
-                    }
-                }
-                if step == 4 {
-                    (dealer, held) = (Dealer::new(stored.clone(), END), Vec::new());
-                }
-            }
-            assert_eq!((dealer.progress().committed(), dealer.bytes()), (END, 0));
-            assert_eq!(if is_at_most_once { seen.len() } else { acked.len() } as u64, END);
+/// Gives a record to the first consumer in turn that takes it, and returns this turn. Consumers without room lose their
+/// turns.
+fn lend(
+    members: &mut BTreeMap<u64, Member>,
+    turns: &mut VecDeque<Turn>,
+    now_ms: u64,
+    loan: Loan,
+    is_isolated: bool,
+    declined_by: &[u64],
+) -> Option<Turn> {
+    loop {
+        let turn = turns.remove(turns.iter().position(|turn| !declined_by.contains(&turn.consumer))?)?;
+        let window = members.get_mut(&turn.consumer).map(|member| &mut member.window);
+        if !window.is_some_and(|window| window.free() > 0 && window.lend(now_ms, loan, is_isolated)) {
+            continue;
         }
+        if is_isolated {
+            members.values_mut().for_each(|member| member.window.stop_draining());
+        }
+        return Some(turn);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -342,6 +342,23 @@ pub struct Progress {
     /// Random number of the writer, so that no two writers have equal entries.
     #[prost(uint64, tag = "6")]
     pub writer: u64,
+    /// Unacknowledged records that have failed or gone unanswered.
+    #[prost(message, repeated, tag = "7")]
+    pub tried: Vec<Tried>,
+}
+
+/// Deliveries of one record to a group.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Tried {
+    /// Offset of the record.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Number of deliveries that have failed.
+    #[prost(uint32, tag = "2")]
+    pub failed: u32,
+    /// Number of deliveries in a row that have ended without an answer.
+    #[prost(uint32, tag = "3")]
+    pub unanswered: u32,
 }
 
 impl Mark {

@@ -1,5 +1,6 @@
 //! Data about queues as it travels between nodes, in the encoding of Protocol Buffers.
 
+use primer_core::queue;
 pub use prost::Message;
 
 use super::summary::Summary;
@@ -137,6 +138,9 @@ pub struct Consumer {
     /// True if only one node of the cluster may have such a consumer active in the group.
     #[prost(bool, tag = "5")]
     pub is_exclusive: bool,
+    /// True if the number of unanswered messages follows the speed of the consumer.
+    #[prost(bool, tag = "6")]
+    pub is_adaptive: bool,
 }
 
 /// Delivery by the home.
@@ -154,12 +158,15 @@ pub struct Deal {
     /// Position at the home.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// Number of the delivery, from 1.
+    /// Number of the attempt, from 1.
     #[prost(uint32, tag = "5")]
     pub attempt: u32,
     /// The message.
     #[prost(message, required, tag = "6")]
     pub message: QueueMessage,
+    /// Number of deliveries in a row that have ended without an answer.
+    #[prost(uint32, tag = "7")]
+    pub unanswered: u32,
 }
 
 /// Answer to a [`Deal`].
@@ -203,4 +210,37 @@ pub enum VerdictKind {
     Extend = 4,
     /// The consumer has taken a message without a lease.
     Taken = 5,
+    /// The consumer has ended while it worked on the message.
+    Crash = 6,
+    /// The consumer has ended, and may never have begun the message.
+    Abandon = 7,
+}
+
+impl VerdictKind {
+    /// Returns the kind of a verdict, and the delay of its retry.
+    #[must_use]
+    pub const fn of(verdict: queue::Verdict) -> (Self, Option<u64>) {
+        match verdict {
+            queue::Verdict::Ack => (Self::Ack, None),
+            queue::Verdict::Nack { delay_ms } => (Self::Nack, delay_ms),
+            queue::Verdict::Reject => (Self::Reject, None),
+            queue::Verdict::Release => (Self::Release, None),
+            queue::Verdict::Crash => (Self::Crash, None),
+            queue::Verdict::Abandon => (Self::Abandon, None),
+        }
+    }
+
+    /// Returns the verdict of this kind; `None` for a kind that ends no lease.
+    #[must_use]
+    pub const fn verdict(self, delay_ms: Option<u64>) -> Option<queue::Verdict> {
+        match self {
+            Self::Ack => Some(queue::Verdict::Ack),
+            Self::Nack => Some(queue::Verdict::Nack { delay_ms }),
+            Self::Reject => Some(queue::Verdict::Reject),
+            Self::Release => Some(queue::Verdict::Release),
+            Self::Crash => Some(queue::Verdict::Crash),
+            Self::Abandon => Some(queue::Verdict::Abandon),
+            Self::Extend | Self::Taken => None,
+        }
+    }
 }

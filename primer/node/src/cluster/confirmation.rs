@@ -17,6 +17,7 @@ struct Answers {
     missing: usize,
     refused: Option<Refused>,
     is_unanswered: bool,
+    is_duplicate: bool,
     waker: Option<Waker>,
 }
 
@@ -44,6 +45,17 @@ impl Confirmation {
     /// Records an answer, and wakes the waiting task after the last answer.
     pub fn confirm(&self, answer: Result<(), Refused>) {
         self.answer(answer).into_iter().for_each(Waker::wake);
+    }
+
+    /// Records that the receiver had the message from an earlier publish. Call this before the answer.
+    pub(crate) fn mark_duplicate(&self) {
+        self.0.lock().is_duplicate = true;
+    }
+
+    /// Returns true if a receiver had the message from an earlier publish.
+    #[must_use]
+    pub fn is_duplicate(&self) -> bool {
+        self.0.lock().is_duplicate
     }
 
     /// Calls `next` with the result, at once or on the thread of the last answer. The result is `None` if a node has

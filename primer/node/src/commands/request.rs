@@ -1,10 +1,12 @@
 //! Parser of requests, which are lists of commands. Each command is parsed or refused separately. A refusal is a
 //! sentence that names the error and the allowed values. Nothing is executed here.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value, json};
 
 use super::Commands;
-use crate::fields::Fields;
+use crate::fields::{Caller, Fields};
 
 /// Maximum number of commands in a request.
 pub(crate) const COMMANDS_MAX: usize = 100;
@@ -56,13 +58,19 @@ fn request(one: Value) -> Request {
 }
 
 /// Executes a request, which is a JSON object with a list of commands, and returns one answer for each command. The
-/// commands are executed in order. The answers take about `room` bytes at most; further commands are refused.
+/// commands are executed in order. The answers take about `room` bytes at most; further commands are refused. Without
+/// a `caller`, the commands may read all topics.
 ///
 /// ```text
 /// {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
 /// [{"command":"getQueue","correlationData":7,"data":{...}}, {"command":"...","error":"why"}, ...]
 /// ```
-pub async fn execute(commands: &dyn Commands, body: &[u8], mut room: usize) -> Vec<Value> {
+pub async fn execute(
+    commands: &dyn Commands,
+    caller: Option<Arc<dyn Caller>>,
+    body: &[u8],
+    mut room: usize,
+) -> Vec<Value> {
     let requests = match read(body) {
         Ok(requests) => requests,
         Err(why) => return vec![refuse(&why)],
@@ -71,7 +79,7 @@ pub async fn execute(commands: &dyn Commands, body: &[u8], mut room: usize) -> V
     for Request { name, correlation, fields } in requests {
         let done = match fields {
             Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".to_owned()),
-            Ok(fields) => commands.carry_out(&name, Fields::new(fields), room).await,
+            Ok(fields) => commands.carry_out(&name, Fields::new(fields).of_caller(caller.clone()), room).await,
             Err(why) => Err(why),
         };
         let answer = match done {

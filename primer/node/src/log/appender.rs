@@ -7,7 +7,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -17,7 +17,7 @@ use primer_mesh::log::wire::{Append, Receipt, Submission};
 
 use super::{
     error::LogError,
-    limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
+    limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
     logs::{Logs, random},
     outbox, record,
     wire::Query,
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
-    drops::reason_of,
+    drops::{Reason, reason_of},
     journal::Draft,
     log_port::Origin,
     node::Node,
@@ -39,6 +39,8 @@ pub struct Appender {
     has_outbox: bool,
     record_bytes_max: Arc<AtomicUsize>,
     state: Mutex<AppenderState>,
+    /// Earliest time of the next warning about duplicates.
+    warn_at_ms: AtomicU64,
     /// Locked by the task that empties the outbox.
     pub(super) draining: tokio::sync::Mutex<()>,
 }
@@ -92,6 +94,9 @@ impl Appending {
 impl Drop for Chunk {
     fn drop(&mut self) {
         self.charge.1.set(&self.charge.0, 0);
+        for duplicate in self.receipt.get().iter().flat_map(|receipt| &receipt.duplicates) {
+            self.confirmations.get(duplicate.place as usize).inspect(|confirmation| confirmation.mark_duplicate());
+        }
         // The last one first, so that a connection that wakes up finds all of its answers.
         self.confirmations.iter().rev().for_each(|confirmation| confirmation.confirm(self.result));
     }
@@ -130,6 +135,7 @@ impl Appender {
             has_outbox,
             record_bytes_max,
             state: Mutex::default(),
+            warn_at_ms: AtomicU64::new(0),
             draining: Default::default(),
         })
     }
@@ -227,7 +233,26 @@ impl Appender {
     /// Returns once all replicas have the records of a request.
     pub(super) async fn send(&self, logs: &Arc<Logs>, request: Append) -> Result<Receipt, LogError> {
         let log = logs.find(&self.log).await?;
-        logs.ask_head(&log, Query { append: Some(request), ..Query::default() }).await?.receipt.ok_or(LogError::Blocked)
+        let query = Query { append: Some(request), ..Query::default() };
+        let receipt = logs.ask_head(&log, &query).await?.receipt.ok_or(LogError::Blocked)?;
+        if let Some((first, request)) = receipt.duplicates.first().zip(query.append) {
+            self.count_duplicates(logs, receipt.duplicates.len(), request.records.get(first.place as usize));
+        }
+        Ok(receipt)
+    }
+
+    fn count_duplicates(&self, logs: &Logs, count: usize, first: Option<&Submission>) {
+        logs.node().inspect(|node| node.inner.drops.add(Reason::Duplicate, count as u64));
+        let now_ms = logs.clock.now_ms();
+        let Some(first) = first.filter(|_| now_ms >= self.warn_at_ms.load(Ordering::Relaxed)) else { return };
+        self.warn_at_ms.store(now_ms + DUPLICATE_WARNING_MS, Ordering::Relaxed);
+        tracing::warn!(
+            "The log {:?} has dropped the number {} of the producer {:?} as a repetition. If the producer counts from \
+             the start again, it has to send a new `primer-epoch`",
+            self.log,
+            first.sequence,
+            first.producer.replace(char::is_control, " "),
+        );
     }
 
     async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {

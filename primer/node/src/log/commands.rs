@@ -1,30 +1,32 @@
 //! Commands about logs: `$CONTROL/log/v1`. `docs/guides/logs.md` lists them.
 
+use std::sync::Arc;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::{
     address::Start,
     properties::{Properties, Property},
 };
 use serde_json::{Map, Value, json};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     definition::LogDefinition,
     error::LogError,
     handle::Log,
-    limits::{BEAT, PATIENCE},
+    limits::{BEAT, SEARCH},
     record::Record,
 };
 use crate::{
     clock::unix_ms_of,
     commands::{Carrying, Commands, PAGE_MAX},
     definition::Definition,
-    fields::{Fields, with_changes},
+    fields::{Caller, Fields, with_changes},
     message::Message,
     node::Node,
 };
 
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 12] = [
     "listLogs",
     "getLog",
     "createLog",
@@ -32,13 +34,14 @@ const COMMANDS: [&str; 11] = [
     "deleteLog",
     "append",
     "read",
+    "readLast",
     "trim",
     "resetGroup",
     "removeGroup",
     "forceClose",
 ];
 
-type Outcome = Result<Value, Box<dyn std::error::Error + Send + Sync>>;
+type Outcome<T = Value> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Debug)]
 pub(crate) struct LogCommands(pub(crate) Node);
@@ -71,26 +74,25 @@ async fn carry_out(node: &Node, command: &str, mut fields: Fields, room: usize) 
             return Ok(json!({"name": name, "messages": info.messages}));
         }
         "append" => return append(&node.log(&name)?, fields).await,
-        "read" => return read(&node.log(&name)?, fields, room).await,
+        "read" => return read(&filtered(node, &name, &mut fields)?, fields, room).await,
+        "readLast" => return read_last(&filtered(node, &name, &mut fields)?, fields, room).await,
         "trim" => {
             let before = start(&mut fields, "before")?.ok_or("`before` is missing: an offset, a time or an age")?;
             fields.finish()?;
             node.log(&name)?.trim(before).await?;
         }
         "resetGroup" => {
-            let (group, to) = (
-                node.log(&name)?.group(&fields.text("group")?),
-                start(&mut fields, "to")?.ok_or("`to` is missing: an offset, a time or an age")?,
-            );
+            let group = filtered(node, &name, &mut fields)?.group(&fields.text("group")?);
+            let to = start(&mut fields, "to")?.ok_or("`to` is missing: an offset, a time or an age")?;
             let (by_key, at_most_once) = (fields.flag("by_key")?, fields.flag("at_most_once")?);
             fields.finish()?;
             let options = Definition { by_key, at_most_once, ..Definition::default() }.group();
             if by_key || at_most_once { group.options(options) } else { group }.reset(to).await?;
         }
         "removeGroup" => {
-            let group = fields.text("group")?;
+            let group = filtered(node, &name, &mut fields)?.group(&fields.text("group")?);
             fields.finish()?;
-            node.log(&name)?.group(&group).remove().await?;
+            group.remove().await?;
         }
         "forceClose" => {
             fields.flag("accept_loss")?.then_some(()).ok_or("records may be lost: say so with `accept_loss`")?;
@@ -116,6 +118,12 @@ async fn list(node: &Node, mut fields: Fields, mut room: usize) -> Outcome {
     Ok(json!({"next": null, "logs": shown}))
 }
 
+/// Returns a log with the filter of the field `topic`, if the command has one.
+fn filtered(node: &Node, name: &str, fields: &mut Fields) -> Outcome<Log> {
+    let filter = fields.text_if_any("topic")?;
+    Ok(node.log(name)?.filtered(filter.as_deref().unwrap_or("#"))?)
+}
+
 fn changed(base: &LogDefinition, mut fields: Fields) -> Result<LogDefinition, String> {
     let changes = fields.object("definition")?;
     fields.finish()?;
@@ -137,6 +145,7 @@ async fn append(log: &Log, mut fields: Fields) -> Outcome {
         .map_err(|_| "`payloads` is to be a list of texts in base64")?;
     let (topic, producer) = (fields.text_if_any("topic")?, fields.text_if_any("producer")?);
     let sequence = fields.number_if_any("sequence", &(0..=u64::MAX / 2))?;
+    let epoch = fields.text_if_any("epoch")?;
     fields.finish()?;
     (producer.is_some() == sequence.is_some()).then_some(()).ok_or("`producer` and `sequence` belong together")?;
     let mut messages = Vec::new();
@@ -145,6 +154,7 @@ async fn append(log: &Log, mut fields: Fields) -> Outcome {
         let message = producer.iter().fold(message, |message, producer| {
             message.header("primer-producer", producer).header("primer-seq", &sequence.to_string())
         });
+        let message = epoch.iter().fold(message, |message, epoch| message.header("primer-epoch", epoch));
         messages.push(topic.iter().fold(message, Message::topic));
     }
     let mut offsets = Vec::new();
@@ -155,48 +165,106 @@ async fn append(log: &Log, mut fields: Fields) -> Outcome {
     Ok(json!({"name": log.name(), "offsets": offsets}))
 }
 
-/// Returns a page of records, the offset of the next page, and that of the end.
-async fn read(log: &Log, mut fields: Fields, mut room: usize) -> Outcome {
-    let (from, to) =
-        (start(&mut fields, "from")?.unwrap_or(Start::Earliest), start(&mut fields, "to")?.unwrap_or(Start::Latest));
-    let (count, payload_max, waits) = (
-        fields.count("max", 20, PAGE_MAX)?,
-        fields.count("payload_max", usize::MAX, usize::MAX)?,
-        fields.flag("wait")?,
-    );
+/// Records for the answer to one command.
+struct Shown {
+    records: Vec<Value>,
+    /// Number of records that the caller may not read.
+    hidden: u64,
+    records_max: usize,
+    payload_max: usize,
+    /// Bytes that are left in the answer.
+    room: usize,
+    caller: Option<Arc<dyn Caller>>,
+}
+
+impl Shown {
+    fn new(fields: &mut Fields, room: usize) -> Result<Self, String> {
+        Ok(Self {
+            records: Vec::new(),
+            hidden: 0,
+            records_max: fields.count("max", 20, PAGE_MAX)?,
+            payload_max: fields.count("payload_max", usize::MAX, usize::MAX)?,
+            room,
+            caller: fields.caller.clone(),
+        })
+    }
+
+    /// Adds a record, or counts it as hidden. Returns false if the record has to wait for the next page.
+    fn add(&mut self, record: &Record) -> bool {
+        if self.caller.as_ref().is_some_and(|caller| !caller.may_read(record.topic())) {
+            self.hidden += 1;
+            return true;
+        }
+        let one = view(record, self.payload_max);
+        self.room = self.room.saturating_sub(one.to_string().len() + 1);
+        let fits = self.room > 0 || self.records.is_empty();
+        if fits {
+            self.records.push(one);
+        }
+        fits
+    }
+}
+
+/// Returns a page of records, the offset of the next page, and that of the end. With a filter, a page can be empty
+/// before the end, because no command searches for longer than [`SEARCH`].
+async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
+    let from = start(&mut fields, "from")?.unwrap_or(Start::Earliest);
+    let to = start(&mut fields, "to")?.unwrap_or(Start::Latest);
+    let mut shown = Shown::new(&mut fields, room)?;
+    let waits = fields.flag("wait")?;
     let is_last = fields.flag("last")?;
     fields.finish()?;
+    if is_last && log.filter.is_some() {
+        return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
+    }
     let mut next = log.offset_of(from).await?;
     if waits {
-        let _the_page_is_empty = timeout_at(Instant::now() + BEAT, log.follow(Start::Offset(next)).await?.next()).await;
+        let _the_page_is_empty = timeout(BEAT, log.follow(Start::Offset(next)).await?.next()).await;
     }
-    let (end, deadline) =
-        (log.offset_of(to).await?.min(log.offset_of(Start::Latest).await?), Instant::now() + PATIENCE);
+    let end = log.offset_of(to).await?.min(log.offset_of(Start::Latest).await?);
     if is_last {
-        next = next.max(end.saturating_sub(count as u64));
+        next = next.max(end.saturating_sub(shown.records_max as u64));
     }
-    let (mut reader, mut shown, mut skipped) =
-        (log.read_between(Start::Offset(next), Start::Offset(end)).await?, Vec::new(), None);
-    while shown.len() < count {
-        match timeout_at(deadline, reader.next()).await.map_err(|_| LogError::Blocked)? {
-            None => break,
-            Some(Err(LogError::Skipped { next: offset, missing, .. })) => {
-                (next, skipped) = (offset, Some(skipped.unwrap_or(0) + missing));
+    let mut reader = log.read_between(Start::Offset(next), Start::Offset(end)).await?;
+    let mut skipped = None;
+    let deadline = Instant::now() + SEARCH;
+    while shown.records.len() < shown.records_max && Instant::now() < deadline {
+        match timeout_at(deadline, reader.next()).await {
+            Ok(None) | Err(_) => {
+                next = next.max(reader.position().unwrap_or(0));
+                break;
             }
-            Some(Err(_)) if !shown.is_empty() => break,
-            Some(record) => {
+            Ok(Some(Err(LogError::Skipped { next: offset, missing, .. }))) => {
+                next = offset;
+                *skipped.get_or_insert(0) += missing;
+            }
+            Ok(Some(Err(_))) if !shown.records.is_empty() => break,
+            Ok(Some(record)) => {
                 let record = record?;
-                let one = view(&record, payload_max);
-                room = room.saturating_sub(one.to_string().len() + 1);
-                if room == 0 && !shown.is_empty() {
+                if !shown.add(&record) {
                     break;
                 }
                 next = record.offset + 1;
-                shown.push(one);
             }
         }
     }
-    Ok(json!({"name": log.name(), "records": shown, "next": next, "end": end, "skipped": skipped}))
+    let Shown { records, hidden, .. } = shown;
+    Ok(json!({"name": log.name(), "records": records, "next": next, "end": end, "skipped": skipped, "hidden": hidden}))
+}
+
+/// Returns a page of the last records of topics. Unless `is_complete` is true, the caller asks again with `after`.
+async fn read_last(log: &Log, mut fields: Fields, room: usize) -> Outcome {
+    let mut after = fields.text_if_any("after")?;
+    let mut shown = Shown::new(&mut fields, room)?;
+    fields.finish()?;
+    // The first search in a large log takes longer than a client waits. The next command continues it.
+    let found = timeout(SEARCH, log.last_records(after.as_deref(), shown.records_max)).await.ok().transpose()?;
+    let is_complete = found.as_ref().is_some_and(Vec::is_empty);
+    if let Some(last) = found.iter().flatten().take_while(|record| shown.add(record)).last() {
+        after = Some(last.topic().to_owned());
+    }
+    let Shown { records, hidden, .. } = shown;
+    Ok(json!({"name": log.name(), "records": records, "after": after, "is_complete": is_complete, "hidden": hidden}))
 }
 
 fn view(record: &Record, payload_max: usize) -> Value {

@@ -6,11 +6,18 @@ use std::{
     hash::{BuildHasher, RandomState},
     pin::Pin,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
+use primer_core::{
+    address::LOG,
+    message::{self, Parts},
+    properties::{Property, put},
+    queue::name::DEAD_OF_LOG,
+};
 use primer_mesh::log::{
     GROUP,
-    dealer::Dealer,
+    dealer::{Dealer, Dealt, Death},
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -20,25 +27,33 @@ use tokio::{
 
 use super::{
     error::LogError,
+    group::split_key,
     limits::{BEAT, GROUP_IDLE_MS, PULLS_MAX, TICK},
     logs::{Logs, random},
-    record::Record,
+    record::{self, Record},
     shared_log::SharedLog,
-    wire::{Answer, Deal, Page, Pull, fault},
+    wire::{Answer, Deal, Page, Pull, Verdict, fault},
 };
-use crate::{budget::Charge, clock::millis};
+use crate::{
+    budget::Charge,
+    clock::millis,
+    queue::{ConsumeOptions, DeadLetter, record::REASONS},
+};
 
 type Fetching = Pin<Box<dyn Future<Output = Result<Option<Page>, LogError>> + Send>>;
 
 struct Dealing {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
+    /// Name and filter of the group.
     group: String,
     dealer: Dealer<Deal>,
     /// Entry of the group as the log has it.
     committed: Bytes,
     commit_at_ms: u64,
-    /// Time at which the task ends, and forgets the numbers of deliveries.
+    /// Earliest time of the next move to the dead letters.
+    bury_at_ms: u64,
+    /// Time at which the task ends.
     idle_at_ms: u64,
     /// Time before the last commit. Consumers that wait for a slow commit are not silent.
     listened_ms: u64,
@@ -55,7 +70,7 @@ struct Dealing {
 
 struct Waiting {
     consumer: u64,
-    prefetch: usize,
+    wants_records: bool,
     until_ms: u64,
     asker: oneshot::Sender<Answer>,
 }
@@ -80,6 +95,7 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
             dealer,
             committed,
             commit_at_ms: 0,
+            bury_at_ms: 0,
             idle_at_ms: 0,
             listened_ms: 0,
             skipped: 0,
@@ -101,7 +117,7 @@ impl Dealing {
         let (mut fetching, mut arrived) = (None::<Fetching>, Vec::new());
         pulls.recv_many(&mut arrived, usize::MAX).await;
         while self.is_in_charge() {
-            arrived.drain(..).for_each(|(pull, asker)| self.handle(&pull, asker));
+            arrived.drain(..).for_each(|(pull, asker)| self.handle(pull, asker));
             if !self.deal().await || self.logs.clock.now_ms() >= self.idle_at_ms {
                 return;
             }
@@ -145,45 +161,118 @@ impl Dealing {
             self.skipped += missing;
         }
         let definition = Arc::clone(&self.log.state.lock().definition);
+        let (_, filter) = split_key(&self.group);
         for (offset, unix_ms, record) in fetched.into_iter().flatten().flat_map(Page::rows) {
-            if self.dealer.wanted() == Some(offset) {
-                let key = Record::decode((offset, unix_ms, record.clone()))
-                    .and_then(|one| Some(self.keys.hash_one(one.key(&definition.key)?)));
-                let (record, skipped) = (Bytes::copy_from_slice(&record), std::mem::take(&mut self.skipped));
-                self.dealer.offer(offset, key, record.len(), Deal { offset, unix_ms, record, attempt: 0, skipped });
+            if self.dealer.wanted() != Some(offset) {
+                continue;
+            }
+            if !record::is_wanted(filter, &record) {
+                self.dealer.skip_to(offset + 1);
+                continue;
+            }
+            let key = Record::decode((offset, unix_ms, record.clone()))
+                .and_then(|one| Some(self.keys.hash_one(one.key(&definition.key)?)));
+            let record = Bytes::copy_from_slice(&record); // a slice would keep its whole block in memory
+            let skipped = std::mem::take(&mut self.skipped);
+            self.dealer.offer(offset, key, record.len(), Deal { offset, unix_ms, record, skipped, ..Deal::default() });
+        }
+    }
+
+    fn handle(&mut self, pull: Pull, asker: oneshot::Sender<Answer>) {
+        let (now_ms, consumer) = (self.logs.clock.now_ms(), pull.consumer);
+        let definition = Arc::clone(&self.log.state.lock().definition);
+        let wants_records = pull.prefetch > 0;
+        let options = ConsumeOptions {
+            is_adaptive: pull.is_adaptive,
+            lease: pull.lease_ms.map(Duration::from_millis),
+            keeps_leases: true,
+            ..ConsumeOptions::prefetch(pull.prefetch)
+        };
+        let credit = options.credit(definition.lease, definition.of_group(split_key(&self.group).0));
+        self.dealer.set_deliveries_max(definition.deliveries_max);
+        self.dealer.hear(now_ms, consumer, wants_records.then_some(credit));
+        self.idle_at_ms = now_ms + GROUP_IDLE_MS;
+        for verdict in pull.verdicts {
+            self.apply(now_ms, verdict);
+        }
+        if pull.has_left {
+            self.dealer.leave(now_ms, consumer);
+        }
+        self.waiting.retain(|one| one.consumer != consumer || !pull.is_closed);
+        let until_ms = if wants_records { now_ms + millis(BEAT) } else { 0 };
+        self.waiting.push(Waiting { consumer, wants_records, until_ms, asker });
+    }
+
+    fn apply(&mut self, now_ms: u64, answer: Verdict) {
+        self.unfinished.get_or_insert_with(|| Arc::clone(&self.logs.unfinished));
+        let (kind, time_ms) = answer.meaning();
+        let Verdict { consumer, offset, reason, is_declined, .. } = answer;
+        match kind.verdict(time_ms) {
+            _ if is_declined => self.dealer.decline(now_ms, consumer, offset),
+            Some(verdict) => self.dealer.settle(now_ms, consumer, offset, verdict, reason),
+            None => self.dealer.extend(now_ms, consumer, offset, time_ms),
+        }
+    }
+
+    /// Moves the records that the group has given up to the queue of dead letters. A record counts as acknowledged only
+    /// when the queue has it, so a crash in between repeats the record and loses nothing.
+    async fn bury(&mut self) {
+        let now_ms = self.logs.clock.now_ms();
+        if now_ms < self.bury_at_ms || self.dealer.dead().next().is_none() {
+            return;
+        }
+        let dead = self.dealer.dead();
+        let (offsets, letters): (Vec<u64>, Vec<_>) = dead
+            .filter_map(|(deal, death, failed)| Some((deal.offset, self.dead_letter(deal, death, failed)?)))
+            .unzip();
+        let queue = self.logs.node().and_then(|node| node.queue(&format!("{DEAD_OF_LOG}{}", self.log.name())).ok());
+        let Some(queue) = queue else { return };
+        for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead(letters).await) {
+            if is_accepted {
+                self.dealer.acknowledge(now_ms, offset);
+            } else {
+                self.bury_at_ms = now_ms + millis(BEAT);
             }
         }
     }
 
-    fn handle(&mut self, pull: &Pull, asker: oneshot::Sender<Answer>) {
-        let (now_ms, consumer) = (self.logs.clock.now_ms(), pull.consumer);
-        self.dealer.hear(now_ms, consumer);
-        self.idle_at_ms = now_ms + GROUP_IDLE_MS;
-        for verdict in &pull.verdicts {
-            self.unfinished.get_or_insert_with(|| Arc::clone(&self.logs.unfinished));
-            match verdict.delay_ms {
-                Some(delay_ms) => {
-                    self.dealer.give_back(verdict.consumer, verdict.offset, now_ms.saturating_add(delay_ms));
-                }
-                None => self.dealer.acknowledge(verdict.offset),
+    /// Returns the message of a dead letter, its origin, and the reason in words.
+    fn dead_letter(
+        &self,
+        deal: &Deal,
+        death: &Death,
+        deliveries: u32,
+    ) -> Option<(message::Message, DeadLetter, Option<String>)> {
+        let record = Record::decode((deal.offset, deal.unix_ms, deal.record.clone()))?;
+        let mut properties = Vec::new();
+        let _numbers_are_short = put(&mut properties, Property::User("primer-offset", &deal.offset.to_string()));
+        properties.extend_from_slice(record.message().properties());
+        let (reason, why) = match death {
+            Death::Rejected(why) => (REASONS[0], why.clone()),
+            Death::Deliveries => (REASONS[1], None),
+            Death::Declined => {
+                (REASONS[0], Some("no consumer of the group may read the topic: give the group a filter".to_owned()))
             }
-        }
-        if pull.has_left {
-            self.dealer.leave(consumer);
-        }
-        self.waiting.retain(|one| one.consumer != consumer || !pull.is_closed);
-        let until_ms = if pull.prefetch > 0 { now_ms + millis(BEAT) } else { 0 };
-        self.waiting.push(Waiting { consumer, prefetch: pull.prefetch as usize, until_ms, asker });
+        };
+        let letter = DeadLetter {
+            queue: format!("{LOG}{}", self.log.name()).into(),
+            group: split_key(&self.group).0.into(),
+            reason,
+            deliveries,
+            died_unix_ms: self.logs.clock.unix_ms(),
+        };
+        Some((message::Message::new(&Parts { properties: &properties, ..record.message().parts() }), letter, why))
     }
 
     /// Deals, commits if that is due, and answers. Returns false if the commit has failed.
     async fn deal(&mut self) -> bool {
         let now_ms = self.logs.clock.now_ms();
-        self.dealer.expire(self.listened_ms);
+        self.dealer.expire(now_ms, self.listened_ms);
         self.listened_ms = now_ms;
+        self.bury().await;
         self.waiting.retain(|one| !one.asker.is_closed());
-        self.waiting.iter().filter(|one| one.prefetch > 0).for_each(|one| self.dealer.hear(now_ms, one.consumer));
-        let consumers: Vec<_> = self.waiting.iter().map(|one| (one.consumer, one.prefetch)).collect();
+        let consumers: Vec<u64> = self.waiting.iter().filter(|one| one.wants_records).map(|one| one.consumer).collect();
+        consumers.iter().for_each(|consumer| self.dealer.hear(now_ms, *consumer, None));
         let (hands, must_commit) = self.dealer.deal(now_ms, &consumers);
         let count = self.dealer.consumers() as u32;
         self.log.state.lock().dealers.entry(self.group.clone()).and_modify(|(_, known)| *known = count);
@@ -199,13 +288,20 @@ impl Dealing {
             }
             self.unfinished = None;
         }
-        for (one, hand) in std::mem::take(&mut self.waiting).into_iter().zip(hands) {
+        let mut hands = hands.into_iter();
+        for one in std::mem::take(&mut self.waiting) {
+            let hand = if one.wants_records { hands.next().unwrap_or_default() } else { Vec::new() };
             if hand.is_empty() && now_ms < one.until_ms {
                 self.waiting.push(one);
-            } else {
-                let deals = hand.into_iter().map(|(deal, attempt)| Deal { attempt, ..deal }).collect();
-                let _its_leases_expire = one.asker.send(Answer { deals, ..Answer::default() });
+                continue;
             }
+            let deals = hand.into_iter().map(|Dealt { record, attempts, is_doubtful }| Deal {
+                attempt: attempts.number(),
+                unanswered: attempts.unanswered,
+                is_doubtful,
+                ..record
+            });
+            let _its_leases_expire = one.asker.send(Answer { deals: deals.collect(), ..Answer::default() });
         }
         true
     }

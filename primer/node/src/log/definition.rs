@@ -1,13 +1,13 @@
 //! Definitions of logs. A definition is JSON in the directory and in commands, and TOML in files.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use primer_core::queue::name;
 use primer_mesh::log::wire::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::{error::LogError, limits::NAME_BYTES_MAX};
-use crate::definition::{Definition, DefinitionError, Keeping, KeyOf, optional_millis};
+use crate::definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf, optional_millis};
 
 /// Path of a record to the replicas. Both are equally safe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +58,19 @@ pub struct LogDefinition {
     pub by_key: bool,
     /// True if new groups get each record at most once.
     pub at_most_once: bool,
+    /// Number of failed deliveries to one group after which a record goes to the queue `$dead/$log/NAME`; 0 for no
+    /// limit. Default: 20.
+    pub deliveries_max: u32,
+    /// Time for which a consumer may work on a record before another consumer gets it. Default: as long as the
+    /// consumer exists.
+    #[serde(rename = "lease_ms", with = "optional_millis")]
+    pub lease: Option<Duration>,
+    /// See [`Definition::prefetch`].
+    pub prefetch: Option<u32>,
+    /// See [`Definition::explicit_ack`].
+    pub explicit_ack: bool,
+    /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
+    pub groups: BTreeMap<String, GroupDefinition>,
 }
 
 impl Default for LogDefinition {
@@ -74,6 +87,11 @@ impl Default for LogDefinition {
             key: KeyOf::Nothing,
             by_key: false,
             at_most_once: false,
+            deliveries_max: 20,
+            lease: None,
+            prefetch: None,
+            explicit_ack: false,
+            groups: BTreeMap::new(),
         }
     }
 }
@@ -112,8 +130,20 @@ impl LogDefinition {
         ];
         match faults.into_iter().find(|(is_so, ..)| *is_so) {
             Some((_, field, why)) => Err(DefinitionError { field, why: why.to_owned() }),
-            None => Definition { bind: self.bind.clone(), ..Definition::default() }.check(),
+            None => Definition {
+                bind: self.bind.clone(),
+                lease: self.lease,
+                prefetch: self.prefetch,
+                groups: self.groups.clone(),
+                ..Definition::default()
+            }
+            .check(),
         }
+    }
+
+    /// Returns the settings for the consumers of a group.
+    pub(super) fn of_group(&self, name: &str) -> GroupDefinition {
+        GroupDefinition { prefetch: self.prefetch, explicit_ack: Some(self.explicit_ack) }.for_group(&self.groups, name)
     }
 
     /// Returns the definition in a layout. One that this version cannot read removes no records.

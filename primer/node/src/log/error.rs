@@ -37,6 +37,14 @@ pub enum LogError {
     /// An offset is beyond the end of the log.
     #[error("the log ends at the offset {0}: give no higher one, and write a date as 2026-12-01")]
     BeyondEnd(u64),
+    /// [`Start::Last`](super::Start::Last) was given where one offset is needed.
+    #[error(
+        "`last` stands for one record of each topic, and is no position in the log: give `latest`, an offset or a time"
+    )]
+    NoOffset,
+    /// The last records of all topics do not fit into the memory for their index.
+    #[error("the log has too many topics to find the last record of each: give a topic filter that matches fewer")]
+    TooManyTopics,
     /// The record was not acknowledged.
     #[error(transparent)]
     Refused(#[from] Refused),

@@ -6,8 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    task::{Context, Poll},
-    time::Duration,
+    task::{Context, Poll, ready},
 };
 
 use futures_core::Stream;
@@ -26,21 +25,28 @@ use tokio::{
 };
 
 use super::{
+    delivery::{LogDelivery, Unsent, Verdicts},
     error::LogError,
-    limits::{BEAT, RETRY, TICK},
+    limits::{BEAT, TICK},
     logs::{Logs, OwnedTask, random},
-    record::Record,
     shared_log::SharedLog,
-    wire::{Pull, Query, Verdict},
+    wire::{Pull, Query},
 };
-use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError};
+use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions};
+
+/// Separator of a group's name and its filter in the key of the group. No name has this character.
+const SEPARATOR: char = '+';
 
 /// Consumer group of a log: its consumers share one position, which the log keeps.
+///
+/// As with shared subscriptions (MQTT 5.0, 4.8.2), the same name with another [filter](super::Log::filtered) is another
+/// group. Otherwise one consumer would pass over the records of another.
 #[derive(Debug, Clone)]
 pub struct LogGroup {
     pub(super) logs: Arc<Logs>,
     pub(super) log: Arc<str>,
     pub(super) name: String,
+    pub(super) filter: Option<Arc<str>>,
     pub(super) start: Start,
     pub(super) options: Option<GroupOptions>,
 }
@@ -54,24 +60,12 @@ pub struct LogConsumer {
     _task: OwnedTask,
 }
 
-/// Record for a consumer. A delivery that is dropped is delivered again.
-#[derive(Debug)]
-#[must_use = "a delivery that is dropped is delivered again"]
-pub struct LogDelivery {
-    record: Record,
-    attempt: u32,
-    skipped: u64,
-    verdict: Verdict,
-    verdicts: Verdicts,
-}
-
-/// Sender of verdicts, each with a hold on the node's stop. A message without a verdict only wakes the task.
-#[derive(Debug, Clone)]
-struct Verdicts(mpsc::Sender<(Option<Verdict>, Arc<()>)>, Arc<Logs>);
-
 #[derive(Debug)]
 struct Member {
     group: LogGroup,
+    options: ConsumeOptions,
+    /// The log, once the consumer has joined.
+    log: std::sync::OnceLock<Arc<SharedLog>>,
     /// Number of the consumer. An answer that may be lost ends a number, and with it the leases.
     number: AtomicU64,
     is_closed: AtomicBool,
@@ -99,10 +93,20 @@ impl LogGroup {
     /// # Errors
     /// Fails if the name of the group is invalid, or if this node knows that the log has too many groups.
     pub fn consume(&self, prefetch: u32) -> Result<LogConsumer, LogError> {
+        self.consume_with(ConsumeOptions::prefetch(prefetch))
+    }
+
+    /// Joins the group with further options, of which a log takes `prefetch`, `is_adaptive` and `lease`.
+    ///
+    /// # Errors
+    /// Fails as [`consume`](Self::consume) does.
+    pub fn consume_with(&self, options: ConsumeOptions) -> Result<LogConsumer, LogError> {
         self.check()?;
-        let prefetch = prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
+        let prefetch = options.prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
         let member = Arc::new(Member {
             group: self.clone(),
+            options: ConsumeOptions { prefetch, ..options },
+            log: Default::default(),
             number: random().into(),
             is_closed: false.into(),
             joined: Confirmation::of(1),
@@ -115,6 +119,7 @@ impl LogGroup {
         let task = self.logs.spawn(async move {
             let error = match own.join().await {
                 Ok(log) => {
+                    own.log.get_or_init(|| Arc::clone(&log));
                     own.group.logs.spawn(Arc::clone(&own).settle(Arc::clone(&log), settled));
                     own.pull(&log, &sender, &own_verdicts).await
                 }
@@ -136,7 +141,7 @@ impl LogGroup {
         let old = self.progress(&log).await?.filter(|_| self.options.is_none());
         let mut new = self.first_progress(&log, Start::Offset(self.logs.resolve_within(&log, start).await?)).await?;
         old.into_iter().for_each(|old| (new.is_at_most_once, new.is_by_key) = (old.is_at_most_once, old.is_by_key));
-        self.logs.put(&log, Entry::of(self.key(), &new), None).await.map(|_| new.next)
+        self.logs.put(&log, Entry::of(self.entry_key(), &new), None).await.map(|_| new.next)
     }
 
     /// Removes the group. The streams of its consumers end.
@@ -146,27 +151,35 @@ impl LogGroup {
     pub async fn remove(&self) -> Result<(), LogError> {
         let log = self.logs.find(&self.log).await?;
         self.progress(&log).await?.ok_or_else(|| LogError::UnknownGroup(self.name.clone()))?;
-        self.logs.put(&log, Entry { key: self.key(), value: Bytes::new() }, None).await.map(drop)
+        self.logs.put(&log, Entry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
     }
 
     fn check(&self) -> Result<(), LogError> {
         name::check_group(&self.name).map_err(|why| DefinitionError { field: "group", why: why.to_string() })?;
+        if self.start == Start::Last {
+            return Err(LogError::NoOffset);
+        }
         let is_full = |log: Arc<SharedLog>| {
             let state = log.state.lock();
             state.is_member
                 && state.groups.len() >= primer_mesh::log::limits::GROUPS_MAX
-                && !state.groups.contains_key(&self.name)
+                && !state.groups.contains_key(&self.key())
         };
         let log = self.logs.catalog.borrow().named(&self.log);
         if log.is_some_and(is_full) { Err(LogError::TooMany("groups")) } else { Ok(()) }
     }
 
+    /// Returns the name and the filter in one text, by which the log knows the group.
     fn key(&self) -> String {
-        format!("{GROUP}{}", self.name)
+        self.filter.as_ref().map_or_else(|| self.name.clone(), |filter| format!("{}{SEPARATOR}{filter}", self.name))
+    }
+
+    fn entry_key(&self) -> String {
+        format!("{GROUP}{}", self.key())
     }
 
     async fn progress(&self, log: &SharedLog) -> Result<Option<Progress>, LogError> {
-        let group = self.logs.status(log).await?.groups.into_iter().find(|group| group.name == self.name);
+        let group = self.logs.status(log).await?.groups.into_iter().find(|group| group.name == self.key());
         Ok(group.and_then(|group| Progress::decode(group.progress).ok()))
     }
 
@@ -177,6 +190,11 @@ impl LogGroup {
         let is_by_key = self.options.map_or(definition.by_key, |options| options.order == Order::ByKey);
         Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), ..Progress::default() })
     }
+}
+
+/// Returns the name and the filter in the key of a group.
+pub(super) fn split_key(key: &str) -> (&str, Option<&str>) {
+    key.split_once(SEPARATOR).map_or((key, None), |(name, filter)| (name, Some(filter)))
 }
 
 impl Member {
@@ -190,7 +208,7 @@ impl Member {
                 if group.progress(&log).await?.is_none() {
                     logs.put(
                         &log,
-                        Entry::of(group.key(), &group.first_progress(&log, start).await?),
+                        Entry::of(group.entry_key(), &group.first_progress(&log, start).await?),
                         Some(Bytes::new()),
                     )
                     .await?;
@@ -208,7 +226,7 @@ impl Member {
     }
 
     fn query(&self, log: &SharedLog, pull: Pull) -> Query {
-        let pull = Pull { group: self.group.name.clone(), consumer: self.number.load(Ordering::Relaxed), ..pull };
+        let pull = Pull { group: self.group.key(), consumer: self.number.load(Ordering::Relaxed), ..pull };
         Query { log: log.id, pull: Some(pull), ..Query::default() }
     }
 
@@ -216,7 +234,8 @@ impl Member {
     async fn pull(&self, log: &SharedLog, deliveries: &mpsc::Sender<LogDelivery>, verdicts: &Verdicts) -> LogError {
         while log.has_name(&self.group.log) {
             let (head, consumer) = (log.state.lock().layout.head(), self.number.load(Ordering::Relaxed));
-            let query = self.query(log, Pull { prefetch: deliveries.max_capacity() as u32, ..Pull::default() });
+            let ConsumeOptions { prefetch, is_adaptive, lease, .. } = self.options;
+            let query = self.query(log, Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() });
             let Some(answer) = self.group.logs.ask(head, query).await else {
                 self.number.store(random(), Ordering::Relaxed);
                 sleep(TICK).await;
@@ -225,41 +244,27 @@ impl Member {
             if answer.fault != 0 {
                 return LogError::UnknownGroup(self.group.name.clone());
             }
-            for deal in answer.deals {
-                // A record that fails again and again comes more and more slowly.
-                let delay_ms = Some((u64::from(deal.attempt.saturating_sub(1)).pow(2)).min(500) * millis(RETRY));
-                let verdict = Verdict { consumer, offset: deal.offset, delay_ms };
-                match Record::decode((deal.offset, deal.unix_ms, deal.record)) {
-                    Some(record) => drop(
-                        deliveries
-                            .send(LogDelivery {
-                                record,
-                                attempt: deal.attempt,
-                                skipped: deal.skipped,
-                                verdict,
-                                verdicts: verdicts.clone(),
-                            })
-                            .await,
-                    ),
-                    None => verdicts.send(Some(Verdict { delay_ms: None, ..verdict })),
-                }
+            for delivery in answer.deals.into_iter().filter_map(|deal| LogDelivery::of(deal, consumer, verdicts)) {
+                let _the_record_is_released = deliveries.send(delivery).await;
             }
         }
         LogError::Unknown(log.name())
     }
 
     /// Sends verdicts and signs of life until the consumer and all its deliveries are gone.
-    async fn settle(self: Arc<Self>, log: Arc<SharedLog>, mut settled: mpsc::Receiver<(Option<Verdict>, Arc<()>)>) {
+    async fn settle(self: Arc<Self>, log: Arc<SharedLog>, mut settled: mpsc::Receiver<Unsent>) {
         let (mut unsent, mut has_left) = (Vec::new(), false);
         while !has_left && self.error.get().is_none() {
             has_left = timeout(BEAT, settled.recv_many(&mut unsent, usize::MAX)).await == Ok(0);
-            let (verdicts, is_closed) =
-                (unsent.iter().filter_map(|(verdict, _)| *verdict).collect(), self.is_closed.load(Ordering::Relaxed));
+            let (verdicts, is_closed) = (
+                unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect(),
+                self.is_closed.load(Ordering::Relaxed),
+            );
             let _a_stop_waits = Arc::clone(&self.group.logs.unfinished);
             if self
                 .group
                 .logs
-                .ask_head(&log, self.query(&log, Pull { verdicts, is_closed, has_left, ..Pull::default() }))
+                .ask_head(&log, &self.query(&log, Pull { verdicts, is_closed, has_left, ..Pull::default() }))
                 .await
                 .is_ok()
             {
@@ -269,28 +274,39 @@ impl Member {
     }
 }
 
-impl Verdicts {
-    fn send(&self, verdict: Option<Verdict>) {
-        let _the_record_comes_again = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
-    }
-}
-
 impl LogConsumer {
     /// Returns the next delivery; `None` when the node stops, or after an [`error`](Self::error).
     pub async fn next(&mut self) -> Option<LogDelivery> {
-        self.deliveries.recv().await
+        std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
     /// Returns the deliveries that have arrived, at least one unless the stream has ended.
     pub async fn next_batch(&mut self) -> Vec<LogDelivery> {
         let mut batch = Vec::new();
         self.deliveries.recv_many(&mut batch, usize::MAX).await;
+        let is_in_batch = batch.len() > 1;
+        for delivery in &mut batch {
+            delivery.hand_out(is_in_batch);
+        }
         batch
     }
 
     /// Polls for the next delivery, as [`next`](Self::next) returns it.
     pub fn poll_next_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<LogDelivery>> {
-        self.deliveries.poll_recv(cx)
+        let mut next = ready!(self.deliveries.poll_recv(cx));
+        if let Some(delivery) = &mut next {
+            delivery.hand_out(false);
+        }
+        Poll::Ready(next)
+    }
+
+    /// Returns true if the definition of the log asks for explicit acknowledgements in this group. For faces: a program
+    /// always acknowledges explicitly.
+    #[must_use]
+    pub fn needs_explicit_ack(&self) -> bool {
+        let group = &self.member.group;
+        let log = self.member.log.get().cloned().or_else(|| group.logs.catalog.borrow().named(&group.log));
+        log.is_some_and(|log| log.state.lock().definition.of_group(&group.name).needs_explicit_ack())
     }
 
     /// Returns the reason why the stream has ended: the log or the group is gone, or there are too many groups.
@@ -319,43 +335,5 @@ impl Drop for LogConsumer {
         self.member.is_closed.store(true, Ordering::Relaxed);
         self.member.joined.confirm(Ok(()));
         self.verdicts.send(None);
-    }
-}
-
-impl LogDelivery {
-    /// Acknowledges the record. The log commits that within a second.
-    pub fn ack(mut self) {
-        self.verdict.delay_ms = None;
-    }
-
-    /// Returns the record to the group, which delivers it again after a delay.
-    pub fn nack(mut self, delay: Duration) {
-        self.verdict.delay_ms = Some(millis(delay));
-    }
-
-    /// Returns the number of this delivery, from 1. After a change of head, 2 means that the record may be known.
-    #[must_use]
-    pub const fn attempt(&self) -> u32 {
-        self.attempt
-    }
-
-    /// Returns the number of records before this one that retention has removed before the group got them.
-    #[must_use]
-    pub const fn skipped(&self) -> u64 {
-        self.skipped
-    }
-}
-
-impl std::ops::Deref for LogDelivery {
-    type Target = Record;
-
-    fn deref(&self) -> &Record {
-        &self.record
-    }
-}
-
-impl Drop for LogDelivery {
-    fn drop(&mut self) {
-        self.verdicts.send(Some(self.verdict));
     }
 }

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use primer_core::address::{LOG, Start};
+use primer_core::{
+    address::{LOG, Start},
+    topic,
+};
 use primer_mesh::log::wire::Append;
 
 use super::{
@@ -10,11 +13,14 @@ use super::{
     error::LogError,
     group::LogGroup,
     info::LogInfo,
+    last::Topics,
+    limits::LAST_PAGE_BYTES,
     logs::Logs,
     reader::{Bookmark, Reader},
+    record::Record,
     upkeep,
 };
-use crate::{message::Message, node::Node};
+use crate::{definition::DefinitionError, message::Message, node::Node};
 
 /// A log: records in one order, which any number of readers can replay. Cheap to clone.
 ///
@@ -38,6 +44,8 @@ use crate::{message::Message, node::Node};
 pub struct Log {
     pub(super) node: Node,
     pub(super) name: Arc<str>,
+    /// Filter of the topics that readers and groups get.
+    pub(super) filter: Option<Arc<str>>,
 }
 
 impl Log {
@@ -47,10 +55,41 @@ impl Log {
         &self.name
     }
 
+    /// Returns a handle whose readers and groups get only the records whose topics match a filter. Wildcards also
+    /// match the topic `$log/NAME` of records that have no other.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use primer::{LogDefinition, Message, Node, Start};
+    /// let node = Node::builder().start().await?;
+    /// let log = node.create_log("telemetry", LogDefinition::default()).await?;
+    /// for (topic, value) in [("plant/7/temp", "20"), ("plant/8/temp", "30"), ("plant/7/temp", "21")] {
+    ///     log.append(Message::new(value).topic(topic)).await?;
+    /// }
+    /// let mut machine = log.filtered("plant/8/#")?.read(Start::Earliest).await?;
+    /// assert_eq!(machine.next().await.expect("one record")?.payload(), b"30");
+    /// assert!(machine.next().await.is_none());
+    ///
+    /// let last = log.last_records(None, 100).await?;
+    /// assert_eq!(last.iter().map(|record| record.payload()).collect::<Vec<_>>(), [b"21", b"30"]);
+    /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the filter is invalid.
+    pub fn filtered(&self, filter: &str) -> Result<Self, LogError> {
+        topic::check_filter(filter).map_err(|error| DefinitionError {
+            field: "topic",
+            why: format!("{filter:?} is no topic filter: {error}"),
+        })?;
+        Ok(Self { filter: (filter != "#").then(|| filter.into()), ..self.clone() })
+    }
+
     /// Appends a message, and returns its offset once all replicas have it.
     ///
     /// A message with the headers `primer-producer` and `primer-seq` is stored only if its number is higher than the
-    /// producer's last one. Otherwise the result is the offset of the producer's latest record.
+    /// producer's last one. Otherwise the result is the offset of the producer's latest record. A producer that counts
+    /// from the start again sends a new text in the header `primer-epoch`.
     ///
     /// # Errors
     /// Fails if the message is invalid or refused. If the log was out of reach or the disk has failed, the record may
@@ -98,7 +137,7 @@ impl Log {
     /// Fails if no replica answers.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
         let end = self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?);
-        Ok(Reader::new(self.logs(), &self.name, Bookmark { log: None, start }, Some(end)))
+        Ok(Reader::new(self.logs(), &self.name, self.filter.clone(), Bookmark { log: None, start }, Some(end)))
     }
 
     /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.
@@ -106,7 +145,8 @@ impl Log {
     /// # Errors
     /// Fails if the log has been deleted.
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
-        let reader = self.node.log(&self.name)?.resume(Bookmark { log: None, start });
+        self.node.log(&self.name)?;
+        let reader = self.resume(Bookmark { log: None, start });
         let _a_stopped_node_never_says = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
         Ok(reader)
     }
@@ -114,7 +154,34 @@ impl Log {
     /// Follows the log from a stored position.
     #[must_use]
     pub fn resume(&self, bookmark: Bookmark) -> Reader {
-        Reader::new(self.logs(), &self.name, bookmark, None)
+        Reader::new(self.logs(), &self.name, self.filter.clone(), bookmark, None)
+    }
+
+    /// Returns the last record of each topic, a page at a time and in the order of the topics. The page has the topics
+    /// behind `after`, at most `topics_max`, and is empty if there are no more. The first call at a node reads the
+    /// whole log; later calls read only new records. This method is cancel safe, and keeps its progress.
+    ///
+    /// # Errors
+    /// Fails if no replica answers, or if more than about 100,000 topics match the filter of this handle.
+    pub async fn last_records(&self, after: Option<&str>, topics_max: usize) -> Result<Vec<Record>, LogError> {
+        let log = self.logs().find(&self.name).await?;
+        let mut records = Vec::new();
+        let wanted = Topics { filter: self.filter.as_deref(), after };
+        let (places, _) = self.logs().last_places(&log, wanted, topics_max).await?;
+        let mut bytes = 0;
+        let page = places.iter().take_while(|place| {
+            let has_room = bytes < LAST_PAGE_BYTES;
+            bytes += place.bytes;
+            has_room
+        });
+        let mut offsets: Vec<u64> = page.map(|place| place.offset).collect();
+        offsets.sort_unstable();
+        let mut left = offsets.as_slice();
+        while !left.is_empty() {
+            records.extend(self.logs().fetch_some(&log, &mut left).await?);
+        }
+        records.sort_by(|a, b| a.topic().cmp(b.topic()));
+        Ok(records)
     }
 
     /// Returns a position for `start` that means the same later. Asks no other node.
@@ -136,6 +203,7 @@ impl Log {
             logs: Arc::clone(self.logs()),
             log: Arc::clone(&self.name),
             name: name.to_owned(),
+            filter: self.filter.clone(),
             start: Start::Earliest,
             options: None,
         }

@@ -1,10 +1,12 @@
 //! State and figures of logs, for people.
 
+use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::wire::{Message, Progress};
 use serde::{Deserialize, Serialize};
 
 use super::{
     definition::LogDefinition,
+    group,
     limits::MOVE_MS,
     outbox,
     shared_log::SharedLog,
@@ -48,6 +50,9 @@ pub struct LogInfo {
     pub epoch: u64,
     /// Chain, the head first.
     pub replicas: Vec<ReplicaInfo>,
+    /// Number of messages in the queue `$dead/$log/NAME`.
+    #[serde(default)]
+    pub dead_letters: u64,
     /// Consumer groups.
     pub groups: Vec<LogGroupInfo>,
 }
@@ -70,6 +75,8 @@ pub struct ReplicaInfo {
 pub struct LogGroupInfo {
     /// Name.
     pub name: String,
+    /// Filter of the topics that the group gets; `None` for all.
+    pub topic: Option<String>,
     /// Offset below which all records are acknowledged.
     pub offset: u64,
     /// Number of records that are not acknowledged.
@@ -111,6 +118,8 @@ impl LogInfo {
     /// `answers` are the statuses of replicas, in the order of the chain.
     pub(super) fn of(node: &Node, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
         let (outbox_bytes, own_life) = (outbox::bytes(node, &log.name()) as u64, node.logs().reach.borrow().own);
+        let dead_letters =
+            node.find_queue(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.info().messages);
         let (state, now_ms) = (log.state.lock(), node.inner.clock.now_ms());
         let own = (own_life, state.status());
         let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
@@ -133,6 +142,7 @@ impl LogInfo {
             damaged: state.damaged,
             epoch: state.layout.epoch,
             replicas: state.layout.chain.iter().map(|life| ReplicaInfo::of(node, *life, status_of(*life))).collect(),
+            dead_letters: dead_letters as u64,
             groups: status.groups.iter().map(|group| LogGroupInfo::of(group, status)).collect(),
         }
     }
@@ -142,8 +152,10 @@ impl LogGroupInfo {
     fn of(group: &GroupStatus, status: &Status) -> Self {
         let progress = Progress::decode(&*group.progress).unwrap_or_default();
         let lag = status.count(progress.next.max(status.first), status.end) + progress.pending.len() as u64;
+        let (name, topic) = group::split_key(&group.name);
         Self {
-            name: group.name.clone(),
+            name: name.to_owned(),
+            topic: topic.map(str::to_owned),
             offset: progress.committed(),
             lag,
             consumers: group.consumers,

@@ -37,6 +37,9 @@ pub(super) const RETRY: Duration = Duration::from_millis(20);
 pub(super) const BLOCKED_MS: u64 = 4_000;
 /// Time after which a request fails, although all nodes answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// Time after which a command that reads answers with the records that it has. Longer than [`BLOCKED_MS`], so that a
+/// log that is out of reach gives an error.
+pub(super) const SEARCH: Duration = Duration::from_secs(5);
 
 /// Time in which each block is verified once.
 pub(super) const SCRUB_MS: u64 = 30 * 24 * 3600 * 1000;
@@ -49,3 +52,13 @@ pub(super) const PULLS_MAX: usize = 1 << 16;
 
 /// Time for which the task of a group outlives its last consumer.
 pub(super) const GROUP_IDLE_MS: u64 = 60_000;
+
+/// Maximum number of bytes of the index of a log's last records: about 130,000 topics.
+pub(super) const LAST_INDEX_BYTES_MAX: usize = 16 << 20;
+/// Number of bytes that a topic takes in that index, beside its name.
+pub(super) const LAST_INDEX_ENTRY_BYTES: usize = 80;
+/// Number of bytes at which a page of last records takes no further records.
+pub(super) const LAST_PAGE_BYTES: usize = 512 << 10;
+
+/// Time between two warnings about the duplicates of one log.
+pub(super) const DUPLICATE_WARNING_MS: u64 = 60_000;

@@ -4,11 +4,13 @@ mod appender;
 mod commands;
 mod dealing;
 mod definition;
+mod delivery;
 mod driver;
 mod error;
 mod group;
 mod handle;
 mod info;
+mod last;
 mod limits;
 mod lives;
 mod logs;
@@ -33,15 +35,16 @@ pub use crate::log_port::Origin;
 pub use self::{
     appender::{Appender, Appending},
     definition::{LogDefinition, Replication, WhenBlocked},
+    delivery::LogDelivery,
     error::LogError,
-    group::{LogConsumer, LogDelivery, LogGroup},
+    group::{LogConsumer, LogGroup},
     handle::Log,
     info::{LogGroupInfo, LogInfo, ReplicaInfo},
     reader::{Bookmark, Reader},
     record::Record,
     stored::FoundBatches,
 };
-pub(crate) use self::{commands::LogCommands, queries::TOPIC};
+pub(crate) use self::{commands::LogCommands, delivery::LogLease, queries::TOPIC};
 use self::{driver::Driver, stored::Restored};
 use crate::{journal::StoreState, node::Node};
 

@@ -101,7 +101,7 @@ impl Logs {
     }
 
     /// Repeats a query until the head of the log answers.
-    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: Query) -> Result<Answer, LogError> {
+    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: &Query) -> Result<Answer, LogError> {
         let asking = async {
             loop {
                 let head = log.state.lock().layout.head();
@@ -125,7 +125,7 @@ impl Logs {
         entry: Entry,
         expected: Option<Bytes>,
     ) -> Result<bool, LogError> {
-        match self.ask_head(log, Query { put: Some(Put { entry, expected }), ..Query::default() }).await?.fault {
+        match self.ask_head(log, &Query { put: Some(Put { entry, expected }), ..Query::default() }).await?.fault {
             fault::TOO_MANY => Err(LogError::TooMany("groups")),
             fault => Ok(fault == 0),
         }

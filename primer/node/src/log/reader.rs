@@ -12,9 +12,10 @@ use tokio::{sync::mpsc, time::sleep};
 
 use super::{
     error::LogError,
+    last::Topics,
     limits::{BEAT, BLOCK_BYTES, BLOCKED_MS, TICK},
     logs::{Logs, OwnedTask},
-    record::Record,
+    record::{self, Record},
     shared_log::SharedLog,
     wire::{Answer, Page, Query, Status},
 };
@@ -38,6 +39,8 @@ pub struct Bookmark {
 pub struct Reader {
     pages: mpsc::Receiver<Result<Records, LogError>>,
     page: Records,
+    /// Offset behind the records that have been returned or passed over.
+    position: Option<u64>,
     opening: Arc<Opening>,
     _task: OwnedTask,
 }
@@ -46,6 +49,8 @@ pub struct Reader {
 #[derive(Debug, Default)]
 struct Records {
     left: std::vec::IntoIter<Record>,
+    /// Offset behind the page, with the records that the filter has left out; `None` for last records of topics.
+    end: Option<u64>,
     charge: Option<(Arc<Budget>, Charge)>,
 }
 
@@ -58,27 +63,54 @@ impl Drop for Records {
 #[derive(Debug)]
 struct Opening {
     first: OnceLock<Bookmark>,
+    /// Offset behind the last records of topics, if the reader begins with them.
+    behind_last: OnceLock<u64>,
     tried: Arc<Confirmation>,
     awaits_log: bool,
 }
 
+/// Task of a reader, once it has found its log.
+struct Reading {
+    logs: Arc<Logs>,
+    log: Arc<SharedLog>,
+    filter: Option<Arc<str>>,
+    pages: mpsc::Sender<Result<Records, LogError>>,
+}
+
 impl Reader {
     /// Reads up to before `end`, or for ever.
-    pub(super) fn new(logs: &Arc<Logs>, name: &str, bookmark: Bookmark, end: Option<u64>) -> Self {
-        let ((sender, pages), opening) = (
-            mpsc::channel(1),
-            Arc::new(Opening { first: OnceLock::new(), tried: Confirmation::of(1), awaits_log: end.is_none() }),
-        );
+    pub(super) fn new(
+        logs: &Arc<Logs>,
+        name: &str,
+        filter: Option<Arc<str>>,
+        bookmark: Bookmark,
+        end: Option<u64>,
+    ) -> Self {
+        let (sender, pages) = mpsc::channel(1);
+        let opening = Arc::new(Opening {
+            first: OnceLock::new(),
+            behind_last: OnceLock::new(),
+            tried: Confirmation::of(1),
+            awaits_log: end.is_none(),
+        });
         let (own, name, shared) = (Arc::clone(logs), name.to_owned(), Arc::clone(&opening));
         let task = logs.spawn(async move {
             let opened = own.open(&name, bookmark, &shared).await;
             shared.tried.confirm(Ok(()));
-            let result = async { own.read(opened?, end, &sender).await };
+            let result = async {
+                let (log, offset, since_unix_ms) = opened?;
+                let reading = Reading { logs: own, log, filter, pages: sender.clone() };
+                let offset = match offset {
+                    Some(offset) => offset,
+                    None => reading.read_last(&shared).await?,
+                };
+                reading.read(offset, since_unix_ms, end).await
+            };
             if let Err(error) = result.await {
                 let _the_reader_may_be_gone = sender.send(Err(error)).await;
             }
         });
-        Self { pages, page: Records::default(), opening, _task: OwnedTask(task) }
+        Self { pages, page: Records::default(), position: None, opening, _task: OwnedTask(task) }
     }
 
     /// Returns the next record; `None` at the end, and when the node stops. After [`LogError::Skipped`] the reader
@@ -90,17 +122,34 @@ impl Reader {
     /// Polls for the next record, as [`next`](Self::next) returns it.
     pub fn poll_next_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Record, LogError>>> {
         while self.page.left.len() == 0 {
+            self.position = self.page.end.or(self.position);
             self.page = Records::default();
             let Some(page) = ready!(self.pages.poll_recv(cx)) else { return Poll::Ready(None) };
             self.page = page?;
         }
-        Poll::Ready(self.page.left.next().map(Ok))
+        let next = self.page.left.next();
+        if self.page.end.is_some() {
+            self.position = next.as_ref().map(|record| record.offset + 1);
+        }
+        Poll::Ready(next.map(Ok))
     }
 
-    /// Returns the position of the first record, once it is known.
+    /// Returns the offset behind the records that have been returned or passed over; `None` before the first, and
+    /// among the last records of topics.
     #[must_use]
-    pub fn first(&self) -> Option<Bookmark> {
-        self.opening.first.get().copied()
+    pub const fn position(&self) -> Option<u64> {
+        self.position
+    }
+
+    /// Returns the bookmark from which a later reader gets the record at `offset` again, or, without an offset, the
+    /// next record of this reader. Returns `None` until the reader has found its log.
+    #[must_use]
+    pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
+        let first = *self.opening.first.get()?;
+        // The offset of a topic's last record may be days old, and a reader would get all records since.
+        let is_behind_last = |offset: &u64| self.opening.behind_last.get().is_none_or(|behind| offset >= behind);
+        let start = offset.or(self.position).filter(is_behind_last).map_or(first.start, Start::Offset);
+        Some(Bookmark { start, ..first })
     }
 
     /// Returns a confirmation that is complete once the reader misses no later record.
@@ -138,6 +187,7 @@ impl Logs {
     pub(super) async fn resolve(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
         let unix_ms = match (start, self.fix(start)) {
             (Start::Offset(offset), _) => return Ok(offset),
+            (Start::Last, _) => return Err(LogError::NoOffset),
             (Start::Latest, _) => return Ok(self.status(log).await?.end),
             (_, Start::Time(unix_ms)) => unix_ms,
             _ => return Ok(self.status(log).await?.first),
@@ -205,25 +255,41 @@ impl Logs {
         skipped(&status, next.min(is_whole.then_some(status.end).or(gap).ok_or(LogError::Blocked)?))
     }
 
-    /// Returns the log, the first offset and the first time of a reader. Waits while the log is out of reach.
+    /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.
+    pub(super) async fn fetch_existing(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Page, LogError> {
+        let until_ms = self.clock.now_ms() + BLOCKED_MS;
+        loop {
+            match self.fetch(log, offset).await {
+                Ok(None) | Err(LogError::Blocked) if self.clock.now_ms() < until_ms => sleep(TICK).await,
+                fetched => return fetched?.ok_or(LogError::Blocked),
+            }
+        }
+    }
+
+    /// Returns the log, the first offset and the first time of a reader. [`Start::Last`] has no offset. Waits while the
+    /// log is out of reach.
     async fn open(
         self: &Arc<Self>,
         name: &str,
         mut bookmark: Bookmark,
         opening: &Opening,
-    ) -> Result<(Arc<SharedLog>, u64, u64), LogError> {
+    ) -> Result<(Arc<SharedLog>, Option<u64>, u64), LogError> {
         let fixed = self.fix(bookmark.start);
         loop {
             let attempt = async {
                 let log = self.find(name).await?;
                 let start = if bookmark.log.is_some_and(|id| id != log.id) { Start::Earliest } else { bookmark.start };
+                if start == Start::Last {
+                    opening.first.get_or_init(|| Bookmark { log: Some(log.id), start });
+                    return Ok((log, None, 0));
+                }
                 let offset = self.resolve(&log, start).await?;
                 let (first, since_unix_ms) = match (start, fixed) {
                     (Start::Time(_) | Start::Ago(_), Start::Time(unix_ms)) => (fixed, unix_ms),
                     _ => (Start::Offset(offset), 0),
                 };
                 opening.first.get_or_init(|| Bookmark { log: Some(log.id), start: first });
-                Ok((log, offset, since_unix_ms))
+                Ok((log, Some(offset), since_unix_ms))
             };
             match attempt.await {
                 Err(LogError::Blocked) => bookmark.start = fixed,
@@ -234,48 +300,84 @@ impl Logs {
             sleep(TICK).await;
         }
     }
+}
 
-    async fn read(
-        self: &Arc<Self>,
-        (log, mut offset, since_unix_ms): (Arc<SharedLog>, u64, u64),
-        end: Option<u64>,
-        pages: &mpsc::Sender<Result<Records, LogError>>,
-    ) -> Result<(), LogError> {
-        let (name, last, mut waiting_since_ms) = (log.name(), end.unwrap_or(u64::MAX), None);
-        while offset < last
-            && let Ok(room) = pages.reserve().await
+impl Reading {
+    /// Sends the last record of each topic, in the order of the log. Returns the offset of the records that follow.
+    async fn read_last(&self, opening: &Opening) -> Result<u64, LogError> {
+        let wanted = Topics { filter: self.filter.as_deref(), after: None };
+        let (places, end) = loop {
+            match self.logs.last_places(&self.log, wanted, usize::MAX).await {
+                Err(LogError::Blocked) if opening.awaits_log => sleep(TICK).await,
+                found => break found?,
+            }
+        };
+        opening.behind_last.get_or_init(|| end);
+        let mut offsets: Vec<u64> = places.into_iter().map(|place| place.offset).collect();
+        offsets.sort_unstable();
+        let mut left = offsets.as_slice();
+        while !left.is_empty()
+            && let Ok(room) = self.pages.reserve().await
         {
-            log.has_name(&name).then_some(()).ok_or_else(|| LogError::Unknown(name.clone()))?;
-            let since_ms = waiting_since_ms.take().unwrap_or_else(|| self.clock.now_ms());
-            match self.fetch(&log, offset).await {
-                Ok(Some(page)) => {
-                    let bytes: usize = page.records.iter().map(|record| record.len()).sum();
-                    let mut charge = (bytes > 2 * BLOCK_BYTES).then(|| (Arc::clone(&self.budget), Charge::default()));
-                    if charge.is_some() && self.budget.lacks_room_to_keep() {
-                        drop(page);
-                        sleep(BEAT).await;
-                        continue;
-                    }
-                    charge.iter_mut().for_each(|(budget, charge)| charge.keep(budget, bytes, 0));
-                    offset = page.end();
-                    let rows = page.rows().filter(|row| row.0 < last && row.1 >= since_unix_ms);
-                    room.send(Ok(Records {
-                        left: rows.filter_map(Record::decode).collect::<Vec<_>>().into_iter(),
-                        charge,
-                    }));
+            match self.logs.fetch_some(&self.log, &mut left).await {
+                Err(LogError::Blocked) if opening.awaits_log => {}
+                records => room.send(Ok(self.charged(records?, None))),
+            }
+        }
+        let _the_reader_may_be_gone = self.pages.send(Ok(self.charged(Vec::new(), Some(end)))).await;
+        Ok(end)
+    }
+
+    /// Sends the records from `offset` on that are not older than `since_unix_ms`, up to before `end` or for ever.
+    async fn read(&self, mut offset: u64, since_unix_ms: u64, end: Option<u64>) -> Result<(), LogError> {
+        let name = self.log.name();
+        let last = end.unwrap_or(u64::MAX);
+        while offset < last
+            && let Ok(room) = self.pages.reserve().await
+        {
+            self.log.has_name(&name).then_some(()).ok_or_else(|| LogError::Unknown(name.clone()))?;
+            let fetched = match end {
+                Some(_) => self.logs.fetch_existing(&self.log, offset).await.map(Some),
+                None => self.logs.fetch(&self.log, offset).await,
+            };
+            match fetched {
+                Ok(Some(page)) if is_large(page.bytes()) && self.logs.budget.lacks_room_to_keep() => {
+                    drop(page);
+                    sleep(BEAT).await;
                 }
+                Ok(Some(page)) => {
+                    offset = page.end().min(last);
+                    let rows = page.rows().filter(|(offset, unix_ms, encoded)| {
+                        *offset < last
+                            && *unix_ms >= since_unix_ms
+                            && record::is_wanted(self.filter.as_deref(), encoded)
+                    });
+                    room.send(Ok(self.charged(rows.filter_map(Record::decode).collect(), Some(offset))));
+                }
+                Ok(None) => {}
                 Err(skipped @ LogError::Skipped { next, .. }) => {
                     offset = next;
                     room.send(Err(skipped));
                 }
-                Ok(None) if end.is_none() => {}
-                Ok(None) | Err(LogError::Blocked) if end.is_none() || self.clock.now_ms() < since_ms + BLOCKED_MS => {
-                    waiting_since_ms = Some(since_ms);
-                    sleep(TICK).await;
-                }
-                other => return other.and(Err(LogError::Blocked)),
+                Err(LogError::Blocked) if end.is_none() => sleep(TICK).await,
+                Err(error) => return Err(error),
             }
         }
         Ok(())
     }
+
+    fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {
+        let bytes = records.iter().map(|record| record.message().len()).sum();
+        let charge = is_large(bytes).then(|| {
+            let mut charge = Charge::default();
+            charge.keep(&self.logs.budget, bytes, 0);
+            (Arc::clone(&self.logs.budget), charge)
+        });
+        Records { left: records.into_iter(), end, charge }
+    }
+}
+
+/// Returns true if a page is larger than the memory that each subscription is charged with anyway.
+const fn is_large(page_bytes: usize) -> bool {
+    page_bytes > 2 * BLOCK_BYTES
 }

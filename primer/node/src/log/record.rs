@@ -7,6 +7,7 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
     message_bytes,
     properties::Properties,
+    queue::name,
 };
 use primer_mesh::log::wire::{Bytes, Message as _, Submission};
 
@@ -74,6 +75,25 @@ impl Record {
     }
 }
 
+/// Returns the topic of an encoded record, without decoding the rest.
+pub(super) fn topic_of(mut encoded: &[u8]) -> Option<&str> {
+    // `Content::message` is the first field: its key, its length, and then its bytes.
+    let _key = encoded.split_off_first()?;
+    let len = prost::decode_length_delimiter(&mut encoded).ok()?;
+    Some(message_bytes::parts(encoded.get(..len)?, NEVER_MS)?.topic)
+}
+
+/// Returns true if there is no filter, or if the filter matches a topic. Unlike in a subscription, wildcards also match
+/// topics that begin with `$`, because `#` has to give the whole log.
+pub(super) fn matches(filter: Option<&str>, topic: &str) -> bool {
+    filter.is_none_or(|filter| name::matches(filter, topic))
+}
+
+/// Returns true if there is no filter, or if the filter matches the topic of an encoded record.
+pub(super) fn is_wanted(filter: Option<&str>, encoded: &[u8]) -> bool {
+    filter.is_none() || topic_of(encoded).is_some_and(|topic| matches(filter, topic))
+}
+
 pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Origin<'_>) -> Bytes {
     let message =
         [&message_bytes::head(parts.topic, parts.properties), parts.topic.as_bytes(), parts.properties, parts.payload]
@@ -93,11 +113,16 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
 pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
     let header = |name| Properties::of(parts.properties).user(name);
     let producer = header("primer-producer").filter(|_| origin.hops == 0).unwrap_or_default();
-    let sequence = if producer.is_empty() { Some(0) } else { header("primer-seq").and_then(|text| text.parse().ok()) };
-    let sequence = sequence.filter(|_| producer.len() <= NAME_BYTES_MAX).ok_or(Refused::InvalidProducer)?;
-    let producer = origin
-        .user
-        .filter(|_| !producer.is_empty())
-        .map_or_else(|| producer.to_owned(), |user| format!("{user:.NAME_BYTES_MAX$}\0{producer}"));
-    Ok(Submission { record: encode(parts, origin), producer, sequence })
+    if producer.is_empty() {
+        return Ok(Submission { record: encode(parts, origin), ..Submission::default() });
+    }
+    let epoch = header("primer-epoch");
+    let fits = producer.len() <= NAME_BYTES_MAX && epoch.is_none_or(|epoch| epoch.len() <= NAME_BYTES_MAX);
+    let sequence = header("primer-seq").and_then(|text| text.parse().ok());
+    let sequence = sequence.filter(|_| fits).ok_or(Refused::InvalidProducer)?;
+    // Each user has producers of its own, and each epoch counts as a producer. A device without a clock or a disk can
+    // then take a random epoch, and the retries of an earlier epoch are still recognised.
+    let user = origin.user.map(|user| format!("{user:.NAME_BYTES_MAX$}\0")).unwrap_or_default();
+    let epoch = epoch.map(|epoch| format!("\u{1}{epoch}")).unwrap_or_default();
+    Ok(Submission { record: encode(parts, origin), producer: format!("{user}{producer}{epoch}"), sequence })
 }

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
     definition::LogDefinition,
+    last::LastIndex,
     limits::{BLOCK_BYTES, RECORD_OVERHEAD_BYTES},
     wire::{Answer, GroupStatus, Page, Pull, Span, Status},
 };
@@ -28,6 +29,8 @@ pub(crate) struct SharedLog {
     history: Mutex<Option<History>>,
     /// Notified after commits and rolls.
     pub(super) changed: Notify,
+    /// Last record of each topic; empty until a reader asks.
+    pub(super) last: tokio::sync::Mutex<LastIndex>,
 }
 
 #[derive(Debug, Default)]
@@ -158,7 +161,13 @@ impl LogState {
 
 impl SharedLog {
     pub(super) fn new(id: LogId, history: History) -> Arc<Self> {
-        let log = Self { id, state: Mutex::default(), history: Mutex::default(), changed: Notify::new() };
+        let log = Self {
+            id,
+            state: Mutex::default(),
+            history: Mutex::default(),
+            changed: Notify::new(),
+            last: Default::default(),
+        };
         log.note_files(&history);
         *log.history.lock() = Some(history);
         Arc::new(log)

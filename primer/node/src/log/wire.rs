@@ -1,6 +1,9 @@
 //! Records, and queries between nodes, in the encoding of Protocol Buffers.
 
-use primer_mesh::log::wire::{Append, Bytes, Life, LogId, Message, Packet, Put, Receipt};
+use primer_mesh::{
+    log::wire::{Append, Bytes, Life, LogId, Message, Packet, Put, Receipt},
+    queue::wire::VerdictKind,
+};
 use primer_storage::history::Block;
 
 /// Outcome of a query that has failed.
@@ -101,18 +104,36 @@ pub(crate) struct Pull {
     pub(crate) is_closed: bool,
     #[prost(bool, tag = "6")]
     pub(crate) has_left: bool,
+    /// True if `prefetch` is only the upper bound.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_adaptive: bool,
+    /// Lease that the consumer has asked for.
+    #[prost(uint64, optional, tag = "8")]
+    pub(crate) lease_ms: Option<u64>,
 }
 
-/// End of a delivery.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+/// Answer to a delivery.
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Verdict {
     #[prost(uint64, tag = "1")]
     pub(crate) consumer: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) offset: u64,
-    /// Time until the next delivery; `None` for an acknowledgement.
+    /// Delay of a retry, or new duration of the lease. `None` for an acknowledgement, which is all
+    /// that a node knows if it is too old for `kind`.
     #[prost(uint64, optional, tag = "3")]
-    pub(crate) delay_ms: Option<u64>,
+    pub(crate) time_ms: Option<u64>,
+    #[prost(enumeration = "VerdictKind", optional, tag = "4")]
+    pub(crate) stated_kind: Option<i32>,
+    /// Reason of a rejection.
+    #[prost(string, optional, tag = "5")]
+    pub(crate) reason: Option<String>,
+    /// True if the consumer cannot take the record.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_declined: bool,
+    /// True if the usual time applies in place of `time_ms`.
+    #[prost(bool, tag = "7")]
+    pub(crate) has_usual_time: bool,
 }
 
 /// Answer to a query.
@@ -147,6 +168,12 @@ pub(crate) struct Deal {
     /// Number of records that are gone before this one.
     #[prost(uint64, tag = "5")]
     pub(crate) skipped: u64,
+    /// Number of deliveries in a row that have ended without an answer.
+    #[prost(uint32, tag = "6")]
+    pub(crate) unanswered: u32,
+    /// True if an earlier head may have delivered the record.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_doubtful: bool,
 }
 
 /// Log as one node has it.
@@ -224,6 +251,24 @@ pub(crate) struct KnownLife {
     pub(crate) name: String,
 }
 
+impl Verdict {
+    pub(super) fn new(consumer: u64, offset: u64, kind: VerdictKind, time_ms: Option<u64>) -> Self {
+        let has_usual_time = time_ms.is_none();
+        let time_ms = (kind != VerdictKind::Ack).then(|| time_ms.unwrap_or(0));
+        Self { consumer, offset, time_ms, has_usual_time, stated_kind: Some(kind.into()), ..Self::default() }
+    }
+
+    /// Returns the kind and the time that [`new`](Self::new) was given.
+    pub(super) fn meaning(&self) -> (VerdictKind, Option<u64>) {
+        let kind = match (self.stated_kind, self.time_ms) {
+            (Some(_), _) => self.stated_kind(),
+            (None, Some(_)) => VerdictKind::Nack,
+            (None, None) => VerdictKind::Ack,
+        };
+        (kind, self.time_ms.filter(|_| !self.has_usual_time))
+    }
+}
+
 impl Answer {
     pub(super) fn failed(fault: u32) -> Self {
         Self { fault, ..Self::default() }
@@ -233,6 +278,10 @@ impl Answer {
 impl Page {
     pub(super) const fn end(&self) -> u64 {
         self.first.saturating_add(self.records.len() as u64)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.records.iter().map(Bytes::len).sum()
     }
 
     /// Returns offset, time and bytes of each record.

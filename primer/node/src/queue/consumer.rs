@@ -9,13 +9,14 @@ use std::{
 };
 
 use futures_core::Stream;
-use primer_core::queue::{ConsumerId, Credit, GroupId, LeaseId, Position, Stale, Verdict};
+use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, Stale, Verdict};
 
 use super::{
     DeadLetter,
     envelope::Envelope,
     inbox::{Answer, Dealer, Inbox, Parcel},
     item::Wishes,
+    options::ConsumeOptions,
     record::RULE,
     shared_queue::{QueueState, SharedQueue},
 };
@@ -41,32 +42,16 @@ impl Membership {
     pub(crate) fn join(
         node: &Node,
         shared_queue: &Arc<SharedQueue>,
-        (group, name): (GroupId, &str),
-        terms: (Credit, bool),
+        group: GroupId,
+        name: &str,
+        options: ConsumeOptions,
     ) -> Option<Arc<Self>> {
-        let (consumer, inbox) = shared_queue.attach(&node.inner, (group, name), terms)?;
+        let (consumer, inbox) = shared_queue.attach(&node.inner, group, name, options)?;
         Some(Arc::new(Self { node: node.clone(), shared_queue: Arc::clone(shared_queue), group, consumer, inbox }))
     }
 
-    /// Answers a delivery, at the node that has dealt it. `why` is the reason of a rejection, for the dead letter.
-    #[inline]
-    fn answer(
-        &self,
-        (state, now_ms): (&mut QueueState, u64),
-        (position, lease, dealer): (Position, LeaseId, Option<&Dealer>),
-        answer: Answer,
-        why: Option<Box<str>>,
-    ) -> Result<(), Stale> {
-        match (dealer, answer) {
-            (Some(dealer), _) => state.answer((self.group, self.consumer), dealer, answer, why),
-            (None, Answer::End(verdict)) => {
-                state.machine.end_lease(now_ms, self.group, position, lease, verdict)?;
-                state.reject_reason = why;
-            }
-            (None, Answer::Extend(lease_ms)) => state.machine.extend(now_ms, self.group, position, lease, lease_ms)?,
-            (None, Answer::Taken) => state.machine.taken(self.group, self.consumer, 1),
-        }
-        Ok(())
+    const fn receipt(&self, position: Position, lease: LeaseId) -> Receipt {
+        Receipt { group: self.group, consumer: self.consumer, position, lease }
     }
 
     /// Returns unread messages to the queue without counting the delivery. At-most-once messages cannot return: they
@@ -79,16 +64,12 @@ impl Membership {
         let gone = unseen.iter().filter(|parcel| parcel.lease.is_none()).count();
         self.node.inner.drops.add(Reason::Abandoned, gone as u64);
         self.shared_queue.with(&self.node.inner, |state, now_ms| {
-            for lease in unseen.iter().rev().filter_map(|one| Some((one.position, one.lease?, one.dealer.as_deref()))) {
-                let _it_may_be_over = self.answer((state, now_ms), lease, Answer::End(Verdict::Release), None);
+            for parcel in unseen.iter().rev() {
+                let Some(lease) = parcel.lease else { continue };
+                let receipt = self.receipt(parcel.position, lease);
+                let release = Answer::End(Verdict::Release);
+                let _it_may_be_over = state.answer(now_ms, receipt, parcel.dealer.as_deref(), release, None);
             }
-        });
-    }
-
-    fn set_credit(&self, messages: u32) {
-        self.shared_queue.with(&self.node.inner, |state, _| {
-            state.machine.set_credit(self.group, self.consumer, messages);
-            state.change_consumers();
         });
     }
 }
@@ -103,50 +84,6 @@ impl Drop for Membership {
         });
     }
 }
-
-/// Options of a consumer.
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = primer::Node::builder().start().await?;
-/// use std::time::Duration;
-/// use primer::ConsumeOptions;
-/// let jobs = node.queue("jobs")?;
-/// let long = ConsumeOptions { lease: Some(Duration::from_secs(3600)), ..ConsumeOptions::prefetch(1) };
-/// let worker = jobs.group("default")?.consume_with(long)?;
-/// assert_eq!(worker.queue(), "jobs");
-/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConsumeOptions {
-    /// Maximum number of unsettled messages, including those in the consumer's buffer; at least 1.
-    pub prefetch: u32,
-    /// Time for which the consumer may hold each message before another consumer gets it. `None` for the lease in the
-    /// queue's definition, or else one minute.
-    pub lease: Option<Duration>,
-    /// True if the consumer may hold messages for as long as it exists, unless this struct or the queue's definition
-    /// sets a lease.
-    pub keeps_leases: bool,
-    /// True if, in a cluster, only the exclusive consumers of one node get the messages of the group. Those at other
-    /// nodes stand by, and take over when that node is lost. Each side of a network partition has an active node.
-    pub is_exclusive: bool,
-}
-
-impl ConsumeOptions {
-    /// Returns options for `prefetch` messages at a time, with the queue's lease.
-    #[must_use]
-    pub const fn prefetch(prefetch: u32) -> Self {
-        Self { prefetch, lease: None, keeps_leases: false, is_exclusive: false }
-    }
-
-    pub(crate) fn credit(self, of_definition: Option<Duration>) -> Credit {
-        let lease = self.lease.or(of_definition).or((!self.keeps_leases).then_some(LEASE));
-        Credit { messages: self.prefetch.max(1), lease_ms: lease.map(|lease| millis(lease).max(1)) }
-    }
-}
-
-/// Default lease.
-pub(crate) const LEASE: Duration = Duration::from_secs(60);
 
 /// A consumer of a queue. Receives messages as a [`Stream`] of [`Delivery`], or with [`next`](Self::next). Dropping the
 /// consumer returns unread messages to the queue; deliveries that were taken stay valid.
@@ -191,6 +128,7 @@ impl Consumer {
         {
             batch.push(self.deliver(parcel));
         }
+        Delivery::mark_batch(&mut batch);
         batch
     }
 
@@ -228,6 +166,13 @@ impl Consumer {
         self.place.shared_queue.state.lock().is_ended || self.place.inbox.is_deleted.load(Ordering::Relaxed)
     }
 
+    /// Returns true if the definition of the queue asks for explicit acknowledgements in this group. For faces: a
+    /// program always acknowledges explicitly.
+    #[must_use]
+    pub fn needs_explicit_ack(&self) -> bool {
+        self.place.inbox.needs_explicit_ack.load(Ordering::Relaxed)
+    }
+
     /// Returns false while the consumer stands by for an [exclusive](ConsumeOptions::is_exclusive) consumer at another
     /// node, or while the queue has no home.
     #[must_use]
@@ -251,7 +196,8 @@ impl Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.place.set_credit(0);
+        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(&node.inner, |state, _| state.set_prefetch(*group, *consumer, 0));
         let waiting = self.place.inbox.take();
         self.place.send_back(std::mem::take(&mut self.taken).into_iter().chain(waiting));
     }
@@ -281,8 +227,9 @@ pub struct LeaseOver;
 /// A message delivered to a consumer, to be acknowledged, returned or rejected.
 ///
 /// Dropping a delivery has the effect of [`nack`](Self::nack) with the queue's retry delay, so a handler that panics or
-/// returns early loses no message. In an at-most-once group, messages are settled on delivery, and these methods have
-/// no effect.
+/// returns early loses no message. If the delivery is one of a batch, the message has not failed, because another one
+/// may be to blame: it comes again alone. In an at-most-once group, messages are settled on delivery, and these methods
+/// have no effect.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -302,14 +249,24 @@ pub struct LeaseOver;
 #[derive(Debug)]
 #[must_use = "a delivery that is dropped is delivered again"]
 pub struct Delivery {
-    place: Arc<Membership>,
     envelope: Envelope,
-    lease: Option<LeaseId>,
-    attempt: u32,
+    lease: QueueLease,
+}
+
+/// Right to settle a delivered message, without the message.
+#[derive(Debug)]
+pub(crate) struct QueueLease {
+    place: Arc<Membership>,
+    position: Position,
+    /// `None` once the message is settled.
+    id: Option<LeaseId>,
+    pub(crate) attempts: Attempts,
     dealer: Option<Box<Dealer>>,
     /// True in an at-most-once group. The message keeps its credit until it is dropped, so that `prefetch` bounds a
     /// loss.
     is_at_most_once: bool,
+    /// True if the program has taken the message together with others.
+    is_in_batch: bool,
 }
 
 /// Receipt for a settled message. The result holds in this process at once; [`durable`](Self::durable) waits for the
@@ -346,9 +303,25 @@ impl Settled {
 
 impl Delivery {
     fn new(place: &Arc<Membership>, parcel: Parcel) -> Self {
-        let Parcel { lease, position, attempt, item, dealer } = parcel;
+        let Parcel { lease, position, attempts, item, dealer } = parcel;
         let envelope = Envelope::new(item.0, position);
-        Self { place: Arc::clone(place), envelope, lease, attempt, dealer, is_at_most_once: lease.is_none() }
+        let lease = QueueLease {
+            place: Arc::clone(place),
+            position,
+            id: lease,
+            attempts,
+            dealer,
+            is_at_most_once: lease.is_none(),
+            is_in_batch: false,
+        };
+        Self { envelope, lease }
+    }
+
+    pub(super) fn mark_batch(batch: &mut [Self]) {
+        let is_in_batch = batch.len() > 1;
+        for delivery in batch {
+            delivery.lease.is_in_batch = is_in_batch;
+        }
     }
 
     /// Acknowledges the message: the group has handled it.
@@ -356,30 +329,22 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over and another consumer has received the message.
     pub fn ack(mut self) -> Result<Settled, LeaseOver> {
-        self.say(Verdict::Ack)
+        self.lease.end(Verdict::Ack, None)
     }
 
     /// Acknowledges several messages, also of different queues, which costs less than single calls. Returns the number
     /// of deliveries whose lease was over.
     pub fn ack_all(deliveries: impl IntoIterator<Item = Self>) -> usize {
-        let mut all: Vec<Self> = deliveries.into_iter().collect();
+        let mut all: Vec<QueueLease> = deliveries.into_iter().map(Self::into_lease).collect();
         let mut over = 0;
         for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
             let Some(place) = same.first().map(|first| Arc::clone(&first.place)) else { continue };
-            over += place.shared_queue.with(&place.node.inner, |state, now_ms| {
-                let ack = |delivery: &mut Self| {
-                    let Some(lease) = delivery.lease.take() else { return false };
-                    let position = delivery.envelope.position();
-                    place
-                        .answer(
-                            (state, now_ms),
-                            (position, lease, delivery.dealer.as_deref()),
-                            Answer::End(Verdict::Ack),
-                            None,
-                        )
-                        .is_err()
-                };
-                same.iter_mut().map(ack).filter(|is_over| *is_over).count()
+            place.shared_queue.with(&place.node.inner, |state, now_ms| {
+                for lease in same {
+                    let Some(id) = lease.id.take() else { continue };
+                    let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
+                    over += usize::from(answered.is_err());
+                }
             });
         }
         over
@@ -390,7 +355,7 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over. The message is delivered again anyway.
     pub fn nack(mut self, delay: Duration) -> Result<Settled, LeaseOver> {
-        self.say(Verdict::Nack { delay_ms: Some(millis(delay)) })
+        self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None)
     }
 
     /// Moves the message to the dead-letter queue, whatever the number of attempts. The dead letter carries `why` for
@@ -400,7 +365,7 @@ impl Delivery {
     /// Fails if the lease is over. The message is delivered again.
     pub fn reject(mut self, why: impl std::fmt::Display) -> Result<Settled, LeaseOver> {
         let why = why.to_string();
-        self.end_with(Verdict::Reject, (!why.is_empty()).then(|| why.into()))
+        self.lease.end(Verdict::Reject, (!why.is_empty()).then(|| why.into()))
     }
 
     /// Returns the message to the queue unhandled. This delivery does not count as an attempt.
@@ -408,7 +373,7 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over. The message is delivered again anyway.
     pub fn release(mut self) -> Result<Settled, LeaseOver> {
-        self.say(Verdict::Release)
+        self.lease.end(Verdict::Release, None)
     }
 
     /// Extends the lease, which then ends `lease` from now.
@@ -416,8 +381,7 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over.
     pub fn extend(&self, lease: Duration) -> Result<(), LeaseOver> {
-        let Some(id) = self.lease else { return Ok(()) };
-        self.answer(id, Answer::Extend(millis(lease).max(1)), None)
+        self.lease.extend(Some(lease))
     }
 
     /// Sends `payload` to the response topic of the message, if there is one, and acknowledges the message. This
@@ -426,14 +390,20 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over. The answer was sent nevertheless.
     pub fn reply(self, payload: impl AsRef<[u8]>) -> Result<Settled, LeaseOver> {
-        crate::calls::reply(&self.place.node, &self.envelope, payload.as_ref());
+        crate::calls::reply(&self.lease.place.node, &self.envelope, payload.as_ref());
         self.ack()
     }
 
-    /// Returns the number of deliveries of the message to this group, including this one.
+    /// Returns the number of this attempt: 1, plus the number of times that the message has failed in this group.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
-        self.attempt
+        self.lease.attempts.number()
+    }
+
+    /// Returns true if a consumer of the group may have seen the message before, and may even have handled it.
+    #[must_use]
+    pub const fn is_redelivered(&self) -> bool {
+        self.lease.attempts.is_redelivery()
     }
 
     /// Returns true if the message goes to the dead-letter queue should this attempt fail
@@ -441,19 +411,19 @@ impl Delivery {
     /// the last.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
-        if self.lease.is_none() {
+        if self.lease.id.is_none() {
             return true;
         }
-        let shared_queue = &self.place.shared_queue;
+        let shared_queue = &self.lease.place.shared_queue;
         let deliveries_max =
             if shared_queue.is_dead() { 0 } else { shared_queue.state.lock().definition.deliveries_max };
-        deliveries_max > 0 && self.attempt >= deliveries_max
+        deliveries_max > 0 && self.attempt() >= deliveries_max
     }
 
     /// Returns the name of the queue.
     #[must_use]
     pub fn queue(&self) -> &str {
-        &self.place.shared_queue.name
+        &self.lease.place.shared_queue.name
     }
 
     /// Returns the message itself, which can be kept after the delivery is settled.
@@ -464,25 +434,25 @@ impl Delivery {
 
     /// Returns the dead-letter queue of the message's queue; `None` if the message is a dead letter already.
     pub(crate) fn dead_letters(&self) -> Result<Option<Arc<SharedQueue>>, super::QueueError> {
-        let shared_queue = &self.place.shared_queue;
+        let shared_queue = &self.lease.place.shared_queue;
         if shared_queue.is_dead() {
             return Ok(None);
         }
-        self.place.node.inner.registry.dead_letters_of(&shared_queue.name).map(Some)
+        self.lease.place.node.inner.registry.dead_letters_of(&shared_queue.name).map(Some)
     }
 
     /// Returns the queueing options of the message as a dead letter.
     pub(crate) fn as_dead_letter(&self, died_unix_ms: u64) -> Wishes {
         let item = self.envelope.item();
         let mut extra = item.extra();
-        let state = self.place.shared_queue.state.lock();
-        let named = state.machine.groups().find(|(group, ..)| *group == self.place.group);
+        let state = self.lease.place.shared_queue.state.lock();
+        let named = state.machine.groups().find(|(group, ..)| *group == self.lease.place.group);
         (extra.id, extra.due_unix_ms, extra.expires_unix_ms) = (None, None, None);
         extra.dead = Some(DeadLetter {
-            queue: Arc::clone(&self.place.shared_queue.name),
+            queue: Arc::clone(&self.lease.place.shared_queue.name),
             group: named.map_or("", |(_, name, _)| name).into(),
             reason: RULE,
-            deliveries: self.attempt,
+            deliveries: self.attempt(),
             died_unix_ms,
         });
         Wishes { priority: item.priority, delay_ms: 0, ttl_ms: None, extra }
@@ -490,32 +460,15 @@ impl Delivery {
 
     /// Returns where the store records that the group has handled the message.
     pub(crate) fn in_store(&self) -> Option<(QueueId, Position)> {
-        self.lease?;
-        let state = self.place.shared_queue.state.lock();
-        let queue = *state.kept.as_ref()?.groups.get(&self.place.group)?;
-        let Some(dealer) = &self.dealer else { return Some((queue, self.envelope.position())) };
+        self.lease.id?;
+        let state = self.lease.place.shared_queue.state.lock();
+        let queue = *state.kept.as_ref()?.groups.get(&self.lease.place.group)?;
+        let Some(dealer) = &self.lease.dealer else { return Some((queue, self.envelope.position())) };
         Some((queue, Position(state.replicated.as_ref()?.replica.position_of(dealer.dot?)?)))
     }
 
-    fn answer(&self, lease: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
-        let (place, lease) = (&self.place, (self.envelope.position(), lease, self.dealer.as_deref()));
-        place
-            .shared_queue
-            .with(&place.node.inner, |state, now_ms| place.answer((state, now_ms), lease, answer, why))
-            .map_err(|Stale| LeaseOver)
-    }
-
-    fn say(&mut self, verdict: Verdict) -> Result<Settled, LeaseOver> {
-        self.end_with(verdict, None)
-    }
-
-    fn end_with(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
-        let node = self.place.node.clone();
-        let Some(lease) = self.lease.take() else { return Ok(Settled { node, commit: None }) };
-        self.answer(lease, Answer::End(verdict), why)?;
-        // The change is in the next commit or in an earlier one.
-        let commit = node.inner.journal().map(|journal| journal.store().last());
-        Ok(Settled { node, commit })
+    pub(crate) fn into_lease(self) -> QueueLease {
+        self.lease
     }
 }
 
@@ -527,11 +480,47 @@ impl std::ops::Deref for Delivery {
     }
 }
 
-impl Drop for Delivery {
+impl QueueLease {
+    /// Settles the message. `why` is the reason of a rejection.
+    pub(crate) fn end(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
+        let node = self.place.node.clone();
+        let Some(id) = self.id.take() else { return Ok(Settled { node, commit: None }) };
+        self.answer(id, Answer::End(verdict), why)?;
+        // The change is in the next commit or in an earlier one.
+        let commit = node.inner.journal().map(|journal| journal.store().last());
+        Ok(Settled { node, commit })
+    }
+
+    /// Extends the lease by a time, or by the usual one.
+    pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
+        let Some(id) = self.id else { return Ok(()) };
+        self.answer(id, Answer::Extend(time.map(|time| millis(time).max(1))), None)
+    }
+
+    fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
+        let Membership { node, shared_queue, .. } = &*self.place;
+        let answered =
+            shared_queue.with(&node.inner, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
+        answered.map_err(|Stale| LeaseOver)
+    }
+
+    fn answer_locked(
+        &self,
+        state: &mut QueueState,
+        now_ms: u64,
+        id: LeaseId,
+        answer: Answer,
+        why: Option<Box<str>>,
+    ) -> Result<(), Stale> {
+        state.answer(now_ms, self.place.receipt(self.position, id), self.dealer.as_deref(), answer, why)
+    }
+}
+
+impl Drop for QueueLease {
     fn drop(&mut self) {
-        if let Some(lease) = self.lease.take() {
-            let verdict = Verdict::Nack { delay_ms: None };
-            let _it_may_be_over = self.answer(lease, Answer::End(verdict), None);
+        if let Some(id) = self.id.take() {
+            let verdict = if self.is_in_batch { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
+            let _it_may_be_over = self.answer(id, Answer::End(verdict), None);
         } else if self.is_at_most_once {
             let _there_is_no_lease = self.answer(LeaseId(0), Answer::Taken, None);
         }

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Maximum length of the reason in a dead letter, in bytes.
-const REASON_BYTES_MAX: usize = 1_024;
+pub(crate) const REASON_BYTES_MAX: usize = 1_024;
 
 /// Undeliverable message that is not in the queue of dead letters yet.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, sync::Arc, task::Waker};
 use primer_core::{
     commit::Refused,
     message::Message,
-    queue::{ConsumerId, Event, Fate, GroupId, Left, Position},
+    queue::{Attempts, ConsumerId, Event, Fate, GroupId, Left, Position},
 };
 
 use super::{
@@ -103,10 +103,10 @@ impl SharedQueue {
     ) {
         for event in events.drain(..) {
             match event {
-                Event::Deliver { group, consumer, lease, position, attempt, item } => {
-                    state.note_attempt(group, position, attempt);
+                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                    state.note_attempt(group, position, attempts);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
-                    let parcel = Parcel { lease, position, attempt, item, dealer: None };
+                    let parcel = Parcel { lease, position, attempts, item, dealer: None };
                     if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
                         held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
                     } else {
@@ -162,16 +162,19 @@ impl SharedQueue {
 
 impl QueueState {
     /// Returns true if the number of a delivery is stored: from the second one on, because the limit applies across
-    /// restarts. After a start, the first one counts towards a limit too: the message may have ended the process.
+    /// restarts. After a start, the first one is stored too: the message may have ended the process.
     fn stores_attempt(&self, position: Position, attempt: u32) -> bool {
         attempt > 1 || self.definition.deliveries_max > 0 && self.is_restored(position)
     }
 
-    fn note_attempt(&mut self, group: GroupId, position: Position, attempt: u32) {
+    fn note_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
         let Some(kept) = &self.kept else { return };
-        if self.stores_attempt(position, attempt) {
+        if self.stores_attempt(position, attempts.number()) {
             let Some(queue) = kept.groups.get(&group) else { return };
-            let tag = u16::try_from(attempt).unwrap_or(u16::MAX);
+            // The end of the process counts as a failure only for a message that has given cause before. The others
+            // have probably waited behind the culprit, and become suspects without a count.
+            let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
+            let tag = u16::try_from(failed).unwrap_or(u16::MAX);
             self.draft.change(Change::Lease { queue: *queue, position: position.0, tag });
         }
     }
@@ -306,9 +309,9 @@ impl SharedQueue {
                 continue;
             }
             inner.drops.add(Reason::DiskFailed, held.len() as u64);
-            self.with(&inner, |state, _| {
+            self.with(&inner, |state, now_ms| {
                 for Held { group, consumer, .. } in &held {
-                    state.machine.taken(*group, *consumer, 1); // frees the consumer's place for another message
+                    state.machine.taken(now_ms, *group, *consumer); // frees the consumer's place for another message
                 }
             });
         }

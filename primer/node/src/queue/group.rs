@@ -7,15 +7,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::queue::{Credit, GroupId, Role};
+use primer_core::queue::{GroupId, Role};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError,
-    consumer::{LEASE, Membership},
-    shared_queue::SharedQueue,
+    ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError, consumer::Membership, shared_queue::SharedQueue,
 };
-use crate::{clock::millis, node::Node};
+use crate::node::Node;
 
 /// Shortest wait of a pull for messages that another node deals.
 const HOME_PATIENCE: Duration = Duration::from_millis(500);
@@ -94,8 +92,7 @@ impl Group {
     /// # Errors
     /// Fails if the queue or the group no longer exists.
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<Consumer, QueueError> {
-        let lease = self.shared_queue.state.lock().definition.lease;
-        self.place(options.credit(lease), options.is_exclusive).map(Consumer::new)
+        self.place(ConsumeOptions { prefetch: options.prefetch.max(1), ..options }).map(Consumer::new)
     }
 
     /// Adds an [exclusive](ConsumeOptions::is_exclusive) consumer that gets no messages. In a cluster, such a consumer
@@ -104,7 +101,7 @@ impl Group {
     /// # Errors
     /// Fails if the queue or the group no longer exists.
     pub fn candidate(&self) -> Result<Consumer, QueueError> {
-        self.place(Credit { messages: 0, lease_ms: None }, true).map(Consumer::new)
+        self.place(ConsumeOptions { is_exclusive: true, ..ConsumeOptions::prefetch(0) }).map(Consumer::new)
     }
 
     /// Takes up to `messages_max` messages. Waits up to `wait` for the first message, and returns an empty list if none
@@ -138,6 +135,7 @@ impl Group {
         {
             pulled.push(delivery);
         }
+        Delivery::mark_batch(&mut pulled);
         drop(consumer); // before another pull gets the membership
         Ok(pulled)
     }
@@ -155,8 +153,8 @@ impl Group {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    fn place(&self, credit: Credit, is_exclusive: bool) -> Result<Arc<Membership>, QueueError> {
-        Membership::join(&self.node, &self.shared_queue, (self.group, &self.name), (credit, is_exclusive))
+    fn place(&self, options: ConsumeOptions) -> Result<Arc<Membership>, QueueError> {
+        Membership::join(&self.node, &self.shared_queue, self.group, &self.name, options)
             .ok_or_else(|| QueueError::Unknown(self.shared_queue.name.to_string()))
     }
 
@@ -168,10 +166,7 @@ impl Group {
             idle.filter(|place| self.shared_queue.state.lock().inboxes.contains_key(&(self.group, place.consumer)));
         let place = match idle {
             Some(place) => place,
-            None => {
-                let lease = self.shared_queue.state.lock().definition.lease.unwrap_or(LEASE);
-                self.place(Credit { messages: 0, lease_ms: Some(millis(lease)) }, false)?
-            }
+            None => self.place(ConsumeOptions::prefetch(0))?,
         };
         Ok(Puller { group: self, place })
     }
@@ -194,8 +189,7 @@ impl Group {
                 .machine
                 .has(self.group, place.consumer)
                 .saturating_add(place.inbox.dealt_elsewhere.load(Ordering::Relaxed));
-            state.change_consumers();
-            state.machine.set_credit(self.group, place.consumer, has.saturating_add(messages));
+            state.set_prefetch(self.group, place.consumer, has.saturating_add(messages));
         });
     }
 

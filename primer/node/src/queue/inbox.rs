@@ -8,10 +8,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::queue::{LeaseId, Position, Verdict};
+use primer_core::queue::{Attempts, LeaseId, Position, Verdict};
 use primer_mesh::{id::NodeId, replica::Dot};
 
-use super::item::Shared;
+use super::{item::Shared, options::ConsumeOptions};
 
 /// A message on its way to a consumer.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(crate) struct Parcel {
     /// Lease of the message; `None` in at-most-once groups.
     pub(crate) lease: Option<LeaseId>,
     pub(crate) position: Position,
-    pub(crate) attempt: u32,
+    pub(crate) attempts: Attempts,
     pub(crate) item: Shared,
     /// Node that has dealt the message, unless that is the local node.
     pub(crate) dealer: Option<Box<Dealer>>,
@@ -39,8 +39,8 @@ pub(crate) struct Dealer {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Answer {
     End(Verdict),
-    /// New duration of the lease, in milliseconds.
-    Extend(u64),
+    /// New duration of the lease, in milliseconds; `None` for the usual one.
+    Extend(Option<u64>),
     /// The consumer has taken a message without a lease.
     Taken,
 }
@@ -53,22 +53,30 @@ struct InboxState {
 }
 
 /// Inbox of a consumer, bounded by the consumer's credit.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
-    /// See [`ConsumeOptions::is_exclusive`](crate::ConsumeOptions::is_exclusive).
-    pub(crate) is_exclusive: bool,
+    pub(crate) options: ConsumeOptions,
     /// True if the consumer is at another node.
     pub(crate) is_proxy: bool,
     /// True if the inbox was closed because another node has deleted the queue.
     pub(crate) is_deleted: AtomicBool,
+    /// True if the definition of the queue asks for explicit acknowledgements in the consumer's group.
+    pub(crate) needs_explicit_ack: AtomicBool,
     /// Number of unanswered messages from other nodes.
     pub(crate) dealt_elsewhere: AtomicU32,
 }
 
 impl Inbox {
-    pub(crate) fn new(is_exclusive: bool, is_proxy: bool) -> Self {
-        Self { is_exclusive, is_proxy, ..Self::default() }
+    pub(crate) fn new(options: ConsumeOptions, is_proxy: bool) -> Self {
+        Self {
+            state: Mutex::default(),
+            options,
+            is_proxy,
+            is_deleted: AtomicBool::new(false),
+            needs_explicit_ack: AtomicBool::new(false),
+            dealt_elsewhere: AtomicU32::new(0),
+        }
     }
 
     /// Adds a parcel. The caller wakes the waker after it has released the queue's lock.

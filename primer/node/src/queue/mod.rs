@@ -13,6 +13,7 @@ mod idle;
 mod inbox;
 pub(crate) mod item;
 mod moving;
+mod options;
 mod publisher;
 mod push;
 mod reading;
@@ -37,14 +38,17 @@ use crate::{
 
 pub use primer_core::queue::name::DEFAULT_GROUP;
 
+pub(crate) use self::{consumer::QueueLease, dead_letter::REASON_BYTES_MAX};
+
 pub use self::{
     browse::{Browse, BrowseFrom, Page, Seen},
-    consumer::{ConsumeOptions, Consumer, Delivery, LeaseOver, Settled},
+    consumer::{Consumer, Delivery, LeaseOver, Settled},
     deferred::Deferral,
     envelope::Envelope,
     group::Group,
     item::{DeadLetter, Sent},
     moving::Moved,
+    options::ConsumeOptions,
     publisher::Publisher,
     push::{InTransit, Offered, Offering, PushError, Receipt},
     registry::QueueError,

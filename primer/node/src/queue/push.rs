@@ -10,8 +10,9 @@ use primer_core::{
 
 use super::{
     Queue,
+    dead_letter::with_reason,
     deferred::{Deferral, Unwritten},
-    item::{DeadLetter, Sent, Wishes},
+    item::{DeadLetter, Extra, Sent, Wishes},
     shared_queue::{Offer, QueueState, Taken},
 };
 use crate::{
@@ -141,8 +142,12 @@ pub enum Offered {
         /// Immediate acceptance, if the queue's definition does not wait for the disk.
         at_once: Option<Accepted>,
     },
-    /// The message is a duplicate. The acceptance counts once all earlier submissions to the store are durable.
-    WithLast(Accepted),
+    /// The queue has the message from an earlier publish.
+    Duplicate {
+        /// Immediate acceptance by a queue in memory. Otherwise the message is accepted once all earlier submissions to
+        /// the store are durable.
+        at_once: Option<Accepted>,
+    },
     /// The queue has the message. The confirmation is complete once the message is finished or durable.
     Deferred(Arc<Confirmation>),
 }
@@ -183,6 +188,23 @@ impl Queue {
         receipts
     }
 
+    /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
+    pub(crate) async fn push_dead(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
+        let inner = &self.node.inner;
+        let priority = self.shared_queue.state.lock().definition.priority;
+        let built = letters.into_iter().map(|(message, letter, why)| {
+            inner.dead_letters.log.note(inner.clock.now_ms(), &letter, why.as_deref());
+            let wishes =
+                Wishes { priority, extra: Extra { dead: Some(letter), ..Extra::default() }, ..Wishes::default() };
+            Ok((with_reason(&message, why.as_deref()), wishes))
+        });
+        let mut accepted = Vec::new();
+        for underway in self.begin_built(built.collect()) {
+            accepted.push(async { self.finish_push(underway?).await }.await.is_ok());
+        }
+        accepted
+    }
+
     /// Adds messages to the queue under one lock.
     pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
         let inner = &self.node.inner;
@@ -196,6 +218,11 @@ impl Queue {
                 Ok((built, wishes))
             })
             .collect();
+        self.begin_built(built)
+    }
+
+    fn begin_built(&self, built: Vec<Result<(Stored, Wishes), MessageError>>) -> Vec<Result<Underway, PushError>> {
+        let inner = &self.node.inner;
         let unix_ms = inner.clock.unix_ms();
         self.shared_queue.with(inner, |state, now_ms| {
             let mut begun = Vec::with_capacity(built.len());
@@ -440,7 +467,7 @@ impl Queue {
             (Some((queue, note)), None) => {
                 Offered::ToStore { queue, position: position.0, note, at_once: is_at_once.then_some(accepted) }
             }
-            (None, _) if is_duplicate && state.kept.is_some() => Offered::WithLast(accepted),
+            (None, _) if is_duplicate => Offered::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
             (None, _) => Offered::Accepted(accepted),
         })
     }

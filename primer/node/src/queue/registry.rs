@@ -207,8 +207,8 @@ impl Registry {
         let gone: Vec<&String> = before.bind.iter().filter(|filter| !definition.bind.contains(filter)).collect();
         self.unbind_from(shared_queue, &gone);
         shared_queue.with(inner, |state, _| {
-            state.machine.set_terms(definition.terms(shared_queue.is_dead()));
-            (state.definition, state.is_own) = (Arc::new(definition), true);
+            state.set_definition(definition, shared_queue.is_dead());
+            state.is_own = true;
             shared_queue.make_known(inner, state);
             state.begin_keeping(&shared_queue.name, inner); // needed if it was in memory only
             state.keep_definition();

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use primer_core::{
     commit::{Accepted, Refused},
     message::Message,
-    queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, name},
+    queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name},
 };
 use primer_mesh::replica::Dot;
 
@@ -29,8 +29,9 @@ use super::{
     dead_letter::PendingDeadLetter,
     deferred::DeferredWrites,
     effects::Holding,
-    inbox::Inbox,
+    inbox::{Answer, Dealer, Inbox},
     item::{Item, Shared, Wishes},
+    options::ConsumeOptions,
     record,
 };
 use crate::{
@@ -342,26 +343,27 @@ impl SharedQueue {
         state.machine.groups().map(|(group, ..)| state.machine.group_figures(group).leased).sum()
     }
 
-    /// Adds a consumer. While the node is stopping, the consumer's stream ends at once.
+    /// Adds a consumer to a group, which is given by identifier and name, because a new group may have the identifier
+    /// of a removed one. While the node is stopping, the consumer's stream ends at once.
     pub(crate) fn attach(
         self: &Arc<Self>,
         inner: &Arc<Inner>,
-        (group, name): (GroupId, &str),
-        (credit, is_exclusive): (Credit, bool),
+        group: GroupId,
+        name: &str,
+        options: ConsumeOptions,
     ) -> Option<(ConsumerId, Arc<Inbox>)> {
         self.with(inner, |state, _| {
             if state.is_ended || state.machine.group_named(name) != Some(group) {
                 return None;
             }
-            let is_stopping = inner.is_stopping();
-            let credit = if is_stopping { Credit { messages: 0, ..credit } } else { credit };
-            let consumer = state.machine.attach(group, credit)?;
-            let inbox = Arc::new(Inbox::new(is_exclusive, false));
-            state.change_consumers();
-            if is_stopping {
-                inbox.close(&mut Vec::new());
-            }
+            let consumer = state.machine.attach(group, Credit::default())?;
+            let inbox = Arc::new(Inbox::new(options, false));
             state.inboxes.insert((group, consumer), Arc::clone(&inbox));
+            if inner.is_stopping() {
+                inbox.close(&mut Vec::new());
+            } else {
+                state.fit_consumer(group, consumer, &inbox);
+            }
             Some((consumer, inbox))
         })
     }
@@ -442,6 +444,56 @@ impl QueueState {
         }
         self.replicated.iter_mut().for_each(|one| one.replica.set_paused(inner.clock.unix_ms(), is_paused));
         self.keep_paused();
+    }
+
+    /// Sets the definition, also for the present consumers: workers often start before their queue is defined.
+    pub(crate) fn set_definition(&mut self, definition: Definition, is_dead: bool) {
+        self.machine.set_terms(definition.terms(is_dead));
+        self.definition = Arc::new(definition);
+        for ((group, consumer), inbox) in self.inboxes.clone() {
+            let has_credit = self.machine.credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
+            if has_credit && !inbox.is_proxy {
+                self.fit_consumer(group, consumer, &inbox);
+            }
+        }
+    }
+
+    /// Gives a local consumer the terms that follow from its options and from the definition.
+    fn fit_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
+        let settings = self.definition.of_group(self.machine.name_of(group).unwrap_or_default());
+        inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
+        self.machine.set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
+        self.change_consumers();
+    }
+
+    /// Changes the number of messages that a local consumer may hold.
+    pub(crate) fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
+        if let Some((credit, _)) = self.machine.credit(group, consumer) {
+            self.machine.set_credit(group, consumer, Credit { messages, ..credit });
+            self.change_consumers();
+        }
+    }
+
+    /// Answers a delivery, at the node that has dealt it. `why` is the reason of a rejection, for the dead letter.
+    #[inline]
+    pub(crate) fn answer(
+        &mut self,
+        now_ms: u64,
+        receipt: Receipt,
+        dealer: Option<&Dealer>,
+        answer: Answer,
+        why: Option<Box<str>>,
+    ) -> Result<(), Stale> {
+        match (dealer, answer) {
+            (Some(dealer), _) => self.send_answer(receipt.group, receipt.consumer, dealer, answer, why),
+            (None, Answer::End(verdict)) => {
+                self.machine.end_lease(now_ms, receipt, verdict)?;
+                self.reject_reason = why;
+            }
+            (None, Answer::Extend(lease_ms)) => self.machine.extend(now_ms, receipt, lease_ms)?,
+            (None, Answer::Taken) => self.machine.taken(now_ms, receipt.group, receipt.consumer),
+        }
+        Ok(())
     }
 
     /// Tells other nodes that a consumer has come, has gone, or has another credit.

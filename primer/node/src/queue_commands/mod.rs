@@ -125,6 +125,11 @@ fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Val
 async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) -> Result<Moved, String> {
     let source = existing(node, from)?;
     let Some(to) = to else {
+        if from.starts_with(name::DEAD_OF_LOG) {
+            return Err("`to` is missing: records cannot return to their log, where all groups would get them again. \
+                        Move them to a queue, or consume them where they are"
+                .to_owned());
+        }
         if !from.starts_with(name::DEAD) {
             return Err(format!(
                 "`to` is missing: only the messages of `{}NAME` know where they came from, and {from:?} is no queue of \

@@ -176,9 +176,12 @@ fn header(given: Option<Value>) -> Result<Option<(String, Option<String>)>, Stri
 pub(super) fn changed(base: &Definition, changes: Map<String, Value>) -> Result<Definition, String> {
     let Ok(Value::Object(mut all)) = serde_json::to_value(base) else { return Ok(base.clone()) };
     // Left out while unset, because older versions refuse fields that they do not know.
-    for field in ["copies", "short", "copy_sync"] {
+    for field in ["prefetch", "copies", "short", "copy_sync"] {
         all.entry(field).or_insert(Value::Null);
     }
-    all.entry("local").or_insert(false.into());
+    for field in ["explicit_ack", "local"] {
+        all.entry(field).or_insert(false.into());
+    }
+    all.entry("groups").or_insert(Map::new().into());
     with_changes(all, changes)
 }

@@ -191,6 +191,12 @@ pub fn user_properties(props: &[Prop]) -> Vec<(&str, &str)> {
         .collect()
 }
 
+/// Returns the property of a CONNECT that fixes the number of unanswered messages that the client gets from a queue.
+#[must_use]
+pub fn prefetch(messages: u32) -> Prop {
+    user_property("primer-prefetch", &messages.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

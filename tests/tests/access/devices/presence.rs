@@ -138,10 +138,10 @@ fn the_queue_gets_each_number_once_over_crashes() {
     eventually("all are offline", || listed(&broker, "--online").is_empty());
     let last =
         ["a", "b", "c", "d"].map(|id| device(&broker, &format!("show {id}"))["number"].as_u64().expect("a number"));
-    let (mut consumer, mut numbers) = (watch(&broker, "$queue/presence"), [0; 4]);
+    let (mut consumer, mut numbers) = (watch(&broker, "$queue/presence/#"), [0; 4]);
     for _ in 0..last.iter().sum() {
         let message = consumer.recv();
-        let number = &mut numbers[usize::from(message.topic.as_bytes()["$device/".len()] - b'a')];
+        let number = &mut numbers[usize::from(message.topic.as_bytes()["$queue/presence/$device/".len()] - b'a')];
         *number += 1;
         assert_eq!((&body(&message)["number"], &body(&message)["online"]), (&json!(number), &json!(*number % 2 == 1)));
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, process::Command};
 
 use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
 
-use super::{await_chain, damage, header, log, numbered, produce, records};
+use super::{DUPLICATE, await_chain, damage, header, is_redelivered, log, numbered, produce, records};
 use crate::fixture::{
     Cluster, DATA, Sites, await_ready, cluster_args, eventually, expect_numbers, json, publish_numbers, resume,
     status_of, worker,
@@ -61,13 +61,13 @@ fn history_producers_and_positions_outlive_both_first_replicas() {
     assert_eq!(produce(&nodes[head], 5_000), 0);
 
     nodes[head].kill9();
-    assert_eq!([5_000, 5_001].map(|number| produce(&nodes[spare], number)), [0; 2]);
+    assert_eq!([5_000, 5_001].map(|number| produce(&nodes[spare], number)), [DUPLICATE, 0]);
     assert_eq!(await_chain(&nodes[spare], 2), [tail, spare]);
     std::fs::remove_dir_all(nodes[head].dir().join("data")).expect("a data directory");
     nodes[head].start_again();
     await_voters(&nodes[spare], 3);
     nodes[tail].kill9();
-    assert_eq!([5_001, 5_002].map(|number| produce(&nodes[head], number)), [0; 2]);
+    assert_eq!([5_001, 5_002].map(|number| produce(&nodes[head], number)), [DUPLICATE, 0]);
     expect_numbers(&mut reader, 5_000..5_003);
     assert_eq!(records(&nodes[head]), numbered(0..5_003));
 }
@@ -217,8 +217,7 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     log(&nodes[left], "reset l keyed --to earliest --by-key");
     log(&nodes[left], "reset l once --to earliest --at-most-once");
     let join = |at: usize, group: &str, window| {
-        let mut client =
-            Client::v5_with(nodes[at].addr(), "", |connect| connect.props(&[prop::receive_maximum(window)]));
+        let mut client = Client::v5_with(nodes[at].addr(), "", |connect| connect.props(&[prop::prefetch(window)]));
         client.manual_ack();
         client.subscribe(&format!("$share/{group}/$log/l"), 1);
         client
@@ -238,7 +237,7 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     let again = worker(&nodes[right], "$share/keyed/$log/l").recv_publishes(3);
     let of_a: Vec<_> = again.iter().filter(|one| one.text() != "b1").collect();
     assert_eq!((&*of_a[0].text(), &*of_a[1].text()), ("a1", "a2"));
-    assert!(header(of_a[0], "primer-attempt") > Some(1));
+    assert!(is_redelivered(of_a[0]));
     once.expect_no_publish(SILENCE);
     publish_numbers(&nodes[right], "t", 3..4);
     expect_numbers(&mut once, 3..4);

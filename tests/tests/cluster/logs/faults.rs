@@ -11,7 +11,7 @@ use std::{
 
 use primer_harness::{Client, wire::prop};
 
-use super::{await_chain, chains::await_voters, header, log, records};
+use super::{DUPLICATE, await_chain, chains::await_voters, header, log, records};
 use crate::fixture::{Sites, eventually, json, status_of};
 
 /// Ends the clients, also when the test fails.
@@ -34,10 +34,8 @@ fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_ove
                     prop::user_property("primer-producer", &producer.to_string()),
                     prop::user_property("primer-seq", &number.to_string()),
                 ];
-                acknowledged.fetch_add(
-                    (client.publish_with("$log/l", format!("{producer}:{number}"), 1, &headers) == 0).into(),
-                    Relaxed,
-                );
+                let code = client.publish_with("$log/l", format!("{producer}:{number}"), 1, &headers);
+                acknowledged.fetch_add(matches!(code, 0 | DUPLICATE).into(), Relaxed);
                 thread::sleep(Duration::from_millis(2));
             }
         });

@@ -4,6 +4,7 @@ pub(crate) mod chains;
 mod faults;
 mod operating;
 mod reading;
+mod selecting;
 
 use std::ops::Range;
 
@@ -35,6 +36,13 @@ fn numbered(offsets: Range<u64>) -> Vec<(u64, String)> {
 fn header(message: &Publish, name: &str) -> Option<u64> {
     prop::user_properties(&message.props).iter().find(|one| one.0 == name)?.1.parse().ok()
 }
+
+fn is_redelivered(message: &Publish) -> bool {
+    prop::user_properties(&message.props).contains(&("primer-redelivered", "true"))
+}
+
+/// Reason code for a record that the log has already.
+const DUPLICATE: u8 = 0x10;
 
 /// Appends a number as a producer. Returns the reason code.
 fn produce(node: &Broker, number: u64) -> u8 {

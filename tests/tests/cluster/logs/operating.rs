@@ -6,7 +6,7 @@ use primer_harness::{
     ran::{against, run},
 };
 
-use super::{damage, files, header, log, numbered, produce, records};
+use super::{DUPLICATE, damage, files, header, log, numbered, produce, records};
 use crate::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
@@ -123,7 +123,7 @@ fn a_dump_has_records_groups_producers_and_positions() {
     run(&["restore", "--merge", "--data", &to, &file], b"").failed(1, &["both have a log"]);
     assert_eq!(files(&new), before);
     new.start_again();
-    assert_eq!([5_000, 5_001].map(|number| produce(&new, number)), [0; 2]);
+    assert_eq!([5_000, 5_001].map(|number| produce(&new, number)), [DUPLICATE, 0]);
     assert_eq!(records(&new), numbered(10..5_002));
     expect_numbers(&mut resume(&new, "reader"), 5_000..5_002);
     expect_numbers(&mut worker(&new, "$share/g/$log/l"), 4_998..5_002);

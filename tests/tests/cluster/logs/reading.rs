@@ -5,7 +5,7 @@ use primer_harness::{
     wire::{self, prop},
 };
 
-use super::{header, log, numbered, produce, records};
+use super::{DUPLICATE, header, is_redelivered, log, numbered, produce, records};
 use crate::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
@@ -24,12 +24,12 @@ fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
         assert_eq!(old.subscribe(filter, 2), 1);
         expect_numbers(&mut old, first..5);
     }
-    let mut latest = worker(&broker, "$log/l");
+    let mut latest = worker(&broker, "$log/l/#");
     let mut future = worker(&broker, "$log/l/from/2999-01-01");
     std::thread::sleep(SILENCE / 10); // the next record has a later time
     publish_numbers(&broker, "plant/2/t", 5..6);
     let message = latest.recv();
-    assert_eq!((&*message.topic, header(&message, "primer-offset")), ("plant/2/t", Some(5)));
+    assert_eq!((&*message.topic, header(&message, "primer-offset")), ("$log/l/plant/2/t", Some(5)));
     let micros = (header(&message, "primer-time").expect("a time") * 1000).to_string();
     for (name, start, first) in [("from", "2", 2), ("stream-offset", "earliest", 0), ("stream-offset", &micros, 5)] {
         let mut client = Client::v5(broker.addr(), "");
@@ -120,9 +120,10 @@ fn a_session_keeps_its_position_and_no_messages() {
 fn retries_and_groups_outlive_the_process() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l");
-    assert_eq!([0, 1, 1, 0].map(|number| produce(&broker, number)), [0; 4]);
-    let mut member = worker(&broker, "$share/g/$log/l");
+    assert_eq!([0, 1, 1, 0].map(|number| produce(&broker, number)), [0, 0, DUPLICATE, DUPLICATE]);
+    let mut member = Client::v5_with(broker.addr(), "", |connect| connect.props(&[prop::prefetch(2)]));
     member.manual_ack();
+    member.subscribe("$share/g/$log/l", 1);
     let two = member.recv_publishes(2);
     member.ack(&two[1]);
     eventually("the acknowledgement is committed", || log(&broker, "groups l")["groups"][0]["lag"] == 1);
@@ -130,8 +131,8 @@ fn retries_and_groups_outlive_the_process() {
     broker.start_again();
     let mut member = worker(&broker, "$share/g/$log/l");
     let again = member.recv();
-    assert_eq!((&*again.text(), header(&again, "primer-attempt")), ("0", Some(2)));
-    assert_eq!([1, 2].map(|number| produce(&broker, number)), [0; 2]);
+    assert_eq!((&*again.text(), is_redelivered(&again)), ("0", true));
+    assert_eq!([1, 2].map(|number| produce(&broker, number)), [DUPLICATE, 0]);
     expect_numbers(&mut member, 2..3);
     assert_eq!(records(&broker), numbered(0..3));
     eventually("all is acknowledged", || log(&broker, "groups l")["groups"][0]["lag"] == 0);

@@ -350,8 +350,9 @@ async fn a_queue_is_all_or_nothing_by_its_own_name() {
     it.change(RULES);
     // The client had not acknowledged the first message, so the message returned to the queue when the client lost its
     // right.
-    let both = [reader.read().await, reader.read().await];
-    assert_eq!(both, ["Publish $queue/jobs 1 x", "Publish $queue/jobs 1 x"]);
+    assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
+    acknowledge(&mut reader, 2).await;
+    assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
 }
 
 #[tokio::test]

@@ -1,75 +1,41 @@
 //! Subscriptions to queues and logs. While a client is connected, its session has a consumer for each of these
 //! subscriptions. The messages pass through the session's own backlog like all others, together with their leases.
-//! PUBACK or PUBCOMP settles a lease. A message that ends in any other way returns to its queue.
+//! A message that ends without the client's answer returns to its group.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{sync::Arc, task::Context};
 
-use primer::{ConsumeOptions, Consumer, Delivery, Start, cluster::Confirmation, log::LogError};
-use primer_core::{
-    address::FilterAddress,
-    message::{Message, Parts},
-    properties::{Property, put},
-};
-use primer_mqtt::{
-    ReasonCode,
-    codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions},
-};
+use primer::{ConsumeOptions, Start, cluster::Confirmation};
+use primer_core::{address::DeliveryForm, commit::Refused, queue::Verdict};
+use primer_mqtt::{ReasonCode, Version, codec::packet::QoS};
 
 use crate::{
     access::Identity,
     hub::{Hub, Timer},
-    limits::{LOGS_READ_MAX, POSITIONS_MS, PREFETCH_MAX, PUMP_BYTES_MAX, QUEUES_CONSUMED_MAX},
+    limits::{LOGS_READ_MAX, PASSED_OVER_MAX, POSITIONS_MS, PREFETCH_MAX, PUMP_BYTES_MAX, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
-        SessionState, SharedSession, delivery::Queued, filters, lease::Lease, log_feed::LogFeed, party::Membership,
+        SessionState, SharedSession,
+        delivery::Queued,
+        feed::{Feed, Next, Unserved, Worker},
+        filters,
+        lease::{Leaving, OpenLeases},
         subscription_rights,
     },
 };
 
-/// Subscription to a queue or a log.
-#[derive(Debug)]
-struct Subscription {
-    /// Filter as the client wrote it.
-    whole: Box<str>,
-    qos: QoS,
-    id: Option<u32>,
-    /// Consumer of the queue while a client is connected.
-    consumer: Option<Consumer>,
-    log: Option<Box<LogFeed>>,
-}
-
-impl Subscription {
-    fn is_open(&self) -> bool {
-        self.consumer.is_some() || self.log.as_ref().is_some_and(|log| log.opened().is_some())
-    }
-
-    fn to_stored(&self) -> Box<[u8]> {
-        let options = SubscribeOptions {
-            qos: self.qos,
-            no_local: false,
-            retain_as_published: false,
-            retain_handling: RetainHandling::Always,
-        };
-        schema::log_subscription(options, self.id, self.log.as_ref().map(|log| log.bookmark))
-    }
-}
-
-/// Subscriptions of a session to queues.
+/// Subscriptions of a session to queues and logs.
 #[derive(Debug, Default)]
 pub(crate) struct Consuming {
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<Feed>,
     /// Index of the subscription that is polled next, modulo their number.
     turn: usize,
     /// True if the session stopped consuming because it had no room.
     has_more: bool,
     /// True if positions in logs have moved, and the other nodes have not been told.
     has_moved: bool,
-    /// Leases of QoS 2 messages between PUBREC and PUBCOMP, by packet identifier.
-    received: BTreeMap<PacketId, Box<Lease>>,
+    /// Number of unanswered messages that the connected client has asked for in its CONNECT.
+    prefetch: Option<u32>,
+    pub(crate) leases: OpenLeases,
 }
 
 impl Consuming {
@@ -84,7 +50,7 @@ impl Consuming {
 
     /// Returns a subscription in its stored form.
     pub(crate) fn stored(&self, whole: &str) -> Option<Box<[u8]>> {
-        self.find(whole).map(Subscription::to_stored)
+        self.find(whole).map(Feed::to_stored)
     }
 
     /// Returns the confirmation that the SUBACK for a log waits for.
@@ -102,24 +68,21 @@ impl Consuming {
             .collect()
     }
 
-    /// Gives a subscription its log, unless the subscription reads already.
-    pub(crate) fn set_log(&mut self, whole: &str, log: LogFeed) {
-        if let Some(known) = self.subscriptions.iter_mut().find(|known| *known.whole == *whole && !known.is_open()) {
-            known.log = Some(Box::new(log));
-        }
-    }
-
-    fn find(&self, whole: &str) -> Option<&Subscription> {
+    fn find(&self, whole: &str) -> Option<&Feed> {
         self.subscriptions.iter().find(|known| *known.whole == *whole)
     }
 
-    /// Adds a subscription, or replaces the earlier one with the same filter. Consuming starts when a
+    /// Adds a subscription, or changes the options of the earlier one with the same filter. Consuming starts when a
     /// client is connected.
-    pub(crate) fn add(&mut self, whole: &str, qos: QoS, id: Option<u32>) {
-        match self.subscriptions.iter_mut().find(|known| *known.whole == *whole) {
-            Some(known) => (known.qos, known.id) = (qos, id),
-            None => self.subscriptions.push(Subscription { whole: whole.into(), qos, id, consumer: None, log: None }),
-        }
+    pub(crate) fn add(&mut self, whole: &str, form: DeliveryForm<'_>, qos: QoS, id: Option<u32>) -> &mut Feed {
+        let index = self.subscriptions.iter().position(|known| *known.whole == *whole).unwrap_or_else(|| {
+            self.subscriptions.push(Feed::new(whole, form));
+            self.subscriptions.len() - 1
+        });
+        let feed = &mut self.subscriptions[index];
+        feed.qos = qos;
+        feed.id = id;
+        feed
     }
 }
 
@@ -136,116 +99,118 @@ impl SharedSession {
     }
 }
 
+/// Filter of a SUBSCRIBE that names a queue or a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NewFeed<'a> {
+    /// Filter as the client wrote it.
+    pub(crate) whole: &'a str,
+    pub(crate) form: DeliveryForm<'a>,
+    pub(crate) qos: QoS,
+    pub(crate) id: Option<u32>,
+    pub(crate) is_log: bool,
+    pub(crate) start: Option<Start>,
+}
+
 /// Returns true if `reader` may consume from the queue of a subscription.
 fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
-    let is_asked = reader.filter(|reader| hub.decider.restricts(reader));
-    is_asked.is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, reader, whole))
+    reader.is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, hub.options.dialect, reader, whole))
 }
 
-/// Joins the consumer group of a subscription.
-fn join(hub: &Hub, by: &Membership, whole: &str, prefetch: u32) -> Result<Option<Consumer>, ReasonCode> {
-    let Some(FilterAddress::Queue { name, group, .. }) = FilterAddress::of(whole) else { return Ok(None) };
-    let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) };
-    let queue = hub.plane.node.queue(name);
-    if let Some(queue) = queue.as_ref().ok().filter(|queue| !by.may_begin(&hub.plane.node, &hub.plane.budget, queue)) {
-        queue.clone().forget_unless_used();
-        return Err(ReasonCode::QUOTA_EXCEEDED);
-    }
-    let joined = queue.and_then(|queue| queue.group(group)?.consume_with(options));
-    joined.map(Some).map_err(|error| {
-        let filter = whole.escape_debug();
-        hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE to the queue of '{filter}': {error}"));
-        ReasonCode::QUOTA_EXCEEDED
-    })
+/// Logs why a subscription gets no messages.
+fn tell_unserved(hub: &Hub, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
+    let (client, filter) = (client_id.escape_debug(), whole.escape_debug());
+    hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
 }
 
-/// Logs why a log cannot be read, and returns the reason code.
-fn deny(hub: &Hub, whole: &str, error: &LogError) -> ReasonCode {
-    hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE to '{}': {error}", whole.escape_debug()));
-    if matches!(error, LogError::TooMany(_)) { ReasonCode::QUOTA_EXCEEDED } else { ReasonCode::TOPIC_FILTER_INVALID }
+/// Result of one turn of a subscription.
+enum Turn {
+    Sent,
+    /// The client may not read the next record.
+    Withheld,
+    Idle,
 }
 
 impl SessionState {
-    /// Starts to consume from all subscribed queues that have no consumer yet.
-    pub(crate) fn join_queues(&mut self, hub: &Hub) {
-        let prefetch = self.prefetch();
-        let reader = self.reader().cloned();
-        let Some(consuming) = &mut self.consuming else { return };
-        for subscription in consuming.subscriptions.iter_mut().filter(|one| one.consumer.is_none()) {
-            if !may_consume(hub, reader.as_deref(), &subscription.whole) {
-                continue;
-            }
-            if let Some(log) = &mut subscription.log {
-                let _it_is_logged =
-                    log.open(&hub.plane.node, prefetch).map_err(|error| deny(hub, &subscription.whole, &error));
-            } else if let Ok(consumer) = join(hub, &self.membership, &subscription.whole, prefetch) {
-                subscription.consumer = consumer;
-            }
+    /// Calls `act` with the subscriptions, if there are any, and with their view of the client.
+    fn with_worker<R>(&mut self, hub: &Hub, act: impl FnOnce(&mut Consuming, Worker<'_>) -> R) -> Option<R> {
+        let consuming = self.consuming.as_mut()?;
+        // A consumer never holds more than its client takes without an acknowledgement.
+        let window = u32::try_from(self.machine.credit() + self.machine.in_flight()).unwrap_or(u32::MAX);
+        let prefetch = window.min(consuming.prefetch.unwrap_or(u32::MAX)).clamp(1, PREFETCH_MAX);
+        let is_adaptive = consuming.prefetch.is_none();
+        let worker = Worker {
+            node: &hub.plane.node,
+            budget: &hub.plane.budget,
+            clock: &hub.plane.clock,
+            decider: &*hub.decider,
+            denials: &hub.denials,
+            dialect: hub.options.dialect,
+            is_stopping: hub.is_stopping(),
+            membership: &self.membership,
+            restricted: self.reader.as_deref().filter(|reader| hub.decider.restricts(reader)),
+            options: ConsumeOptions { is_adaptive, keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) },
+            is_v5: self.machine.version().is_some_and(Version::is_v5),
+        };
+        Some(act(consuming, worker))
+    }
+
+    /// Sets the prefetch that the new connection has asked for.
+    pub(crate) fn set_prefetch(&mut self, prefetch: Option<u32>) {
+        if prefetch.is_some() || self.consuming.is_some() {
+            self.consuming.get_or_insert_default().prefetch = prefetch;
         }
+    }
+
+    /// Starts to consume from all subscribed queues and logs that have no consumer yet.
+    pub(crate) fn join_queues(&mut self, hub: &Hub) {
+        let client_id = Arc::clone(&self.client_id);
+        self.with_worker(hub, |consuming, worker| {
+            for feed in &mut consuming.subscriptions {
+                if !feed.is_open()
+                    && may_consume(hub, worker.restricted, &feed.whole)
+                    && let Err(unserved) = feed.open(worker, None)
+                {
+                    tell_unserved(hub, &client_id, &feed.whole, &unserved);
+                }
+            }
+        });
     }
 
     /// Applies changed rights: leaves queues that may not be consumed from any more, and joins others. Leaving one
     /// queue returns the session's messages of all queues.
     pub(crate) fn join_queues_anew(&mut self, hub: &Hub) {
-        let reader = self.reader().cloned();
-        let Some(consuming) = &self.consuming else { return };
-        let is_lost = |one: &Subscription| one.is_open() && !may_consume(hub, reader.as_deref(), &one.whole);
-        if consuming.subscriptions.iter().any(is_lost) {
-            self.leave_queues(hub);
+        let has_lost_right = self.with_worker(hub, |consuming, worker| {
+            let is_lost = |feed: &Feed| feed.is_open() && !may_consume(hub, worker.restricted, &feed.whole);
+            consuming.subscriptions.iter().any(is_lost)
+        });
+        if has_lost_right == Some(true) {
+            self.leave_queues(hub, Leaving::Dismissed);
         }
         self.join_queues(hub);
     }
 
-    /// Subscribes to a queue.
+    /// Subscribes to a queue or a log. `start` counts only if a subscription to a log is new.
     ///
     /// # Errors
-    /// The queue or the group cannot be created, or the session has too many subscriptions to queues.
-    pub(crate) fn subscribe_to_queue(
-        &mut self,
-        hub: &Hub,
-        whole: &str,
-        qos: QoS,
-        id: Option<u32>,
-    ) -> Result<(), ReasonCode> {
-        let prefetch = self.prefetch();
-        let consuming = self.consuming.get_or_insert_default();
-        let is_known = consuming.subscriptions.iter().any(|known| *known.whole == *whole && known.consumer.is_some());
-        if !is_known && consuming.subscriptions.len() >= QUEUES_CONSUMED_MAX {
-            return Err(ReasonCode::QUOTA_EXCEEDED);
-        }
-        let consumer = if is_known { None } else { join(hub, &self.membership, whole, prefetch)? };
-        consuming.add(whole, qos, id);
-        if let Some(known) = consuming.subscriptions.iter_mut().find(|known| *known.whole == *whole) {
-            known.consumer = known.consumer.take().or(consumer);
-        }
-        Ok(())
-    }
-
-    /// Subscribes to a log. `start` counts only if the subscription is new.
-    ///
-    /// # Errors
-    /// The log does not exist or has too many groups, or the session has too many such subscriptions.
-    pub(crate) fn subscribe_to_log(
-        &mut self,
-        hub: &Hub,
-        whole: &str,
-        (qos, id): (QoS, Option<u32>),
-        (name, group, start): (&str, Option<&str>, Option<Start>),
-    ) -> Result<(), ReasonCode> {
-        let (node, prefetch) = (&hub.plane.node, self.prefetch());
-        let consuming = self.consuming.get_or_insert_default();
-        let known = consuming.find(whole).is_some();
-        if !known && consuming.subscriptions.iter().filter(|one| one.log.is_some()).count() >= LOGS_READ_MAX {
-            return Err(ReasonCode::QUOTA_EXCEEDED);
-        }
-        let open = || LogFeed::new(node, name, group, start).and_then(|mut log| log.open(node, prefetch).map(|()| log));
-        let log = (!known).then(open).transpose().map_err(|error| deny(hub, whole, &error))?;
-        consuming.add(whole, qos, id);
-        match log {
-            Some(log) => consuming.set_log(whole, log),
-            None => self.join_queues(hub),
-        }
-        Ok(())
+    /// The subscription cannot be served, or the session has too many of its kind.
+    pub(crate) fn subscribe_to_feed(&mut self, hub: &Hub, new: NewFeed<'_>) -> Result<(), Unserved> {
+        let NewFeed { whole, form, qos, id, is_log, start } = new;
+        self.consuming.get_or_insert_default();
+        let subscribed = self.with_worker(hub, |consuming, worker| {
+            let is_new = consuming.find(whole).is_none();
+            let logs = consuming.subscriptions.iter().filter(|feed| feed.log.is_some()).count();
+            let is_full = if is_log { logs >= LOGS_READ_MAX } else { consuming.len() >= QUEUES_CONSUMED_MAX };
+            if is_new && is_full {
+                let why = "the session has too many subscriptions to queues or logs";
+                return Err(Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_owned()));
+            }
+            let opened = consuming.add(whole, form, qos, id).open(worker, start);
+            if is_new && opened.is_err() {
+                consuming.subscriptions.pop();
+            }
+            opened
+        });
+        subscribed.unwrap_or(Ok(()))
     }
 
     /// Stores the positions in logs that acknowledgements have moved. Other nodes hear of them a second later.
@@ -274,77 +239,85 @@ impl SessionState {
         consuming.subscriptions.len() < before
     }
 
-    /// Keeps the lease of a QoS 2 message from PUBREC to PUBCOMP. Clients send PUBREC before their programs get the
-    /// message, which happens at PUBREL. If the exchange ends in between, the message was not handled.
-    pub(crate) fn await_completion(&mut self, packet_id: PacketId, lease: Box<Lease>) {
-        self.consuming.get_or_insert_default().received.insert(packet_id, lease);
-    }
-
-    /// Settles a QoS 2 message at its PUBCOMP.
-    pub(crate) fn complete(&mut self, packet_id: PacketId) {
-        let received = self.consuming.as_mut().and_then(|consuming| consuming.received.remove(&packet_id));
-        if let Some(lease) = received {
-            lease.end(ReasonCode::SUCCESS);
-        }
+    /// Carries out a worker's publish to `$ack/TOKEN`.
+    ///
+    /// # Errors
+    /// See [`OpenLeases::answer`].
+    pub(crate) fn answer_delivery(&mut self, token: &str, payload: &[u8]) -> Result<(), Refused> {
+        self.consuming.as_mut().ok_or(Refused::NoLease)?.leases.answer(token, payload)
     }
 
     /// Leaves all queues and returns their messages, for other consumers.
-    pub(crate) fn leave_queues(&mut self, hub: &Hub) {
+    pub(crate) fn leave_queues(&mut self, hub: &Hub, leaving: Leaving) {
         self.store_positions(hub);
         let Some(consuming) = &mut self.consuming else { return };
-        consuming.subscriptions.iter_mut().for_each(|one| one.consumer = None);
-        consuming.subscriptions.iter_mut().flat_map(|one| &mut one.log).for_each(|log| log.close());
-        consuming.received.clear();
+        consuming.subscriptions.iter_mut().for_each(Feed::close);
         let (sent, unsent) = self.queue.take_out_where(|item| item.lease.is_some());
-        for lease in unsent.into_iter().rev().filter_map(|item| item.lease) {
-            lease.release();
+        // The sent messages are older, and have to be delivered again first.
+        std::mem::take(&mut consuming.leases).close(sent.into_iter().filter_map(|item| Some(*item.lease?)), leaving);
+        for lease in unsent.into_iter().filter_map(|item| item.lease) {
+            lease.end(Verdict::Release);
         }
-        drop(sent); // oldest first, so that the oldest message is delivered first again
-    }
-
-    /// Returns the number of messages that a queue may give at a time: as many as the client takes without an
-    /// acknowledgement.
-    fn prefetch(&self) -> u32 {
-        let window = self.machine.credit() + self.machine.in_flight();
-        u32::try_from(window).unwrap_or(u32::MAX).clamp(1, PREFETCH_MAX)
     }
 
     /// Sends messages from queues, as far as the client's window and the buffer allow. Takes turns between the
     /// subscriptions.
     pub(crate) fn consume(&mut self, hub: &Hub, cx: &Context<'_>, now_ms: u64) {
-        let Some(mut consuming) = self.consuming.take() else { return };
-        let prefetch = self.prefetch();
-        consuming.has_more = false;
-        let count = consuming.subscriptions.len();
+        let count = self.consuming.as_deref().map_or(0, Consuming::len);
         let mut idle = 0;
-        while idle < count {
-            if !self.may_consume() {
-                consuming.has_more = true;
-                break;
-            }
-            let turn = consuming.turn % count;
-            consuming.turn = turn + 1;
-            let Some(subscription) = consuming.subscriptions.get_mut(turn) else { break };
-            match next(hub, &self.membership, subscription, prefetch, cx) {
-                Some((message, lease)) => {
+        let mut withheld = 0;
+        while idle < count && withheld < PASSED_OVER_MAX && self.may_consume() {
+            match self.take_turn(hub, cx, now_ms) {
+                Turn::Sent => idle = 0,
+                Turn::Withheld => {
                     idle = 0;
-                    let mut item = Queued::new(
-                        message,
-                        subscription.qos,
-                        false,
-                        Ids::from_slice(subscription.id.as_slice()),
-                        None,
-                    );
-                    item.lease = Some(Box::new(lease));
-                    let _it_is_sent_at_once = self.queue.append(item);
-                    self.pump(hub, now_ms);
+                    withheld += 1;
                 }
-                None => idle += 1,
+                Turn::Idle => idle += 1,
             }
         }
-
-        self.consuming = Some(consuming);
+        if let Some(consuming) = &mut self.consuming {
+            consuming.has_more = idle < count;
+        }
         self.store_positions(hub);
+    }
+
+    /// Sends the next message of the subscription whose turn it is.
+    fn take_turn(&mut self, hub: &Hub, cx: &Context<'_>, now_ms: u64) -> Turn {
+        let Some(consuming) = self.consuming.as_mut().filter(|consuming| !consuming.leases.is_paused(now_ms)) else {
+            return Turn::Idle;
+        };
+        let index = consuming.turn % consuming.len();
+        consuming.turn = index + 1;
+        let next = self.with_worker(hub, |consuming, worker| {
+            consuming.subscriptions[index].next(worker, consuming.leases.next_number(), cx)
+        });
+        let (Some(next), Some(consuming)) = (next, &mut self.consuming) else { return Turn::Idle };
+        let feed = &consuming.subscriptions[index];
+        let (message, lease) = match next {
+            Ok(Next::Message(message, lease)) => (message, lease),
+            Ok(Next::Withheld) => return Turn::Withheld,
+            Ok(Next::Nothing) => return Turn::Idle,
+            Err(unserved) => {
+                tell_unserved(hub, &self.client_id, &feed.whole, &unserved);
+                return Turn::Idle;
+            }
+        };
+        let has_others = consuming.subscriptions.len() > 1;
+        if let Some(end_ms) = consuming.leases.pause_after(now_ms, &lease, feed.qos == QoS::AtMostOnce, has_others) {
+            hub.arm(end_ms, Timer::PauseEnd(Arc::clone(&self.client_id)));
+        }
+        let mut item = Queued::new(message, feed.qos, false, Ids::from_slice(feed.id.as_slice()), None);
+        item.lease = Some(Box::new(lease));
+        let _it_is_sent_at_once = self.queue.append(item);
+        self.pump(hub, now_ms);
+        Turn::Sent
+    }
+
+    /// Returns true if the client has messages that it has not answered. If its group has messages ready as well, the
+    /// client has reached its prefetch.
+    pub(crate) fn owes_answer(&self) -> bool {
+        self.machine.in_flight() > 0 || self.consuming.as_ref().is_some_and(|all| all.leases.awaits_answer())
     }
 
     /// Returns true if there may be more messages, and there is room for them now.
@@ -364,66 +337,6 @@ impl SessionState {
     }
 }
 
-/// Returns the next message of a subscription.
-fn next(
-    hub: &Hub,
-    by: &Membership,
-    subscription: &mut Subscription,
-    prefetch: u32,
-    cx: &Context<'_>,
-) -> Option<(Message, Lease)> {
-    if let Some(log) = &mut subscription.log {
-        return log.next(&hub.plane.node, prefetch, cx);
-    }
-    let mut polled = subscription.consumer.as_mut()?.poll_next_delivery(cx);
-    // The queue was deleted, but the subscription remains and applies to the next queue with the same name. A removed
-    // group is not created again by its former members.
-    while let Poll::Ready(None) = polled
-        && subscription.consumer.as_ref().is_some_and(Consumer::is_deleted)
-        && !hub.is_stopping()
-    {
-        subscription.consumer = join(hub, by, &subscription.whole, prefetch).ok().flatten();
-        polled = subscription.consumer.as_mut()?.poll_next_delivery(cx);
-    }
-    match polled {
-        Poll::Ready(Some(delivery)) => Some((message(&delivery), Lease::Queue(delivery))),
-        Poll::Ready(None) => {
-            subscription.consumer = None; // the group was removed, or the broker is stopping
-            None
-        }
-        Poll::Pending => None,
-    }
-}
-
-/// Returns the message to send, with properties about earlier deliveries or the origin of a dead letter.
-fn message(delivery: &Delivery) -> Message {
-    let letter = delivery.dead_letter();
-    if delivery.attempt() == 1 && letter.is_none() {
-        return delivery.message().clone();
-    }
-    let mut properties = delivery.message().properties().to_vec();
-    let mut add = |name: &str, value: &str| {
-        let _names_and_numbers_are_short = put(&mut properties, Property::User(name, value));
-    };
-    if delivery.attempt() > 1 {
-        add("primer-attempt", &delivery.attempt().to_string());
-    }
-    if let Some(letter) = letter {
-        add("primer-dead-reason", letter.reason);
-        add("primer-dead-queue", &letter.queue);
-        add("primer-dead-group", &letter.group);
-        add("primer-dead-deliveries", &letter.deliveries.to_string());
-        add("primer-dead-at", &letter.died_unix_ms.to_string());
-    }
-    let message = delivery.message();
-    Message::new(&Parts {
-        topic: message.topic(),
-        properties: &properties,
-        payload: message.payload(),
-        expires_at_ms: message.expires_at_ms(),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -435,7 +348,8 @@ mod tests {
         let session = Registry::default().create(&Arc::new(Options::default().queue), &"worker".into());
         let all: Vec<Box<str>> = (0..1_000).map(|at| format!("$queue/{at}").into()).collect();
         for whole in &all {
-            session.lock().consuming.get_or_insert_default().add(whole, QoS::AtLeastOnce, None);
+            let form = DeliveryForm { address: whole, suffix: None, is_explicit: false, keeps_topic: false };
+            session.lock().consuming.get_or_insert_default().add(whole, form, QoS::AtLeastOnce, None);
         }
         let slices: Vec<_> = session.consumed().inspect(|_| drop(session.lock())).collect();
         assert!(slices.iter().all(|slice| slice.len() <= SWEEP_SLICE));

@@ -233,8 +233,10 @@ impl SessionState {
             Packet::PubRec(ack) => Some(ack.packet_id),
             _ => None,
         };
-        if let Packet::PubComp(ack) = &packet {
-            self.complete(ack.packet_id);
+        if let Packet::PubComp(ack) = &packet
+            && let Some(consuming) = &mut self.consuming
+        {
+            consuming.leases.complete(ack.packet_id);
         }
         if is_exactly_once && self.durable.is_some() {
             let has_credit = self.exactly_once(hub, packet)?;

@@ -17,7 +17,7 @@ use crate::{
     hub::Hub,
     inspect::{incidents::Event, model::Kind},
     limits::PUMP_BYTES_MAX,
-    session::{delivery::Queued, state::durable},
+    session::{delivery::Queued, lease::OpenLeases, state::durable},
 };
 
 /// Number of sent messages and of their payload bytes.
@@ -79,6 +79,15 @@ impl SessionState {
         }
     }
 
+    /// Ends a message that gets no acknowledgement, because it was sent at QoS 0 or is too large.
+    fn end_without_answer(&mut self, position: Position, sent: Sent) {
+        match self.take_out(position).and_then(|item| item.lease) {
+            Some(lease) if sent == Sent::Written => self.leases().acknowledge(*lease, ReasonCode::SUCCESS),
+            Some(lease) => lease.pass_on(),
+            None => {}
+        }
+    }
+
     fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
         if self.machine.has_resends() {
             return; // retransmissions come first, and are being loaded
@@ -135,6 +144,9 @@ impl SessionState {
                 Sent::Written => {
                     holds |= is_held;
                     tally.add(delivery.qos, delivery.payload);
+                    if item.lease.is_some() {
+                        self.on_lease_sent(position);
+                    }
                 }
                 Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
                 Sent::Offline => {
@@ -143,18 +155,25 @@ impl SessionState {
                 }
             }
             if at_most_once || sent == Sent::TooLarge {
-                let item = self.take_out(position);
-                match item.and_then(|item| item.lease) {
-                    Some(lease) if sent == Sent::Written => lease.end(ReasonCode::SUCCESS),
-                    Some(lease) => lease.pass_on(),
-                    None => {}
-                }
+                self.end_without_answer(position, sent);
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
                 let tag = resumed.map_or(self.machine.last_packet_id(), PacketId::get);
                 durable.change(Change::Lease { queue: durable.queue, position: position.0, tag });
             }
         }
         self.hold_packets(hub, held);
+    }
+
+    #[inline(never)]
+    fn on_lease_sent(&mut self, position: Position) {
+        let lease = self.queue.get_mut(position).and_then(|item| item.lease.as_mut());
+        if let Some((consuming, lease)) = self.consuming.as_mut().zip(lease) {
+            consuming.leases.on_sent(lease);
+        }
+    }
+
+    fn leases(&mut self) -> &mut OpenLeases {
+        &mut self.consuming.get_or_insert_default().leases
     }
 
     /// Holds packets back until the changes of the session are durable.
@@ -197,8 +216,8 @@ impl SessionState {
         if let Some(lease) = item.and_then(|item| item.lease) {
             match self.receiving.filter(|_| !reason.is_error()) {
                 // The client's program gets the message only at PUBREL.
-                Some(packet_id) => self.await_completion(packet_id, lease),
-                None => lease.end(reason),
+                Some(packet_id) => self.leases().await_completion(packet_id, *lease),
+                None => self.leases().acknowledge(*lease, reason),
             }
         } else if reason.is_error() {
             self.count_drops(hub, Reason::RejectedByConsumer, 1);

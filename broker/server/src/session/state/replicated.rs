@@ -10,7 +10,7 @@ use primer::cluster::{
     },
 };
 use primer_core::{
-    address::{FilterAddress, SHARE},
+    address::SHARE,
     backlog::{Left, Position},
 };
 use primer_mqtt::ReasonCode;
@@ -266,7 +266,7 @@ impl SessionState {
     pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else { return };
         let exists =
-            !self.ended && self.subscriptions.contains(whole) && is_routed(&hub.plane.node, FilterAddress::of(whole));
+            !self.ended && self.subscriptions.contains(whole) && is_routed(&hub.plane.node, hub.address_of(whole));
         let is_online = exists && self.connected.is_some();
         let set = |known: &mut BTreeSet<Box<str>>, interest, route: &str, is_wanted| {
             if if is_wanted { known.insert(whole.into()) } else { known.remove(whole) } {

@@ -3,7 +3,7 @@
 //! Most clients may read all messages of their subscriptions, and only a flag is checked for them. For other clients,
 //! each message is checked twice: when it is published, if the reader is known, and when it leaves the queue, because
 //! the client or its rights may have changed by then. Messages leased from a queue are not checked: consuming is a
-//! separate right, which is checked when the consumer joins.
+//! separate right, which is checked when the consumer joins. Records of a log are checked when the session takes them.
 
 use std::sync::Arc;
 
@@ -75,8 +75,10 @@ impl SessionState {
             return;
         };
         let is_left = (has_changed || self.is_restricted) && !self.queue.is_empty();
-        self.is_restricted =
-            is_left || self.subscriptions.any(|whole| !subscription_rights::is_readable(&*hub.decider, &reader, whole));
+        self.is_restricted = is_left
+            || self
+                .subscriptions
+                .any(|whole| !subscription_rights::is_readable(&*hub.decider, hub.options.dialect, &reader, whole));
     }
 
     /// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and

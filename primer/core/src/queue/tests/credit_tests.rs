@@ -40,23 +40,23 @@ fn credit_that_is_changed_counts_from_now_on() {
     let (mut queue, group, consumer) = served(TERMS, 4);
     push_all(&mut queue, 0..20);
     let given = deal(&mut queue, 0);
-    queue.set_credit(group, consumer, 2);
+    queue.set_prefetch(group, consumer, 2);
     given[0].ack(&mut queue);
     given[1].ack(&mut queue);
     assert!(deal(&mut queue, 0).is_empty(), "it has two");
-    queue.set_credit(group, consumer, 3);
+    queue.set_prefetch(group, consumer, 3);
     assert_eq!(deal(&mut queue, 0).len(), 1);
-    queue.set_credit(group, consumer, 0);
+    queue.set_prefetch(group, consumer, 0);
     given[2].ack(&mut queue);
     assert!(deal(&mut queue, 0).is_empty());
     let unknown = queue.attach(group, credit(0)).unwrap();
     queue.detach(0, group, unknown);
-    queue.set_credit(group, unknown, 5);
+    queue.set_prefetch(group, unknown, 5);
     assert!(deal(&mut queue, 0).is_empty(), "one that is gone got something");
 }
 
 #[test]
-fn a_consumer_whose_leases_ended_keeps_its_debt_until_it_speaks() {
+fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_speaks() {
     let (mut queue, group, stuck) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = deal(&mut queue, 0);
@@ -68,8 +68,8 @@ fn a_consumer_whose_leases_ended_keeps_its_debt_until_it_speaks() {
     let again = deal(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "it has spoken");
     assert!(given[0].settle(&mut queue, 10, Verdict::Ack).is_err());
-    push(&mut queue, letter(2));
-    assert!(deal(&mut queue, 10).is_empty(), "the same word freed credit twice");
+    push_all(&mut queue, 2..9);
+    assert_eq!(deal(&mut queue, 10).len(), 1, "its credit is two");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn one_that_pulls_gets_nothing_else() {
         one.ack(&mut queue);
     }
     assert!(deal(&mut queue, 0).is_empty(), "it had not asked");
-    queue.set_credit(group, consumer, 1);
+    queue.set_prefetch(group, consumer, 1);
     queue.pull(0, group, consumer, 1);
     let all = [given(queue.take_events()), deal(&mut queue, 0)].concat();
     assert_eq!(ids(&all), [2], "its credit is as it was");
@@ -115,5 +115,5 @@ fn one_that_pulls_owes_no_more_than_its_last_pull() {
         assert_eq!(given(queue.take_events()).len(), 4);
     }
     let group = queue.groups[0].as_ref().unwrap();
-    assert!(group.overdue.is_empty() && group.consumers[0].leased == 4);
+    assert_eq!(group.consumers[0].window.len(), 4);
 }

@@ -57,11 +57,11 @@ fn the_word_of_an_earlier_lease_does_not_count_against_the_next_one() {
     let before = deal(&mut queue, 0)[0];
     let other = queue.attach(group, credit(1)).unwrap();
     let now = tick(&mut queue, 10)[0];
-    assert_eq!((now.consumer, now.attempt), (other, 2));
+    assert_eq!((now.consumer, now.attempt()), (other, 2));
     for verdict in [Verdict::Ack, NACK, Verdict::Reject, Verdict::Release] {
         assert_eq!(before.settle(&mut queue, 10, verdict), Err(Stale));
     }
-    assert_eq!(queue.extend(10, group, before.position, before.lease.unwrap(), 99), Err(Stale));
+    assert_eq!(queue.extend(10, before.receipt(), Some(99)), Err(Stale));
     now.settle(&mut queue, 10, Verdict::Ack).unwrap();
     assert_eq!(fates(&mut queue), [(0, Fate::Acked)]);
 }
@@ -99,7 +99,7 @@ fn a_release_comes_again_at_once_and_does_not_count() {
     push(&mut queue, letter(0));
     for _ in 0..5 {
         let given = deal(&mut queue, 0)[0];
-        assert_eq!(given.attempt, 1);
+        assert_eq!(given.attempt(), 1);
         given.settle(&mut queue, 0, Verdict::Release).unwrap();
     }
     assert_eq!(queue.counts().dead, 0);
@@ -113,10 +113,10 @@ fn a_message_goes_to_the_dead_letters_when_it_was_delivered_too_often_or_is_reje
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     given[0].settle(&mut queue, 0, NACK).unwrap();
     assert_eq!(fates(&mut queue), [(1, Fate::Dead(Death::Rejected))]);
-    assert_eq!(deal(&mut queue, 0)[0].attempt, 2);
+    assert_eq!(deal(&mut queue, 0)[0].attempt(), 2);
     queue.detach(0, group, consumer);
     queue.attach(group, credit(1)).unwrap();
-    assert_eq!(deal(&mut queue, 0)[0].attempt, 3);
+    assert_eq!(deal(&mut queue, 0)[0].attempt(), 3);
     queue.on_time(10);
     let events = queue.take_events();
     let Some(Event::Gone { fate: Fate::Dead(Death::Deliveries), attempts: 3, left: Left::Item(item), .. }) =
@@ -136,12 +136,14 @@ fn a_group_that_is_at_most_once_is_done_before_it_delivers() {
     queue.deal(0);
     let events = queue.take_events();
     assert!(matches!(events[0], Event::Gone { position: Position(0), fate: Fate::Acked, .. }));
-    assert!(matches!(events[1], Event::Deliver { position: Position(0), lease: None, attempt: 1, .. }));
+    assert!(matches!(
+        events[1],
+        Event::Deliver { position: Position(0), lease: None, attempts: Attempts { failed: 0, unanswered: 0 }, .. }
+    ));
     assert_eq!((given(events).len(), queue.len()), (2, 3));
     assert!(deal(&mut queue, 0).is_empty(), "more than its credit");
-    queue.taken(group, consumer, 1);
+    queue.taken(0, group, consumer);
     assert_eq!(ids(&deal(&mut queue, 0)), [2]);
-    queue.taken(group, consumer, u32::MAX);
     queue.detach(0, group, consumer);
     queue.attach(group, credit(9)).unwrap();
     assert_eq!(ids(&deal(&mut queue, 0)), [3, 4], "one of them came twice, or not at all");
@@ -152,27 +154,25 @@ fn an_extended_lease_ends_at_its_new_time_earlier_or_later() {
     let (mut queue, group, _) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = deal(&mut queue, 0);
-    let lease = |n: usize| (given[n].position, given[n].lease.unwrap());
-    queue.extend(5, group, lease(0).0, lease(0).1, 100).unwrap();
-    queue.extend(5, group, lease(1).0, lease(1).1, 1).unwrap();
-    assert_eq!(queue.next_deadline_ms(), Some(6));
-    queue.on_time(6);
-    assert_eq!(queue.group_figures(group).leased, 1);
+    queue.extend(5, given[0].receipt(), Some(100)).unwrap();
     queue.on_time(104);
     check(&queue);
-    assert_eq!(queue.group_figures(group).leased, 1);
-    assert_eq!(queue.next_deadline_ms(), Some(105));
+    assert_eq!((queue.group_figures(group).leased, queue.next_deadline_ms()), (2, Some(105)));
+    given[0].settle(&mut queue, 104, Verdict::Ack).unwrap();
+    queue.extend(104, given[1].receipt(), Some(2)).unwrap();
     queue.on_time(105);
+    assert_eq!((queue.group_figures(group).leased, queue.next_deadline_ms()), (1, Some(106)));
+    queue.on_time(106);
     assert_eq!(queue.group_figures(group).leased, 0);
 }
 
 #[test]
 fn a_lease_without_an_end_lasts_as_long_as_its_consumer() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    let consumer = queue.attach(group, Credit { messages: 1, lease_ms: None }).unwrap();
+    let consumer = queue.attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
     push(&mut queue, letter(0));
     let given = deal(&mut queue, 0)[0];
-    queue.extend(0, group, given.position, given.lease.unwrap(), 5).unwrap();
+    queue.extend(0, given.receipt(), Some(5)).unwrap();
     assert!(tick(&mut queue, u64::MAX - 1).is_empty());
     assert_eq!(queue.next_deadline_ms(), None);
     queue.detach(0, group, consumer);
@@ -192,7 +192,7 @@ fn a_paused_queue_deals_nothing_and_takes_everything_else() {
     queue.pull(10, group, consumer, 10);
     assert!(queue.take_events().is_empty());
     queue.resume();
-    assert_eq!(drain(&mut queue, 10), [1, 2, 3]);
+    assert_eq!(drain(&mut queue, 20), [1, 2, 3]);
 }
 
 #[test]

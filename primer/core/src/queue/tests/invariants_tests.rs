@@ -1,6 +1,6 @@
 //! Invariants of a queue between any two calls, checked by a full search.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{super::line::GAPS_MAX, super::*, Letter};
 use crate::queue::group::ConsumerGroup;
@@ -49,7 +49,7 @@ fn check_sums(queue: &Queue<Letter>) {
 /// Checks that each message needed by a group is in exactly one place, and that no place has any other message.
 fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
     let mut places: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
-    for position in group.leases.positions() {
+    for position in group.leases.keys().copied() {
         places.entry(position).or_default().push("leased");
     }
     for (rank, position) in group.returned.keys() {
@@ -76,33 +76,26 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         }
     }
     assert_eq!(group.pending, pending);
-    // Removed messages are skipped when their key reaches them, and their leases have no effect.
+    // Finished messages are skipped when their key reaches them, and their leases have no effect.
     for (position, at) in places {
         assert!(at == ["aside"] || at == ["leased"], "{position} is not wanted and stands in {at:?}");
-        assert!(at == ["aside"] || queue.find(position).is_none(), "{position} is leased and not wanted");
     }
-    assert!(group.leases.len() > 0 || group.leases.ends() == 0, "dead ends wake an idle queue");
 }
 
 fn check_consumers(group: &ConsumerGroup) {
     assert!(group.consumers.is_sorted_by_key(|consumer| consumer.id));
-    let mut overdue = 0;
     for consumer in &group.consumers {
-        let owes = group.overdue.values().filter(|of| **of == consumer.id).count();
-        assert_eq!(consumer.overdue as usize, owes);
-        overdue += owes;
-        let has = group
-            .leases
-            .positions()
-            .filter(|position| group.leases.get(*position).is_some_and(|lease| lease.consumer == consumer.id));
+        assert!(group.soonest_ms <= consumer.window.deadline_ms(), "nobody will see that its time is up");
         if group.options.mode == Mode::AtLeastOnce {
-            assert_eq!(consumer.leased as usize, has.count() + owes);
+            let leased = group.leases.iter().filter(|(_, lease)| lease.consumer == consumer.id);
+            let leased: BTreeSet<u64> = leased.map(|(position, _)| *position).collect();
+            assert_eq!(consumer.window.loans().map(|loan| loan.position).collect::<BTreeSet<_>>(), leased);
         }
         let turns = group.ring.iter().filter(|one| **one == consumer.id).count();
         assert_eq!(turns, usize::from(consumer.free() > 0), "credit and turn differ");
         assert_eq!(consumer.is_free, turns == 1);
     }
-    assert_eq!(group.overdue.len(), overdue, "one that is gone owes something");
+    assert!(group.leases.values().all(|lease| group.consumer(lease.consumer).is_some()), "its consumer is gone");
     assert!(group.ring.iter().all(|id| group.consumers.iter().any(|consumer| consumer.id == *id)));
 }
 
@@ -120,7 +113,7 @@ fn check_keys(group: &ConsumerGroup) {
     }
     assert!(keys.orphans.is_empty() || group.consumers.iter().all(|consumer| !consumer.can_own()), "a key is stuck");
     keys.orphans.iter().for_each(|key| *turns.entry(*key).or_default() += 1);
-    let leased = group.leases.positions().filter_map(|position| group.leases.get(position)?.key);
+    let leased = group.leases.values().filter_map(|lease| lease.key);
     for key in leased.chain(group.waits.keys_held()) {
         *turns.entry(key).or_default() += 1;
     }

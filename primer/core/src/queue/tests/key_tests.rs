@@ -16,7 +16,7 @@ fn keys_of(queue: &Queue<Letter>, consumers: [ConsumerId; 2]) -> [u64; 2] {
 #[test]
 fn one_message_of_a_key_is_on_its_way_at_a_time() {
     let (mut queue, group) = by_key();
-    queue.attach(group, credit(10)).unwrap();
+    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
     for id in 0..9 {
         push(&mut queue, keyed(id, id % 3));
     }
@@ -29,7 +29,7 @@ fn one_message_of_a_key_is_on_its_way_at_a_time() {
     assert!(deal(&mut queue, 0).is_empty(), "the next of a key overtook the one that is delayed");
     first[2].settle(&mut queue, 0, Verdict::Reject).unwrap();
     assert_eq!(ids(&deal(&mut queue, 0)), [5]);
-    assert_eq!(ids(&tick(&mut queue, 20)), [4, 5, 0], "the leases of two have ended meanwhile");
+    assert_eq!(ids(&tick(&mut queue, 20)), [0]);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn the_keys_of_a_consumer_that_is_stuck_go_to_others() {
     let first = deal(&mut queue, 0)[0];
     assert_eq!(first.consumer, stuck);
     let second = tick(&mut queue, 10)[0];
-    assert_eq!((second.id, second.consumer, second.attempt), (0, other, 2));
+    assert_eq!((second.id, second.consumer, second.attempt()), (0, other, 2));
     second.settle(&mut queue, 10, Verdict::Ack).unwrap();
     assert_eq!(first.settle(&mut queue, 10, Verdict::Ack), Err(Stale));
     let third = deal(&mut queue, 10)[0];
@@ -114,14 +114,14 @@ fn the_keys_of_a_consumer_without_credit_go_to_others() {
     let (mut queue, group) = by_key();
     let [idle, other] = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
     let [key, _] = keys_of(&queue, [idle, other]);
-    queue.set_credit(group, idle, 0);
+    queue.set_prefetch(group, idle, 0);
     push(&mut queue, keyed(0, key));
     assert_eq!(deal(&mut queue, 0)[0].consumer, other);
-    queue.set_credit(group, other, 0);
+    queue.set_prefetch(group, other, 0);
     queue.on_time(10);
     check(&queue);
     assert!(deal(&mut queue, 10).is_empty());
-    queue.set_credit(group, idle, 1);
+    queue.set_prefetch(group, idle, 1);
     assert_eq!(deal(&mut queue, 10)[0].consumer, idle);
 }
 
@@ -205,7 +205,7 @@ fn at_most_once_keeps_keys_in_order_too() {
     while !queue.is_empty() {
         let given = deal(&mut queue, 0);
         assert!(!given.is_empty() && given.len() <= 2);
-        given.iter().for_each(|one| queue.taken(group, one.consumer, 1));
+        given.iter().for_each(|one| queue.taken(0, group, one.consumer));
         all.extend(ids(&given));
     }
     for key in 0..4 {

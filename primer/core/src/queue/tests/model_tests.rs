@@ -1,4 +1,5 @@
-//! Compares the queue, under random calls, with a model that searches a plain list of messages.
+//! Compares the queue, under random calls, with a model that searches a plain list of messages. The model takes the
+//! ends of leases from a [`Window`] of its own for each consumer; `worker_tests` checks those.
 
 mod acts;
 
@@ -7,13 +8,13 @@ use super::*;
 /// Delivery state of a message in a group.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
-    /// Ready for delivery, with the number of earlier deliveries.
-    Ready(u32),
-    /// Delayed until this time, with the number of earlier deliveries.
-    Delayed(u64, u32),
+    /// Ready for delivery, with the earlier deliveries.
+    Ready(Attempts),
+    /// Delayed until this time, with the earlier deliveries.
+    Delayed(u64, Attempts),
     Leased(LeaseId),
     /// Delivered too often. The queue has to report this before the call ends.
-    Dying(u32),
+    Dying,
     Ended,
 }
 
@@ -48,15 +49,16 @@ struct Crew {
     serial: u64,
     id: GroupId,
     options: GroupOptions,
+    /// True once a message of the group has been a suspect, so that consumers with credit may have to wait.
+    had_suspect: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Worker {
     serial: u64,
     group: GroupId,
     id: ConsumerId,
-    credit: Credit,
-    has: u32,
+    window: Window,
 }
 
 /// A lease, active or ended.
@@ -65,7 +67,6 @@ struct Hold {
     serial: u64,
     given: Given,
     key: Option<u64>,
-    deadline_ms: u64,
 }
 
 /// Call that caused the events.
@@ -93,8 +94,8 @@ struct Model {
     crews: Vec<Crew>,
     workers: Vec<Worker>,
     holds: Vec<Hold>,
-    /// Ended leases, with a flag that is true while they use the consumer's credit.
-    past: Vec<(Hold, bool)>,
+    /// Ended leases.
+    past: Vec<Hold>,
     serials: u64,
     counts: Counts,
     ids: Vec<(u8, u64, Position)>,
@@ -119,31 +120,47 @@ impl Model {
         self.workers.iter_mut().find(|worker| worker.id == id)
     }
 
-    /// Handles a delivery that has failed.
-    fn lapse(&mut self, hold: &Hold, delay_ms: Option<u64>) {
+    /// Ends a lease.
+    fn lapse(&mut self, lease: LeaseId, verdict: Verdict) {
+        let Some(at) = self.holds.iter().position(|hold| hold.given.lease == Some(lease)) else { return };
+        let hold = self.holds.remove(at);
+        self.past.push(hold.clone());
         let (now_ms, terms) = (self.now_ms, self.terms());
-        let attempt = hold.given.attempt;
+        let Attempts { failed, unanswered } = hold.given.attempts;
+        let (attempts, delay_ms) = match verdict {
+            Verdict::Ack | Verdict::Reject => return,
+            Verdict::Release => (hold.given.attempts, 0),
+            Verdict::Abandon => (Attempts { failed, unanswered: unanswered + 1 }, 0),
+            Verdict::Crash => (Attempts { failed: failed + 1, unanswered: unanswered + 1 }, terms.retry_delay_ms),
+            Verdict::Nack { delay_ms } => {
+                (Attempts { failed: failed + 1, unanswered: 0 }, delay_ms.unwrap_or(terms.retry_delay_ms))
+            }
+        };
+        for crew in self.crews.iter_mut().filter(|crew| crew.serial == hold.serial) {
+            crew.had_suspect |= attempts.is_suspect() && terms.deliveries_max > 0;
+        }
         let Some(state) = self.mail(hold.given.position).state(hold.serial) else { return };
-        if *state != State::Leased(hold.given.lease.unwrap()) {
+        if *state != State::Leased(lease) {
             return; // the message was removed from the queue
         }
-        let delay_ms = delay_ms.unwrap_or(terms.retry_delay_ms);
         *state = match delay_ms {
-            _ if terms.deliveries_max > 0 && attempt >= terms.deliveries_max => State::Dying(attempt),
-            0 => State::Ready(attempt),
-            delay_ms => State::Delayed(now_ms + delay_ms, attempt),
+            _ if terms.deliveries_max > 0 && attempts.failed >= terms.deliveries_max => State::Dying,
+            0 => State::Ready(attempts),
+            delay_ms => State::Delayed(now_ms + delay_ms, attempts),
         };
     }
 
-    /// Ends leases and delays.
-    fn on_time(&mut self) {
-        let now_ms = self.now_ms;
-        let (over, live) = std::mem::take(&mut self.holds).into_iter().partition(|hold| hold.deadline_ms <= now_ms);
-        self.holds = live;
-        let over: Vec<Hold> = over;
-        for hold in over {
-            self.lapse(&hold, None);
-            self.past.push((hold, true));
+    /// Ends leases and delays. `others` has the rest of each group, by its serial number.
+    fn on_time(&mut self, others: &BTreeMap<u64, Others>) {
+        let (now_ms, retry_delay_ms) = (self.now_ms, self.terms().retry_delay_ms);
+        let over = self.workers.iter_mut().flat_map(|worker| worker.window.expire(now_ms, others[&worker.serial]));
+        for (loan, verdict) in over.collect::<Vec<_>>() {
+            match verdict {
+                Verdict::Nack { delay_ms } => {
+                    self.lapse(loan.lease, Verdict::Nack { delay_ms: delay_ms.max(Some(retry_delay_ms)) });
+                }
+                other => self.lapse(loan.lease, other),
+            }
         }
         for (_, state) in self.mails.iter_mut().flat_map(|mail| &mut mail.states) {
             if let State::Delayed(until_ms, attempts) = *state
@@ -155,32 +172,19 @@ impl Model {
     }
 
     fn settle(&mut self, hold: &Hold, verdict: Verdict) -> Result<(), Stale> {
-        if let Some(at) = self.holds.iter().position(|one| one.given.lease == hold.given.lease) {
-            self.holds.remove(at);
-            self.past.push((hold.clone(), false));
-            self.worker(hold.given.consumer).unwrap().has -= 1;
-            match verdict {
-                Verdict::Nack { delay_ms } => self.lapse(hold, delay_ms),
-                Verdict::Release => {
-                    let attempt = hold.given.attempt;
-                    if let Some(state @ State::Leased(_)) = self.mail(hold.given.position).state(hold.serial) {
-                        *state = State::Ready(attempt - 1);
-                    }
-                }
-                Verdict::Ack | Verdict::Reject => {}
-            }
+        let (now_ms, lease, consumer) = (self.now_ms, hold.given.lease.unwrap(), hold.given.consumer);
+        if self.worker(consumer).and_then(|worker| worker.window.answer(now_ms, lease, verdict)).is_some() {
+            self.lapse(lease, verdict);
             return Ok(());
         }
-        let Some((_, owes)) = self.past.iter_mut().find(|(one, _)| one.given.lease == hold.given.lease) else {
-            return Err(Stale);
+        let is_own =
+            |again| self.holds.iter().any(|one| (one.given.lease, one.given.consumer) == (Some(again), consumer));
+        let mail = self.mails.iter().find(|mail| mail.position == hold.given.position);
+        let is_free = match mail.and_then(|mail| mail.states.iter().find(|(of, _)| *of == hold.serial)) {
+            Some((_, State::Ready(_) | State::Delayed(..))) => true,
+            Some((_, State::Leased(again))) => is_own(*again),
+            _ => false,
         };
-        if std::mem::take(owes)
-            && let Some(worker) = self.worker(hold.given.consumer)
-        {
-            worker.has -= 1;
-        }
-        let state = self.mail(hold.given.position).state(hold.serial).map(|state| *state);
-        let is_free = matches!(state, Some(State::Ready(_) | State::Delayed(..)));
         if verdict == Verdict::Ack && is_free { Ok(()) } else { Err(Stale) }
     }
 
@@ -188,9 +192,9 @@ impl Model {
     fn take(&mut self, events: Vec<Event<Letter>>, cause: Cause) {
         for event in events {
             match event {
-                Event::Deliver { group, consumer, lease, position, attempt, item } => {
+                Event::Deliver { group, consumer, lease, position, attempts, item } => {
                     assert_eq!(cause, Cause::Deal);
-                    self.delivered(Given { group, consumer, lease, position, attempt, id: item.id });
+                    self.delivered(Given { group, consumer, lease, position, attempts, id: item.id });
                 }
                 Event::Done { group, position, fate, left, .. } => {
                     let serial = self.serial(group);
@@ -215,7 +219,7 @@ impl Model {
         }
         assert!(self.once.is_none(), "what was done with was not delivered");
         let all = self.mails.iter().flat_map(|mail| &mail.states);
-        assert!(all.map(|(_, state)| state).all(|state| !matches!(state, State::Dying(_))), "it lives on");
+        assert!(all.map(|(_, state)| state).all(|state| !matches!(state, State::Dying)), "it lives on");
     }
 
     fn count(&mut self, fate: Fate) {
@@ -248,7 +252,7 @@ impl Model {
             (Fate::Acked, Cause::Word(of, Verdict::Ack))
             | (Fate::Dead(Death::Rejected), Cause::Word(of, Verdict::Reject)) => assert_eq!(of, position),
             (Fate::Dead(Death::Deliveries), Cause::Word(..) | Cause::Time | Cause::Leaves) => {
-                assert!(matches!(before, State::Dying(_)), "{before:?}");
+                assert!(matches!(before, State::Dying), "{before:?}");
             }
             (Fate::Expired, _) => {
                 assert!(now_ms > expires_at_ms && !matches!(before, State::Leased(_)));
@@ -291,33 +295,41 @@ impl Model {
     fn delivered(&mut self, given: Given) {
         let (now_ms, serial) = (self.now_ms, self.serial(given.group));
         let options = self.crews.iter().find(|crew| crew.serial == serial).unwrap().options;
+        let has_limit = self.terms().deliveries_max > 0;
+        let lease = LeaseId(self.counts.delivered);
+        assert!(given.lease.is_none_or(|given| given == lease));
         let worker = self.worker(given.consumer).expect("a consumer that is not there");
         assert_eq!(worker.serial, serial, "a consumer of another group");
-        assert!(worker.has < worker.credit.messages, "more than its credit");
-        worker.has += 1;
-        let lease_ms = worker.credit.lease_ms;
+        assert!(worker.window.len() < worker.window.credit().messages, "more than its credit");
+        if has_limit {
+            assert!(!given.attempts.is_suspect() || worker.window.is_empty(), "a suspect has company");
+            assert!(worker.window.loans().all(|loan| !loan.attempts.is_suspect()), "a suspect gets company");
+        }
+        worker.window.lend(now_ms, Loan { lease, position: given.position.0, attempts: given.attempts }, false);
+        if given.lease.is_none() {
+            worker.window.extend(now_ms, lease, Some(u64::MAX));
+        }
         self.counts.delivered += 1;
-        self.counts.redelivered += u64::from(given.attempt > 1);
+        self.counts.redelivered += u64::from(given.attempts.is_redelivery());
         if options.mode == Mode::AtMostOnce {
             assert_eq!((self.once.take(), given.lease), (Some((serial, given.position)), None));
-            assert_eq!(given.attempt, 1, "more than once");
+            assert_eq!(given.attempt(), 1, "more than once");
         }
         let mail = self.mail(given.position);
         let (rank, key) = (mail.rank(), mail.letter.key);
         assert_eq!(mail.letter.id, given.id, "it is another");
         assert!(!mail.letter.is_void.get() && now_ms <= mail.letter.expires_at_ms);
-        assert!(given.attempt > 1 || mail.due_ms <= now_ms, "before its time");
+        assert!(given.attempts.is_redelivery() || mail.due_ms <= now_ms, "before its time");
         let state = mail.state(serial).expect("a group that does not want it");
         if let Some(lease) = given.lease {
-            assert_eq!(*state, State::Ready(given.attempt - 1));
+            assert_eq!(*state, State::Ready(given.attempts));
             *state = State::Leased(lease);
-            let deadline_ms = lease_ms.map_or(u64::MAX, |lease_ms| now_ms + lease_ms);
             let key = key.filter(|_| options.order == Order::ByKey);
             if let Some(key) = key {
                 let mut others = self.holds.iter().filter(|hold| hold.serial == serial);
                 assert!(others.all(|hold| hold.key != Some(key)), "two of a key are on their way");
             }
-            self.holds.push(Hold { serial, given, key, deadline_ms });
+            self.holds.push(Hold { serial, given, key });
         } else {
             *state = State::Ended;
         }
@@ -329,7 +341,8 @@ impl Model {
         for mail in self.mails.iter().filter(|mail| !mail.is_gone && mail.rank() < rank) {
             let Some((_, state)) = mail.states.iter().find(|(of, _)| *of == serial) else { continue };
             let is_alive = self.now_ms <= mail.letter.expires_at_ms && !mail.letter.is_void.get();
-            let is_ready = matches!(state, State::Ready(attempts) if *attempts > 0 || mail.due_ms <= self.now_ms);
+            let is_ready =
+                matches!(state, State::Ready(attempts) if attempts.is_redelivery() || mail.due_ms <= self.now_ms);
             match options.order {
                 Order::Any => assert!(!is_ready || !is_alive, "{mail:?} was to come before"),
                 Order::ByKey => {

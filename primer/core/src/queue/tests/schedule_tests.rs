@@ -9,14 +9,17 @@ fn a_scheduled_message_comes_at_its_time_and_lets_others_pass() {
     push_at(&mut queue, 0, 4, Some(20), letter(1)).unwrap();
     push_at(&mut queue, 5, 4, Some(5), letter(2)).unwrap();
     push(&mut queue, letter(3));
-    assert_eq!(ids(&deal(&mut queue, 5)), [2, 3]);
+    let given = deal(&mut queue, 5);
+    assert_eq!(ids(&given), [2, 3]);
     assert_eq!(queue.group_figures(group).waiting, 2);
     let standings: Vec<Standing> = queue.peek(Position(0), false, 9).into_iter().map(|seen| seen.standing).collect();
     assert_eq!(standings, [Standing::Waiting(30), Standing::Waiting(20), Standing::Leased, Standing::Leased]);
     assert_eq!(queue.next_deadline_ms(), Some(15), "the leases end");
-    assert_eq!(ids(&tick(&mut queue, 19)), [2, 3]);
-    assert_eq!(ids(&tick(&mut queue, 20)), [1]);
-    assert_eq!(ids(&tick(&mut queue, 31)), [0, 1, 2, 3]);
+    given.iter().for_each(|one| one.ack(&mut queue));
+    assert!(tick(&mut queue, 19).is_empty());
+    assert_eq!(drain(&mut queue, 20), [1]);
+    assert!(tick(&mut queue, 29).is_empty());
+    assert_eq!(ids(&tick(&mut queue, 30)), [0]);
 }
 
 #[test]
@@ -63,7 +66,7 @@ fn a_scheduled_message_with_a_key_comes_in_a_group_without_keys() {
 #[test]
 fn a_scheduled_message_of_a_key_comes_when_the_key_is_free() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
-    queue.attach(group, Credit { messages: 10, lease_ms: None }).unwrap();
+    queue.attach(group, Credit { messages: 10, is_adaptive: false, lease_ms: None }).unwrap();
     push_at(&mut queue, 0, 4, Some(50), keyed(0, 7)).unwrap();
     push(&mut queue, keyed(1, 7));
     push(&mut queue, keyed(2, 7));
@@ -89,5 +92,6 @@ fn what_is_taken_out_waits_no_longer() {
         check(&queue);
         assert_eq!(queue.group_figures(group), GroupFigures { consumers: 1, ..GroupFigures::default() });
     }
+    queue.on_time(10);
     assert_eq!(queue.next_deadline_ms(), None);
 }

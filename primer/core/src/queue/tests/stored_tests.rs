@@ -73,7 +73,7 @@ fn the_newest_written_ones_go_from_memory() {
     assert_eq!(queue.hot, READY_HOT_MAX + 50, "what is not written stays");
     let last = queue.peek(Position(hot + 49), false, 2);
     assert_eq!((&last[0].left, &last[1].left), (&Left::Stub(stub(hot + 49)), &Left::Item(letter(hot + 50))));
-    queue.set_credit(group, ConsumerId(0), u32::MAX);
+    queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
     assert_eq!(ids(&all), (0..hot + 100).collect::<Vec<_>>());
     all.iter().for_each(|one| one.ack(&mut queue));
@@ -91,7 +91,7 @@ fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
     let last = *all.last().unwrap();
     last.settle(&mut queue, 0, Verdict::Nack { delay_ms: None }).unwrap();
     assert!(deal(&mut queue, 0).is_empty());
-    assert_eq!(load(&mut queue, 0)[0].attempt, 2);
+    assert_eq!(load(&mut queue, 0)[0].attempt(), 2);
     for one in &all[..READY_HOT_MAX] {
         one.ack(&mut queue);
     }
@@ -158,12 +158,14 @@ fn an_earlier_life_goes_on() {
     assert_eq!(queue.next_position(), Position(7));
     queue.skip_to(Position(9));
     assert_eq!([first, second].map(|group| queue.group_figures(group).pending), [2, 3]);
-    let credit = Credit { messages: 9, lease_ms: None };
+    let credit = Credit { messages: 9, is_adaptive: false, lease_ms: None };
     queue.attach(first, credit).unwrap();
     queue.attach(second, credit).unwrap();
     let all = load(&mut queue, 0);
-    let seen: Vec<_> = all.iter().map(|one| (one.group, one.id, one.attempt)).collect();
-    assert_eq!(seen, [(first, 6, 1), (second, 5, 2), (second, 6, 1)]);
+    let seen: Vec<_> = all.iter().map(|one| (one.group, one.id, one.attempt())).collect();
+    assert_eq!(seen, [(first, 6, 1), (second, 5, 2)], "a message that may have ended the process comes alone");
+    all[1].ack(&mut queue);
+    assert_eq!(ids(&load(&mut queue, 0)), [6]);
     assert_eq!(push(&mut queue, letter(9)), Position(9));
     queue.on_time(50);
     load(&mut queue, 50);

@@ -2,12 +2,12 @@
 //! to the consumer's node, and gets the verdicts back.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     task::Waker,
 };
 
-use primer_core::queue::{ConsumerId, Credit, GroupId, LeaseId, Position, Queue, Verdict};
+use primer_core::queue::{Attempts, ConsumerId, Credit, GroupId, LeaseId, Position, Queue, Receipt, Verdict};
 use primer_mesh::{
     id::NodeId,
     limits::{LOST_MS, PAGE_BYTES_MAX, QUIET_MS},
@@ -24,6 +24,7 @@ use crate::{
     queue::{
         inbox::{Answer, Dealer, Inbox, Parcel},
         item::Shared,
+        options::ConsumeOptions,
         shared_queue::{QueueState, SharedQueue},
     },
 };
@@ -36,17 +37,17 @@ impl Peer {
         let mut old = std::mem::take(&mut self.proxies);
         for one in &self.consumers {
             let Some(group) = machine.group_named(&one.group) else { continue };
+            let credit = Credit { messages: one.credit, is_adaptive: one.is_adaptive, lease_ms: one.lease_ms };
             let known = old.remove(&one.id).filter(|proxy| inboxes.contains_key(&(proxy.group, proxy.consumer)));
             let proxy = known.or_else(|| {
-                let consumer = machine.attach(group, Credit { messages: 0, lease_ms: one.lease_ms })?;
-                let inbox = Arc::new(Inbox::new(one.is_exclusive, true));
+                let consumer = machine.attach(group, credit)?;
+                let options = ConsumeOptions { is_exclusive: one.is_exclusive, ..ConsumeOptions::prefetch(one.credit) };
+                let inbox = Arc::new(Inbox::new(options, true));
                 inboxes.insert((group, consumer), Arc::clone(&inbox));
                 Some(Proxy { group, consumer, inbox, unsent: [].into() })
             });
             let Some(proxy) = proxy else { continue };
-            if machine.credit(group, proxy.consumer).is_some_and(|(credit, _)| credit.messages != one.credit) {
-                machine.set_credit(group, proxy.consumer, one.credit);
-            }
+            machine.set_credit(group, proxy.consumer, credit);
             self.proxies.insert(one.id, proxy);
         }
         for Proxy { group, consumer, .. } in old.into_values() {
@@ -73,11 +74,11 @@ impl QueueState {
         let node_of = |consumer| nodes.get(consumer).copied().unwrap_or(replicated.view.own);
         let rank = |consumer| (home.holder() != Some(node_of(consumer)), node_of(consumer));
         let mut best = BTreeMap::new();
-        for ((group, consumer), _) in self.inboxes.iter().filter(|(_, inbox)| inbox.is_exclusive) {
+        for ((group, consumer), _) in self.inboxes.iter().filter(|(_, inbox)| inbox.options.is_exclusive) {
             best.entry(group).and_modify(|best| *best = rank(consumer).min(*best)).or_insert(rank(consumer));
         }
         for ((group, consumer), inbox) in &self.inboxes {
-            let is_second = inbox.is_exclusive && best.get(group) != Some(&rank(consumer));
+            let is_second = inbox.options.is_exclusive && best.get(group) != Some(&rank(consumer));
             self.machine.set_standby(*group, *consumer, is_second || replicated.view.get(node_of(consumer)).is_none());
         }
     }
@@ -134,13 +135,14 @@ impl QueueState {
             || part.update.as_ref().is_some_and(|one| one.number == 1)
         {
             let all = self.inboxes.iter().filter(|(_, inbox)| !inbox.is_proxy).filter_map(|((group, id), inbox)| {
-                let (Credit { messages, lease_ms }, _) = self.machine.credit(*group, *id)?;
+                let (Credit { messages, is_adaptive, lease_ms }, _) = self.machine.credit(*group, *id)?;
                 Some(wire::Consumer {
                     id: id.0,
                     group: self.machine.name_of(*group)?.to_owned(),
                     credit: messages,
                     lease_ms,
-                    is_exclusive: inbox.is_exclusive,
+                    is_exclusive: inbox.options.is_exclusive,
+                    is_adaptive,
                 })
             });
             part.consumers = Some(wire::Consumers { all: all.collect() });
@@ -148,7 +150,7 @@ impl QueueState {
         let mut bytes = 0;
         for (id, proxy) in &mut peer.proxies {
             proxy.unsent.append(&mut proxy.inbox.take());
-            while let Some(Parcel { lease, position, attempt, item, .. }) =
+            while let Some(Parcel { lease, position, attempts, item, .. }) =
                 proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX))
             {
                 let message = copies::encode(inner, now_ms, &item.0, replicated.replica.dot_at(position.0));
@@ -158,8 +160,9 @@ impl QueueState {
                     consumer: *id,
                     lease: lease.map(|lease| lease.0),
                     position: position.0,
-                    attempt,
+                    attempt: attempts.number(),
                     message,
+                    unanswered: attempts.unanswered,
                 });
             }
         }
@@ -168,9 +171,10 @@ impl QueueState {
 
     /// Sends the answer of a local consumer to the node that has dealt. An acknowledgement also holds if that node
     /// dies.
-    pub(crate) fn answer(
+    pub(crate) fn send_answer(
         &mut self,
-        (group, consumer): (GroupId, ConsumerId),
+        group: GroupId,
+        consumer: ConsumerId,
         dealer: &Dealer,
         answer: Answer,
         reason: Option<Box<str>>,
@@ -179,11 +183,8 @@ impl QueueState {
             return;
         };
         let (kind, time_ms) = match answer {
-            Answer::End(Verdict::Release) => (VerdictKind::Release, None),
-            Answer::End(Verdict::Ack) => (VerdictKind::Ack, None),
-            Answer::End(Verdict::Nack { delay_ms }) => (VerdictKind::Nack, delay_ms),
-            Answer::End(Verdict::Reject) => (VerdictKind::Reject, None),
-            Answer::Extend(lease_ms) => (VerdictKind::Extend, Some(lease_ms)),
+            Answer::End(verdict) => VerdictKind::of(verdict),
+            Answer::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
             Answer::Taken => (VerdictKind::Taken, None),
         };
         if !matches!(answer, Answer::Extend(_)) {
@@ -230,30 +231,40 @@ impl QueueState {
         let dealer = Box::new(Dealer { node, actor, lease: deal.lease.unwrap_or(0), position: deal.position, dot });
         inbox.dealt_elsewhere.fetch_add(1, Ordering::Relaxed);
         if deal.lease.is_some() && self.machine.credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0) {
-            return self.answer((group, consumer), &dealer, Answer::End(Verdict::Release), None);
+            return self.send_answer(group, consumer, &dealer, Answer::End(Verdict::Release), None);
         }
-        let (lease, position) = (deal.lease.map(LeaseId), Position(deal.position));
-        inbox.put(
-            Parcel { lease, position, attempt: deal.attempt, item: Shared(Arc::new(item)), dealer: Some(dealer) },
-            wakers,
-        );
+        let parcel = Parcel {
+            lease: deal.lease.map(LeaseId),
+            position: Position(deal.position),
+            attempts: Attempts { failed: deal.attempt.saturating_sub(1), unanswered: deal.unanswered },
+            item: Shared(Arc::new(item)),
+            dealer: Some(dealer),
+        };
+        inbox.put(parcel, wakers);
     }
 
     fn receive_verdict(&mut self, now_ms: u64, from: NodeId, one: &wire::Verdict) -> Option<()> {
         let Proxy { group, consumer, .. } = *self.replicated.as_ref()?.peers.get(&from)?.proxies.get(&one.consumer)?;
-        let (position, lease) = (Position(one.position), LeaseId(one.lease));
-        let verdict = match one.kind() {
-            VerdictKind::Ack => Verdict::Ack,
-            VerdictKind::Nack => Verdict::Nack { delay_ms: one.time_ms },
-            VerdictKind::Reject => Verdict::Reject,
-            VerdictKind::Extend => return self.machine.extend(now_ms, group, position, lease, one.time_ms?).ok(),
-            VerdictKind::Taken => {
-                self.machine.taken(group, consumer, 1);
-                return Some(());
-            }
-            VerdictKind::Release => Verdict::Release,
+        let receipt = Receipt { group, consumer, position: Position(one.position), lease: LeaseId(one.lease) };
+        let answer = match one.kind().verdict(one.time_ms) {
+            Some(verdict) => Answer::End(verdict),
+            None if one.kind() == VerdictKind::Extend => Answer::Extend(one.time_ms),
+            None => Answer::Taken,
         };
-        self.machine.end_lease(now_ms, group, position, lease, verdict).ok()
+        self.answer(now_ms, receipt, None, answer, one.reason.as_deref().map(Box::from)).ok()
+    }
+
+    /// Takes over the list of a node's consumers. A consumer answers all messages that it has seen before it leaves the
+    /// list, so the rest of its messages were still on their way.
+    fn receive_consumers(&mut self, now_ms: u64, from: NodeId, consumers: Vec<wire::Consumer>) {
+        let Some(replicated) = &mut self.replicated else { return };
+        let peer = replicated.peers.entry(from).or_default();
+        let staying: BTreeSet<u32> = consumers.iter().map(|consumer| consumer.id).collect();
+        for (_, proxy) in peer.proxies.iter().filter(|(id, _)| !staying.contains(id)) {
+            self.machine.release_all(now_ms, proxy.group, proxy.consumer);
+        }
+        peer.consumers = consumers;
+        replicated.arranged = None;
     }
 }
 
@@ -275,13 +286,12 @@ impl SharedQueue {
             state.arrange_consumers(now_ms);
         }
         for verdict in part.verdicts.into_iter().filter(|verdict| verdict.receiver == own) {
-            if let Some(reason) = state.receive_verdict(now_ms, from, &verdict).and(verdict.reason) {
-                state.reject_reason = Some(reason.into());
+            if state.receive_verdict(now_ms, from, &verdict).is_some() && verdict.reason.is_some() {
                 self.turn(inner, state, now_ms, wakers); // a turn has one reason
             }
         }
-        if let (Some(replicated), Some(consumers)) = (&mut state.replicated, part.consumers) {
-            (replicated.peers.entry(from).or_default().consumers, replicated.arranged) = (consumers.all, None);
+        if let Some(consumers) = part.consumers {
+            state.receive_consumers(now_ms, from, consumers.all);
         }
         for deal in part.deals.iter().filter(|deal| deal.receiver == own) {
             state.receive_deal(inner, now_ms, (from, part.actor), deal, wakers);

@@ -36,12 +36,18 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         1 => prop_oneof![Just(None), (0_u64..30).prop_map(Some)].prop_map(|delay_ms| Verdict::Nack { delay_ms }),
         1 => Just(Verdict::Reject),
         1 => Just(Verdict::Release),
+        1 => Just(Verdict::Abandon),
+        1 => Just(Verdict::Crash),
     ]
 }
 
 fn credit_of() -> impl Strategy<Value = Credit> {
     let lease_ms = prop_oneof![1 => Just(None), 3 => (1_u64..30).prop_map(Some)];
-    (0_u32..5, lease_ms).prop_map(|(messages, lease_ms)| Credit { messages, lease_ms })
+    (0_u32..5, any::<bool>(), lease_ms).prop_map(|(messages, is_adaptive, lease_ms)| Credit {
+        messages,
+        is_adaptive,
+        lease_ms,
+    })
 }
 
 fn pushed() -> impl Strategy<Value = Act> {
@@ -131,7 +137,7 @@ impl Pair {
             Ok(Pushed::New(position, _)) => {
                 assert_eq!(known, None, "it was known");
                 let mut states: Vec<(u64, State)> = Vec::new();
-                states.extend(self.model.crews.iter().map(|crew| (crew.serial, State::Ready(0))));
+                states.extend(self.model.crews.iter().map(|crew| (crew.serial, State::Ready(Attempts::default()))));
                 let due_ms = due_ms.filter(|due_ms| *due_ms > now_ms).unwrap_or(0);
                 let letter = letter.clone();
                 assert!(self.model.mails.last().is_none_or(|last| last.position < position));
@@ -152,8 +158,8 @@ impl Pair {
 
     fn settle(&mut self, hold: &Hold, verdict: Verdict) {
         let expected = self.model.settle(hold, verdict);
-        let Given { group, position, lease, .. } = hold.given;
-        let settled = self.queue.end_lease(self.model.now_ms, group, position, lease.unwrap(), verdict);
+        let position = hold.given.position;
+        let settled = hold.given.settle(&mut self.queue, self.model.now_ms, verdict);
         assert_eq!(settled, expected);
         self.take(Cause::Word(position, verdict));
         if settled.is_ok() && verdict == Verdict::Ack {
@@ -163,8 +169,13 @@ impl Pair {
     }
 
     fn deal(&mut self) {
+        let others = self.model.crews.iter().map(|crew| {
+            let GroupFigures { pending, leased, waiting, consumers } = self.queue.group_figures(crew.id);
+            (crew.serial, Others { has_consumers: consumers > 1, has_messages: pending > leased + waiting })
+        });
+        let others = others.collect();
         self.queue.on_time(self.model.now_ms);
-        self.model.on_time();
+        self.model.on_time(&others);
         self.take(Cause::Time);
         self.check_time();
         self.queue.deal(self.model.now_ms);
@@ -185,7 +196,7 @@ impl Pair {
     fn check_rest(&self) {
         for crew in &self.model.crews {
             let its = || self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
-            let is_free = |worker: &Worker| worker.has < worker.credit.messages;
+            let is_free = |worker: &Worker| worker.window.free() > 0 && (worker.window.is_empty() || !crew.had_suspect);
             if its().count() == 0 || !its().any(is_free) {
                 continue;
             }
@@ -200,8 +211,8 @@ impl Pair {
             }
             let ready = self.model.mails.iter().find(|mail| {
                 let state = mail.states.iter().find(|(of, _)| *of == crew.serial).map(|(_, state)| *state);
-                let is_due =
-                    matches!(state, Some(State::Ready(attempts)) if attempts > 0 || mail.due_ms <= self.model.now_ms);
+                let is_time = mail.due_ms <= self.model.now_ms;
+                let is_due = matches!(state, Some(State::Ready(attempts)) if attempts.is_redelivery() || is_time);
                 let is_held = !is_any && mail.letter.key.is_some_and(|key| held.contains(&key));
                 is_due && !mail.is_gone && !is_held
             });
@@ -242,10 +253,10 @@ impl Pair {
         if is_first && from_now {
             self.take(Cause::FirstGroup);
         }
-        self.model.crews.push(Crew { serial, id, options });
+        self.model.crews.push(Crew { serial, id, options, had_suspect: false });
         if !from_now {
             for mail in self.model.mails.iter_mut().filter(|mail| !mail.is_gone) {
-                mail.states.push((serial, State::Ready(0)));
+                mail.states.push((serial, State::Ready(Attempts::default())));
             }
         }
     }
@@ -268,13 +279,13 @@ impl Pair {
             std::mem::take(&mut self.model.holds).into_iter().partition(|hold| hold.serial == crew.serial);
         self.model.holds = live;
         let over: Vec<Hold> = over;
-        self.model.past.extend(over.into_iter().map(|hold| (hold, false)));
+        self.model.past.extend(over);
     }
 
     fn attach(&mut self, n: usize, credit: Credit) {
         let Some(crew) = self.model.crews.get(n) else { return };
         let id = self.queue.attach(crew.id, credit).unwrap();
-        self.model.workers.push(Worker { serial: crew.serial, group: crew.id, id, credit, has: 0 });
+        self.model.workers.push(Worker { serial: crew.serial, group: crew.id, id, window: Window::new(credit) });
     }
 
     fn detach(&mut self, n: usize) {
@@ -283,16 +294,8 @@ impl Pair {
         }
         let worker = self.model.workers.remove(n);
         self.queue.detach(self.model.now_ms, worker.group, worker.id);
-        for (hold, owes) in &mut self.model.past {
-            *owes &= hold.given.consumer != worker.id;
-        }
-        let (over, live) =
-            std::mem::take(&mut self.model.holds).into_iter().partition(|hold| hold.given.consumer == worker.id);
-        self.model.holds = live;
-        let over: Vec<Hold> = over;
-        for hold in over {
-            self.model.lapse(&hold, None);
-            self.model.past.push((hold, false));
+        for (loan, verdict) in worker.window.close() {
+            self.model.lapse(loan.lease, verdict);
         }
         self.take(Cause::Leaves);
     }
@@ -300,15 +303,12 @@ impl Pair {
     fn pull(&mut self, n: usize, messages: u32) {
         self.deal();
         let Some(worker) = self.model.workers.get_mut(n) else { return };
-        let (group, id, credit) = (worker.group, worker.id, worker.credit.messages);
-        let owes: u32 = (self.model.past.iter_mut())
-            .map(|(hold, owes)| u32::from(hold.given.consumer == id && std::mem::take(owes)))
-            .sum();
-        worker.has -= owes;
-        worker.credit.messages = worker.has + messages;
+        let (group, id, credit) = (worker.group, worker.id, worker.window.credit());
+        worker.window.hear(self.model.now_ms);
+        worker.window.set_credit(Credit { messages: worker.window.len() + messages, is_adaptive: false, ..credit });
         self.queue.pull(self.model.now_ms, group, id, messages);
         self.take(Cause::Deal);
-        self.model.worker(id).unwrap().credit.messages = credit;
+        self.model.worker(id).unwrap().window.set_credit(credit);
     }
 
     fn answer(&mut self, n: usize, is_lost: bool) {
@@ -364,24 +364,21 @@ impl Pair {
                 }
             }
             Act::Late(n, verdict) => {
-                if let Some((hold, _)) = self.model.past.iter().rev().nth(n).cloned() {
+                if let Some(hold) = self.model.past.iter().rev().nth(n).cloned() {
                     self.settle(&hold, verdict);
                 }
             }
             Act::Extend(n, lease_ms) => {
-                let Some(hold) = self.model.holds.get_mut(n) else { return };
-                if hold.deadline_ms != u64::MAX {
-                    hold.deadline_ms = now_ms + lease_ms;
-                }
-                let Given { group, position, lease, .. } = hold.given;
-                assert_eq!(self.queue.extend(now_ms, group, position, lease.unwrap(), lease_ms), Ok(()));
+                let Some(receipt) = self.model.holds.get(n).map(|hold| hold.given.receipt()) else { return };
+                self.model.worker(receipt.consumer).unwrap().window.extend(now_ms, receipt.lease, Some(lease_ms));
+                assert_eq!(self.queue.extend(now_ms, receipt, Some(lease_ms)), Ok(()));
             }
             Act::Attach(n, credit) => self.attach(n % 4, credit),
             Act::Detach(n) => self.detach(n),
             Act::Credit(n, messages) => {
                 let Some(worker) = self.model.workers.get_mut(n) else { return };
-                worker.credit.messages = messages;
-                self.queue.set_credit(worker.group, worker.id, messages);
+                worker.window.set_credit(Credit { messages, ..worker.window.credit() });
+                self.queue.set_prefetch(worker.group, worker.id, messages);
             }
             Act::Pull(n, messages) => self.pull(n, messages),
             Act::AddGroup(kind, from_now) => self.add_group(kind, from_now),
@@ -409,8 +406,10 @@ impl Pair {
                     .iter()
                     .any(|crew| crew.serial == worker.serial && crew.options.mode == Mode::AtMostOnce)
                 {
-                    worker.has = worker.has.saturating_sub(messages);
-                    self.queue.taken(worker.group, worker.id, messages);
+                    for loan in worker.window.loans().take(messages as usize).collect::<Vec<_>>() {
+                        worker.window.answer(now_ms, loan.lease, Verdict::Ack);
+                        self.queue.taken(now_ms, worker.group, worker.id);
+                    }
                 }
             }
             Act::Write(_) | Act::Void(_) | Act::Evict(_) | Act::Chill(_) | Act::Load | Act::Answer(..) => {
@@ -423,7 +422,7 @@ impl Pair {
     fn drain(&mut self) {
         self.queue.resume();
         for n in 0..self.model.crews.len() {
-            self.apply(&Act::Attach(n, Credit { messages: 2, lease_ms: None }), 0);
+            self.apply(&Act::Attach(n, Credit { messages: 2, is_adaptive: false, lease_ms: None }), 0);
         }
         for _ in 0..2_000 {
             self.model.now_ms += 25;

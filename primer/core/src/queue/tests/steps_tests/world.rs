@@ -300,7 +300,7 @@ impl World {
             return;
         }
         let lease_ms = (!self.dice.one_in(4)).then(|| 1 + self.dice.below(30));
-        let credit = Credit { messages: self.dice.below(5) as u32, lease_ms };
+        let credit = Credit { messages: self.dice.below(5) as u32, is_adaptive: false, lease_ms };
         let id = self.queue.attach(crew.id, credit).unwrap();
         crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         note!(self, "{id:?} comes to group {n} with {credit:?}");
@@ -338,7 +338,7 @@ impl World {
         match self.dice.below(6) {
             0 => self.queue.pause(),
             1 | 2 => self.queue.resume(),
-            3 => worker.into_iter().for_each(|id| self.queue.set_credit(crew.id, id, messages)),
+            3 => worker.into_iter().for_each(|id| self.queue.set_prefetch(crew.id, id, messages)),
             4 => worker.into_iter().for_each(|id| self.queue.pull(self.now_ms, crew.id, id, messages)),
             _ => {
                 let position = Position(self.dice.below(self.queue.next_position().0 + 1));
@@ -360,8 +360,8 @@ impl World {
     fn keep_events(&mut self) {
         for event in self.queue.take_events() {
             match event {
-                Event::Deliver { group, consumer, lease, position, attempt, item } => {
-                    self.deliver(Given { group, consumer, lease, position, attempt, id: item.id });
+                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                    self.deliver(Given { group, consumer, lease, position, attempts, id: item.id });
                 }
                 Event::Done { group, position, fate, .. } => self.end(Some(usize::from(group.0)), position.0, fate),
                 Event::Gone { group, position, fate, .. } => {
@@ -399,13 +399,13 @@ impl World {
             given.id,
             given.position.0,
             given.consumer,
-            given.attempt
+            given.attempt()
         );
         let what = (n, given.id);
         assert!(!self.settled.contains(&what), "it was acknowledged");
-        assert!(self.terms.deliveries_max == 0 || given.attempt <= self.terms.deliveries_max, "too often");
+        assert!(self.terms.deliveries_max == 0 || given.attempt() <= self.terms.deliveries_max, "too often");
         let due_ms = self.due_ms.get(&given.position.0);
-        assert!(given.attempt > 1 || due_ms.is_none_or(|due_ms| *due_ms <= self.now_ms), "before its time");
+        assert!(given.attempt() > 1 || due_ms.is_none_or(|due_ms| *due_ms <= self.now_ms), "before its time");
         let crew = &mut self.crews[n];
         let worker = crew.workers.iter_mut().find(|worker| worker.id == given.consumer).expect("it has left");
         if crew.options.mode == Mode::AtMostOnce {
@@ -416,8 +416,8 @@ impl World {
         worker.has.push(given);
         let mine = *self.open[n].get(&given.position.0).expect("it is over");
         assert_eq!(mine.letter, given.id);
-        if given.attempt > 1 {
-            self.store.log.push_back(Entry::Attempt(n, given.position.0, given.attempt));
+        if given.attempt() > 1 {
+            self.store.log.push_back(Entry::Attempt(n, given.position.0, given.attempt()));
         }
         if crew.options.order == Order::ByKey && mine.key.is_some() {
             for (position, other) in self.open[n].range(..given.position.0) {
@@ -484,7 +484,7 @@ impl World {
                 let n = usize::from(given.group.0);
                 note!(self, "{} is handed over", given.id);
                 assert!(self.handed.insert((n, given.id)), "it was handed over twice");
-                self.queue.taken(given.group, given.consumer, 1);
+                self.queue.taken(self.now_ms, given.group, given.consumer);
             }
         }
     }
@@ -498,7 +498,8 @@ impl World {
             for worker in crew.workers.drain(..) {
                 self.queue.detach(self.now_ms, crew.id, worker.id);
             }
-            let id = self.queue.attach(crew.id, Credit { messages: 2, lease_ms: Some(1_000) }).unwrap();
+            let id =
+                self.queue.attach(crew.id, Credit { messages: 2, is_adaptive: false, lease_ms: Some(1_000) }).unwrap();
             crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         }
         self.keep_events();

@@ -1,0 +1,267 @@
+//! Workers over HTTP: they pull messages from a queue or from a group of a log, and answer each by its token.
+
+use std::time::Duration;
+
+use axum::{Extension, Json, body::Bytes, extract::Path, http::StatusCode};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use primer::{
+    ConsumeOptions, DEFAULT_GROUP, Delivery,
+    face::{Lease, WorkerAnswer, unix_ms_of},
+    log::LogDelivery,
+};
+use primer_core::{
+    message::Message,
+    properties::{Properties, Property},
+    queue::Verdict,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{sync::SemaphorePermit, time::timeout};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{
+    app::{App, AppState},
+    auth::caller::Caller,
+    error::{Answer, ApiError, Done},
+    guard::Access,
+    limits::{BODY_BYTES_MAX, PULL_WAIT, PULL_WAIT_MAX, ROWS_MAX},
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    let answers = [routes!(ack), routes!(nack), routes!(reject), routes!(extend)];
+    all.add(Access::Worker, [routes!(pull_messages), routes!(pull_records)].into_iter().chain(answers));
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct PullRequest {
+    /// Consumer group, which is created if needed: `default` by default.
+    group: Option<String>,
+    /// Number of messages: 1 by default, 1,000 at most.
+    max: Option<u32>,
+    /// Time to wait for the first message: 1,000 by default, 20,000 at most.
+    wait_ms: Option<u64>,
+    /// Topic filter of a group of a log.
+    topic: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Pulled {
+    data: Vec<PulledMessage>,
+    /// Time for each message, which begins when all earlier messages of the pull are answered.
+    lease_ms: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct PulledMessage {
+    /// Token for `/api/v5/leases/{token}/...`.
+    token: String,
+    /// Position in the queue, or offset in the log.
+    position: u64,
+    time_unix_ms: u64,
+    topic: String,
+    /// 1, plus the number of failed attempts.
+    attempt: u32,
+    /// True if a worker may have seen the message before.
+    is_redelivered: bool,
+    /// Base64.
+    payload: String,
+    /// The payload, if UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    headers: Vec<Vec<String>>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Nack {
+    /// Time before the next delivery: the retry delay by default.
+    delay_ms: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Rejection {
+    /// Reason for the people who inspect the dead letter.
+    reason: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct LeaseExtension {
+    /// Time from now until the end of the lease: the usual lease by default.
+    lease_ms: Option<u64>,
+}
+
+impl PullRequest {
+    fn group(&self) -> &str {
+        self.group.as_deref().unwrap_or(DEFAULT_GROUP)
+    }
+
+    fn max(&self) -> Result<u32, ApiError> {
+        let max = self.max.unwrap_or(1);
+        let is_valid = (1..=ROWS_MAX).contains(&(max as usize));
+        if is_valid { Ok(max) } else { Err(ApiError::bad("`max` is to be 1 to 1000")) }
+    }
+
+    /// Returns the time to wait, and a place among the pulls that wait.
+    fn wait<'a>(&self, app: &'a App) -> Result<(Duration, SemaphorePermit<'a>), ApiError> {
+        let wait = self.wait_ms.map_or(PULL_WAIT, Duration::from_millis);
+        if wait > PULL_WAIT_MAX {
+            return Err(ApiError::bad("`wait_ms` is to be 0 to 20000"));
+        }
+        let busy = |_| ApiError::busy("too many pulls wait for messages: try again, or use MQTT");
+        Ok((wait, app.pulls.try_acquire().map_err(busy)?))
+    }
+}
+
+impl PulledMessage {
+    /// Returns a first delivery without a token, a position and a time.
+    fn of(message: &Message) -> Self {
+        let header = |property| match property {
+            Property::User(name, value) => Some(vec![String::from(name), String::from(value)]),
+            _ => None,
+        };
+        Self {
+            token: String::new(),
+            position: 0,
+            time_unix_ms: 0,
+            topic: message.topic().to_owned(),
+            attempt: 1,
+            is_redelivered: false,
+            payload: BASE64_STANDARD.encode(message.payload()),
+            text: std::str::from_utf8(message.payload()).ok().map(str::to_owned),
+            headers: Properties::of(message.properties()).filter_map(header).collect(),
+        }
+    }
+
+    fn of_queue(delivery: Delivery) -> (Self, Lease) {
+        let shown = Self {
+            position: delivery.position().0,
+            time_unix_ms: delivery.time_unix_ms(),
+            attempt: delivery.attempt(),
+            is_redelivered: delivery.is_redelivered(),
+            ..Self::of(delivery.message())
+        };
+        (shown, delivery.into())
+    }
+
+    fn of_log(delivery: LogDelivery) -> (Self, Lease) {
+        let shown = Self {
+            position: delivery.offset,
+            time_unix_ms: unix_ms_of(delivery.time),
+            attempt: delivery.attempt(),
+            is_redelivered: delivery.is_redelivered(),
+            ..Self::of(delivery.message())
+        };
+        (shown, delivery.into())
+    }
+}
+
+/// Takes messages from a queue. Each comes again unless it is answered within its lease.
+#[utoipa::path(
+    post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
+    responses((status = 200, body = Pulled))
+)]
+async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
+    let request: PullRequest = parsed(&body)?;
+    if request.topic.is_some() {
+        return Err(ApiError::bad("`topic` is for logs: a queue gives all its messages"));
+    }
+    let (wait, _place) = request.wait(&app)?;
+    let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
+    let group = queue.group(request.group()).map_err(ApiError::of_node)?;
+    let deliveries = group.pull(request.max()? as usize, wait).await.map_err(ApiError::of_node)?;
+    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
+}
+
+/// Takes records of a log for a group. Each comes again unless it is answered within its lease.
+#[utoipa::path(
+    post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
+    responses((status = 200, body = Pulled))
+)]
+async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
+    let request: PullRequest = parsed(&body)?;
+    let (wait, _place) = request.wait(&app)?;
+    let log = app.console.node().log(&name).map_err(ApiError::of_node)?;
+    let log = log.filtered(request.topic.as_deref().unwrap_or("#")).map_err(ApiError::of_node)?;
+    let lease = log.info().await.map_err(ApiError::of_node)?.definition.lease.or(Some(ConsumeOptions::LEASE));
+    let options = ConsumeOptions { lease, ..ConsumeOptions::prefetch(request.max()?) };
+    let mut consumer = log.group(request.group()).consume_with(options).map_err(ApiError::of_node)?;
+    // Records come from the head of the log, which even a pull that does not want to wait has to ask.
+    let deliveries = timeout(wait.max(PULL_WAIT), consumer.next_batch()).await.unwrap_or_default();
+    if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
+        return Err(ApiError::of_node(error));
+    }
+    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_log), lease)
+}
+
+/// Parses a body whose fields are all optional, so that the body itself is.
+fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    let body = if body.is_empty() { b"{}" } else { body };
+    serde_json::from_slice(body).map_err(|error| ApiError::bad(format!("the body: {error}")))
+}
+
+/// Gives tokens to the messages that fit into an answer, and returns the others to their group.
+fn lend(
+    app: &App,
+    caller: &Caller,
+    pulled: impl Iterator<Item = (PulledMessage, Lease)>,
+    lease: Option<Duration>,
+) -> Answer<Pulled> {
+    let (mut data, mut leases) = (Vec::new(), Vec::new());
+    let mut bytes = 0;
+    for (message, mut lease) in pulled {
+        if bytes < BODY_BYTES_MAX {
+            bytes += message.payload.len();
+            data.push(message);
+            leases.push(lease);
+        } else {
+            let _it_may_be_over = lease.end(Verdict::Release, None);
+        }
+    }
+    let lease = lease.unwrap_or(ConsumeOptions::LEASE);
+    for (message, token) in data.iter_mut().zip(app.console.keep_pulled(&caller.actor, leases, lease)?) {
+        message.token = token;
+    }
+    Ok(Json(Pulled { data, lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX) }))
+}
+
+/// Acknowledges a pulled message: it is handled.
+#[utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204)))]
+async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
+    answer(&app, &caller, &token, WorkerAnswer::Ack).await
+}
+
+/// Returns a pulled message for another attempt.
+#[utoipa::path(post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204)))]
+async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+    let delay = parsed::<Nack>(&body)?.delay_ms.map(Duration::from_millis);
+    answer(&app, &caller, &token, WorkerAnswer::Nack(delay)).await
+}
+
+/// Moves a pulled message to the dead letters.
+#[utoipa::path(
+    post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
+    responses((status = 204))
+)]
+async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+    let reason = parsed::<Rejection>(&body)?.reason.unwrap_or_default();
+    answer(&app, &caller, &token, WorkerAnswer::Reject(reason)).await
+}
+
+/// Extends the lease of a pulled message.
+#[utoipa::path(
+    post, path = "/api/v5/leases/{token}/extend", request_body = Option<LeaseExtension>,
+    responses((status = 204))
+)]
+async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+    let lease = parsed::<LeaseExtension>(&body)?.lease_ms.map(Duration::from_millis);
+    answer(&app, &caller, &token, WorkerAnswer::Extend(lease)).await
+}
+
+async fn answer(app: &App, caller: &Caller, token: &str, answer: WorkerAnswer) -> Done {
+    app.console.answer_pulled(&caller.actor, token, answer).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,137 @@
+//! Leases of workers without a connection, which pull messages over HTTP. The node that has served a pull keeps its
+//! leases. A token names that node, so that the worker can answer at any node.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use primer::{
+    cluster::NodeId,
+    face::{Lease, WorkerAnswer},
+};
+use primer_core::queue::Verdict;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{PULL_KEPT_LEASES, PULLS_OPEN_MAX};
+
+/// Open pulls of a node, by their random numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Pulls(Mutex<HashMap<u64, Pull>>);
+
+#[derive(Debug)]
+struct Pull {
+    owner: String,
+    /// Unanswered messages, by their place in the pull.
+    leases: BTreeMap<usize, Lease>,
+    /// Time for which the pull is kept after its last answer.
+    kept_ms: u64,
+    forget_at_ms: u64,
+}
+
+/// Answer of a worker to one message of a pull, on its way to the node of the pull.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PullAnswer {
+    pub(crate) token: String,
+    /// Name of the worker.
+    pub(crate) owner: String,
+    pub(crate) answer: WorkerAnswer,
+}
+
+/// Error of a pull or of an answer to one of its messages. No message has changed, unless the variant says otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PullError {
+    /// Too many pulls wait for answers.
+    #[error("{PULLS_OPEN_MAX} pulls wait for their answers: answer them, or try again when their leases are over")]
+    TooMany,
+    /// The caller has no lease with this token.
+    #[error("you hold no such message: it was answered, its lease is over, or it went to another worker")]
+    NoLease,
+    /// The node of the pull does not answer. The answer may still arrive there.
+    #[error("the node that served the pull does not answer: the message comes again unless that node returns in time")]
+    Unreachable,
+}
+
+/// Parts of a token: `NODE-PULL-PLACE`, each in hexadecimal digits.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Token {
+    pub(crate) node: NodeId,
+    pull: u64,
+    place: usize,
+}
+
+impl Token {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let numbers: Option<Vec<u64>> = text.split('-').map(|part| u64::from_str_radix(part, 16).ok()).collect();
+        let [node, pull, place] = numbers?.try_into().ok()?;
+        Some(Self { node: NodeId(node), pull, place: place.try_into().ok()? })
+    }
+}
+
+impl Pulls {
+    /// Keeps the leases of a pull, each of which lasts `lease`. Returns their tokens.
+    pub(crate) fn add(
+        &self,
+        now_ms: u64,
+        node: NodeId,
+        owner: &str,
+        leases: Vec<Lease>,
+        lease: Duration,
+    ) -> Result<Vec<String>, PullError> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut pulls = self.0.lock();
+        let number = getrandom::u64().ok().filter(|number| pulls.len() < PULLS_OPEN_MAX && !pulls.contains_key(number));
+        let Some(number) = number else {
+            drop(pulls);
+            end_all(leases, Verdict::Release);
+            return Err(PullError::TooMany);
+        };
+        let tokens = (0..leases.len()).map(|place| format!("{:x}-{number:x}-{place:x}", node.0)).collect();
+        let kept_ms = millis(lease).saturating_mul(PULL_KEPT_LEASES);
+        let leases = leases.into_iter().enumerate().collect();
+        let forget_at_ms = now_ms.saturating_add(kept_ms);
+        pulls.insert(number, Pull { owner: owner.to_owned(), leases, kept_ms, forget_at_ms });
+        Ok(tokens)
+    }
+
+    /// Carries out an answer to a pull of this node.
+    pub(crate) fn answer(
+        &self,
+        now_ms: u64,
+        PullAnswer { token, owner, answer }: &PullAnswer,
+    ) -> Result<(), PullError> {
+        let token = Token::parse(token).ok_or(PullError::NoLease)?;
+        let mut pulls = self.0.lock();
+        let pull = pulls.get_mut(&token.pull).filter(|pull| pull.owner == *owner).ok_or(PullError::NoLease)?;
+        let answered = pull.leases.get_mut(&token.place).ok_or(PullError::NoLease)?.answer(answer);
+        let extra_ms = if let WorkerAnswer::Extend(Some(time)) = answer { millis(*time) } else { 0 };
+        pull.forget_at_ms = pull.forget_at_ms.max(now_ms.saturating_add(extra_ms).saturating_add(pull.kept_ms));
+        if answer.is_final() {
+            pull.leases.remove(&token.place);
+        }
+        if pull.leases.is_empty() {
+            pulls.remove(&token.pull);
+        }
+        answered.map_err(|_| PullError::NoLease)
+    }
+
+    /// Forgets the pulls that have had no answer up to `now_ms` for several leases.
+    pub(crate) fn forget(&self, now_ms: u64) {
+        let old: Vec<(u64, Pull)> = self.0.lock().extract_if(|_, pull| pull.forget_at_ms <= now_ms).collect();
+        end_all(old.into_iter().flat_map(|(_, pull)| pull.leases.into_values()), Verdict::Abandon);
+    }
+}
+
+fn end_all(leases: impl IntoIterator<Item = Lease>, verdict: Verdict) {
+    for mut lease in leases {
+        let _it_may_be_over = lease.end(verdict, None);
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,293 @@
+//! Subscription to a queue or a log, as the source of a session's messages. The session decides when it takes one.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use primer::{
+    ConsumeOptions, Consumer, Delivery, Node, Start,
+    face::{self, Budget, Clock},
+    log::LogError,
+};
+use primer_core::{
+    address::{DeliveryForm, Dialect, FilterAddress, rule_topic},
+    message::Message,
+};
+use primer_mqtt::{
+    ReasonCode,
+    codec::packet::{QoS, RetainHandling, SubscribeOptions},
+};
+
+use super::{
+    lease::{self, Lease, LeaseKind},
+    log_feed::{Fed, LogFeed, Selection},
+    outgoing::{Origin, Outgoing, Recipient},
+    party::Membership,
+};
+use crate::{
+    access::{Decider, Identity},
+    schema,
+    sys::denials::Denials,
+};
+
+/// Subscription to a queue or a log.
+#[derive(Debug)]
+pub(crate) struct Feed {
+    /// Filter as the client wrote it.
+    pub(crate) whole: Box<str>,
+    pub(crate) qos: QoS,
+    pub(crate) id: Option<u32>,
+    form: OwnedForm,
+    /// Consumer of the queue while a client is connected.
+    consumer: Option<Consumer>,
+    pub(crate) log: Option<Box<LogFeed>>,
+    /// True once the log has said that the client may not read a record.
+    has_withheld: bool,
+}
+
+/// [`DeliveryForm`] with its own memory.
+#[derive(Debug)]
+struct OwnedForm {
+    address: Box<str>,
+    suffix: Option<Box<str>>,
+    is_explicit: bool,
+    keeps_topic: bool,
+}
+
+/// Connected client of a session, as its subscriptions to queues and logs see it.
+#[derive(Clone, Copy)]
+pub(crate) struct Worker<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) budget: &'a Arc<Budget>,
+    pub(crate) clock: &'a Clock,
+    pub(crate) decider: &'a dyn Decider,
+    pub(crate) denials: &'a Denials,
+    pub(crate) dialect: Dialect,
+    pub(crate) is_stopping: bool,
+    pub(crate) membership: &'a Membership,
+    /// Identity of the client, if its rights have to be checked.
+    pub(crate) restricted: Option<&'a Identity>,
+    pub(crate) options: ConsumeOptions,
+    pub(crate) is_v5: bool,
+}
+
+/// Result of asking a subscription for a message.
+#[derive(Debug)]
+pub(crate) enum Next {
+    Message(Message, Lease),
+    /// The client may not read the next record.
+    Withheld,
+    Nothing,
+}
+
+/// Reason code for a subscription that cannot be served, with the reason in words.
+#[derive(Debug)]
+pub(crate) struct Unserved(pub(crate) ReasonCode, pub(crate) String);
+
+impl Feed {
+    /// Creates a subscription that does not consume yet.
+    pub(crate) fn new(whole: &str, form: DeliveryForm<'_>) -> Self {
+        let DeliveryForm { address, suffix, is_explicit, keeps_topic } = form;
+        Self {
+            whole: whole.into(),
+            qos: QoS::AtMostOnce,
+            id: None,
+            form: OwnedForm { address: address.into(), suffix: suffix.map(Box::from), is_explicit, keeps_topic },
+            consumer: None,
+            log: None,
+            has_withheld: false,
+        }
+    }
+
+    /// Starts to consume, unless the subscription does. `start` counts only for a new subscription to a log.
+    ///
+    /// # Errors
+    /// The log does not exist, there is no room for the queue or the group, or the client cannot answer as the group
+    /// demands.
+    pub(crate) fn open(&mut self, worker: Worker<'_>, start: Option<Start>) -> Result<(), Unserved> {
+        let node = worker.node;
+        match FilterAddress::of(&self.whole, worker.dialect) {
+            Some(FilterAddress::Queue { name, group, .. }) if self.consumer.is_none() => {
+                self.consumer = Some(join(worker, name, group)?);
+            }
+            Some(FilterAddress::Log { name, group, form, .. }) => {
+                let log = match &mut self.log {
+                    Some(log) => log,
+                    new => {
+                        let selection = Selection { log: name, group, filter: form.suffix };
+                        new.insert(Box::new(LogFeed::new(node, selection, start)?))
+                    }
+                };
+                log.open(node, worker.options)?;
+            }
+            _ => {}
+        }
+        let of_queue = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
+        let of_log = self.log.as_ref().is_some_and(|log| log.needs_explicit_ack());
+        self.is_explicit(worker, of_queue || of_log).map(drop)
+    }
+
+    /// Stops consuming. Messages that the session has not taken return to their group.
+    pub(crate) fn close(&mut self) {
+        self.consumer = None;
+        if let Some(log) = &mut self.log {
+            log.close();
+        }
+    }
+
+    /// Returns the next message, with a lease of this number.
+    ///
+    /// # Errors
+    /// Returns the reason why the subscription has stopped consuming.
+    pub(crate) fn next(&mut self, worker: Worker<'_>, number: u64, cx: &Context<'_>) -> Result<Next, Unserved> {
+        if self.log.is_some() {
+            return self.next_record(worker, number, cx);
+        }
+        let Some(delivery) = self.next_delivery(worker, cx)? else { return Ok(Next::Nothing) };
+        let needs_explicit_ack = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
+        let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
+            Ok(is_explicit) => is_explicit,
+            Err(unserved) => {
+                let _it_may_be_over = delivery.release();
+                return Err(unserved);
+            }
+        };
+        let outgoing = Outgoing {
+            message: delivery.message(),
+            attempt: delivery.attempt(),
+            is_redelivered: delivery.is_redelivered(),
+            origin: Origin::Queue(delivery.dead_letter()),
+        };
+        let message = self.build(&outgoing, worker, is_explicit.then_some(number));
+        Ok(Next::Message(message, of_group(number, delivery.into(), is_explicit)))
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.consumer.is_some() || self.log.as_ref().is_some_and(|log| log.opened().is_some())
+    }
+
+    pub(crate) fn to_stored(&self) -> Box<[u8]> {
+        let options = SubscribeOptions {
+            qos: self.qos,
+            no_local: false,
+            retain_as_published: false,
+            retain_handling: RetainHandling::Always,
+        };
+        schema::log_subscription(options, self.id, self.log.as_ref().map(|log| log.bookmark))
+    }
+
+    fn next_delivery(&mut self, worker: Worker<'_>, cx: &Context<'_>) -> Result<Option<Delivery>, Unserved> {
+        while let Some(consumer) = &mut self.consumer {
+            match consumer.poll_next_delivery(cx) {
+                Poll::Pending => break,
+                Poll::Ready(Some(delivery)) => return Ok(Some(delivery)),
+                Poll::Ready(None) => {}
+            }
+            // A subscription outlives its queue, and applies to the next queue with the same name. A removed group is
+            // not created again by its former members.
+            let continues = consumer.is_deleted() && !worker.is_stopping;
+            self.consumer = None;
+            if continues {
+                self.open(worker, None)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_record(&mut self, worker: Worker<'_>, number: u64, cx: &Context<'_>) -> Result<Next, Unserved> {
+        let Worker { node, decider, restricted, options, .. } = worker;
+        let may_read = |topic: &str| restricted.is_none_or(|reader| decider.may_read(reader, &rule_topic(topic)));
+        let Some(log) = &mut self.log else { return Ok(Next::Nothing) };
+        match log.next(node, options, may_read, cx)? {
+            None => Ok(Next::Nothing),
+            Some(Fed::Withheld(topic)) => {
+                self.tell_withheld(worker, &topic);
+                Ok(Next::Withheld)
+            }
+            Some(Fed::Read { record, skipped, unacknowledged, position }) => {
+                let origin = Origin::Log(&record, skipped);
+                let outgoing = Outgoing { message: record.message(), attempt: 1, is_redelivered: false, origin };
+                let lease = Lease { number, kind: LeaseKind::Position(unacknowledged, position) };
+                Ok(Next::Message(self.build(&outgoing, worker, None), lease))
+            }
+            Some(Fed::Dealt { delivery, needs_explicit_ack }) => {
+                let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
+                    Ok(is_explicit) => is_explicit,
+                    Err(unserved) => {
+                        delivery.release();
+                        return Err(unserved);
+                    }
+                };
+                let outgoing = Outgoing {
+                    message: delivery.message(),
+                    attempt: delivery.attempt(),
+                    is_redelivered: delivery.is_redelivered(),
+                    origin: Origin::Log(&delivery, Some(delivery.skipped()).filter(|count| *count > 0)),
+                };
+                let message = self.build(&outgoing, worker, is_explicit.then_some(number));
+                Ok(Next::Message(message, of_group(number, delivery.into(), is_explicit)))
+            }
+        }
+    }
+
+    /// Returns true if the client acknowledges explicitly, by its own choice or by that of the group. Closes the
+    /// subscription if the client has no way to learn the token of a delivery.
+    fn is_explicit(&mut self, worker: Worker<'_>, is_demanded: bool) -> Result<bool, Unserved> {
+        if is_demanded && !self.form.is_explicit && !worker.is_v5 {
+            self.close();
+            let why = format!(
+                "its group acknowledges explicitly, and before MQTT 5.0 that needs $ack/+/ in front of {}",
+                self.form.address
+            );
+            return Err(Unserved(ReasonCode::TOPIC_FILTER_INVALID, why));
+        }
+        Ok(is_demanded || self.form.is_explicit)
+    }
+
+    /// Returns the message to send. `answered_as` is the number of a delivery that is acknowledged explicitly.
+    fn build(&self, outgoing: &Outgoing<'_>, worker: Worker<'_>, answered_as: Option<u64>) -> Message {
+        let OwnedForm { address, suffix, is_explicit, keeps_topic } = &self.form;
+        let form =
+            DeliveryForm { address, suffix: suffix.as_deref(), is_explicit: *is_explicit, keeps_topic: *keeps_topic };
+        let token = answered_as.map(lease::token);
+        outgoing.build(Recipient { form, token: token.as_deref(), gets_properties: worker.is_v5 })
+    }
+
+    fn tell_withheld(&mut self, worker: Worker<'_>, topic: &str) {
+        let Some(reader) = worker.restricted.filter(|_| !self.has_withheld) else { return };
+        self.has_withheld = true;
+        let (client, filter, topic) =
+            (reader.client_id.escape_debug(), self.whole.escape_debug(), topic.escape_debug());
+        let what = format_args!("records for {client} ('{filter}'), the first on '{topic}': it may not read there");
+        worker.denials.tell(worker.clock.now_ms(), what);
+    }
+}
+
+impl From<LogError> for Unserved {
+    fn from(error: LogError) -> Self {
+        match &error {
+            LogError::TooMany(_) | LogError::TooManyTopics => Self(ReasonCode::QUOTA_EXCEEDED, error.to_string()),
+            LogError::Unknown(name) if name.contains('/') => {
+                let why = format!("{error}. A filter follows the start, as in $log/NAME/from/latest/FILTER");
+                Self(ReasonCode::TOPIC_FILTER_INVALID, why)
+            }
+            _ => Self(ReasonCode::TOPIC_FILTER_INVALID, error.to_string()),
+        }
+    }
+}
+
+fn of_group(number: u64, lease: face::Lease, is_explicit: bool) -> Lease {
+    Lease { number, kind: if is_explicit { LeaseKind::Explicit(Some(lease)) } else { LeaseKind::Implicit(lease) } }
+}
+
+/// Joins a consumer group of a queue.
+fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserved> {
+    let no_room = |why: &dyn ToString| Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_string());
+    let queue = worker.node.queue(name).map_err(|error| no_room(&error))?;
+    if !worker.membership.may_begin(worker.node, worker.budget, &queue) {
+        queue.forget_unless_used();
+        return Err(no_room(&"the client has created too many queues"));
+    }
+    queue.group(group).and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
+}

@@ -1,0 +1,101 @@
+//! Messages of queues and logs as a subscription receives them: under a topic that matches its filter, and with user
+//! properties about the delivery.
+
+use primer::{DeadLetter, face::unix_ms_of, log::Record};
+use primer_core::{
+    address::{ACK, DeliveryForm},
+    message::{Message, Parts},
+    properties::{Properties, Property, put},
+};
+
+/// User properties that only the broker sets. They are removed from a message, whose publisher may have copied them
+/// from a delivery, or may want to mislead the consumer.
+const RESERVED: [&str; 4] = ["primer-topic", "primer-ack", "primer-attempt", "primer-redelivered"];
+
+/// Further such properties of records.
+const RESERVED_IN_LOGS: [&str; 3] = ["primer-offset", "primer-time", "primer-skipped"];
+
+/// Message on its way to a subscription, with the facts of its delivery.
+#[derive(Debug)]
+pub(crate) struct Outgoing<'a> {
+    pub(crate) message: &'a Message,
+    /// Number of the attempt, from 1.
+    pub(crate) attempt: u32,
+    pub(crate) is_redelivered: bool,
+    pub(crate) origin: Origin<'a>,
+}
+
+/// Source of a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Origin<'a> {
+    Queue(Option<&'a DeadLetter>),
+    /// A record, with the number of records that are known to be gone if there is a gap before it.
+    Log(&'a Record, Option<u64>),
+}
+
+/// Subscription and client that a message is made for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Recipient<'a> {
+    pub(crate) form: DeliveryForm<'a>,
+    /// Token of the lease, if the client acknowledges explicitly.
+    pub(crate) token: Option<&'a str>,
+    /// False before MQTT 5.0.
+    pub(crate) gets_properties: bool,
+}
+
+impl Outgoing<'_> {
+    /// Returns the message to send.
+    pub(crate) fn build(&self, to: Recipient<'_>) -> Message {
+        let original = self.message.parts();
+        let topic = to.form.topic(to.token.unwrap_or_default(), original.topic);
+        let properties = if to.gets_properties { self.properties(to) } else { Vec::new() };
+        if topic == original.topic && (!to.gets_properties || properties == original.properties) {
+            return self.message.clone();
+        }
+        Message::new(&Parts { topic: &topic, properties: &properties, ..original })
+    }
+
+    fn properties(&self, to: Recipient<'_>) -> Vec<u8> {
+        let mut all = Vec::with_capacity(self.message.properties().len() + 64);
+        let is_record = matches!(self.origin, Origin::Log(..));
+        let is_reserved = |name| RESERVED.contains(&name) || is_record && RESERVED_IN_LOGS.contains(&name);
+        for property in Properties::of(self.message.properties()) {
+            if !matches!(property, Property::User(name, _) if is_reserved(name)) {
+                let _it_was_encoded_before = put(&mut all, property);
+            }
+        }
+        let mut add = |name: &str, value: &str| {
+            let _names_and_numbers_are_short = put(&mut all, Property::User(name, value));
+        };
+        if !to.form.keeps_topic {
+            add("primer-topic", self.message.topic());
+        }
+        if let Some(token) = to.token {
+            add("primer-ack", &format!("{ACK}{token}"));
+        }
+        if self.attempt > 1 {
+            add("primer-attempt", &self.attempt.to_string());
+        }
+        if self.is_redelivered {
+            add("primer-redelivered", "true");
+        }
+        match self.origin {
+            Origin::Queue(None) => {}
+            Origin::Queue(Some(letter)) => {
+                add("primer-dead-reason", letter.reason);
+                add("primer-dead-queue", &letter.queue);
+                add("primer-dead-group", &letter.group);
+                add("primer-dead-deliveries", &letter.deliveries.to_string());
+                add("primer-dead-at", &letter.died_unix_ms.to_string());
+            }
+            Origin::Log(record, skipped) => {
+                add("primer-offset", &record.offset.to_string());
+                add("primer-time", &unix_ms_of(record.time).to_string());
+                if let Some(skipped) = skipped {
+                    add("primer-skipped", &skipped.to_string());
+                }
+            }
+        }
+        all
+    }
+}

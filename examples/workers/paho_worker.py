@@ -1,0 +1,32 @@
+"""A worker for the queue `jobs`, with paho-mqtt 2. Run: python paho_worker.py [HOST [PORT]]"""
+
+import queue
+import sys
+
+import paho.mqtt.client as mqtt
+
+
+def handle(payload):
+    print("done:", payload.decode(), flush=True)  # your work
+
+
+host = sys.argv[1] if len(sys.argv) > 1 else "localhost"
+port = int(sys.argv[2]) if len(sys.argv) > 2 else 1883
+jobs = queue.Queue()
+client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+client.on_connect = lambda client, *_: client.subscribe("$ack/+/$queue/jobs", qos=1)
+client.on_message = lambda _client, _userdata, job: jobs.put(job)
+client.connect(host, port)
+client.loop_start()  # in a thread, so that the connection stays alive during a long job
+
+while True:
+    job = jobs.get()
+    try:
+        handle(job.payload)
+        answer = "ack"
+    except ValueError as error:
+        answer = f"reject {error}"  # it will never work: to the dead letters
+    except Exception as error:
+        print("failed:", error, file=sys.stderr)
+        answer = "nack 10s"  # it may work later
+    client.publish(job.topic, answer, qos=1)

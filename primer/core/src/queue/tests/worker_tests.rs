@@ -1,0 +1,196 @@
+//! Stories of workers as people write them: slow ones, crashing ones, and ones that hang or skip a job.
+
+use std::collections::VecDeque;
+
+use super::*;
+
+const LIMITED: Terms = Terms { deliveries_max: 3, ..TERMS };
+
+/// Worker that handles one job after another.
+struct Worker {
+    id: ConsumerId,
+    /// Time for a job; `None` for a job that the worker drops without an answer.
+    job_ms: fn(u64) -> Option<u64>,
+    /// Time that a message takes on its way to the worker.
+    link_ms: u64,
+    /// Jobs with the times of their arrival.
+    inbox: VecDeque<(u64, Given)>,
+    busy: Option<(u64, Given)>,
+    begun: Vec<u64>,
+    held_max: usize,
+}
+
+/// Queue of jobs with its workers.
+struct Site {
+    queue: Queue<Letter>,
+    group: GroupId,
+    workers: Vec<Worker>,
+    now_ms: u64,
+    dead: Vec<u64>,
+}
+
+impl Site {
+    fn with_jobs(count: u64) -> Self {
+        let (mut queue, group) = grouped(LIMITED, GroupOptions::default());
+        push_all(&mut queue, 0..count);
+        Self { queue, group, workers: Vec::new(), now_ms: 0, dead: Vec::new() }
+    }
+
+    fn hire(&mut self, credit: Credit, job_ms: fn(u64) -> Option<u64>) -> &mut Worker {
+        let id = self.queue.attach(self.group, credit).unwrap();
+        self.workers.push_mut(Worker {
+            id,
+            job_ms,
+            link_ms: 0,
+            inbox: VecDeque::new(),
+            busy: None,
+            begun: Vec::new(),
+            held_max: 0,
+        })
+    }
+
+    /// Runs for some time, or until the queue is empty.
+    fn run(&mut self, ms: u64) {
+        let end_ms = self.now_ms + ms;
+        while self.now_ms < end_ms && !self.queue.is_empty() {
+            self.queue.on_time(self.now_ms);
+            self.deal();
+            for index in 0..self.workers.len() {
+                self.work(index);
+            }
+            self.now_ms += 1;
+        }
+    }
+
+    fn deal(&mut self) {
+        self.queue.deal(self.now_ms);
+        let events = self.queue.take_events();
+        for event in &events {
+            if let Event::Gone { position, fate: Fate::Dead(_), .. } = event {
+                self.dead.push(position.0);
+            }
+        }
+        for job in given(events) {
+            let worker = self.workers.iter_mut().find(|worker| worker.id == job.consumer).unwrap();
+            worker.inbox.push_back((self.now_ms + worker.link_ms, job));
+            worker.held_max = worker.held_max.max(worker.inbox.len() + usize::from(worker.busy.is_some()));
+        }
+    }
+
+    fn work(&mut self, index: usize) {
+        let now_ms = self.now_ms;
+        loop {
+            if let Some((_, job)) = self.workers[index].busy.take_if(|(done_ms, _)| *done_ms <= now_ms) {
+                let _it_may_be_late = job.settle(&mut self.queue, now_ms, Verdict::Ack);
+                self.deal();
+            }
+            let worker = &mut self.workers[index];
+            let is_idle = worker.busy.is_none();
+            let Some((_, job)) = worker.inbox.pop_front_if(|(at_ms, _)| is_idle && *at_ms <= now_ms) else { return };
+            worker.begun.push(job.id);
+            worker.busy = (worker.job_ms)(job.id).map(|job_ms| (now_ms.saturating_add(job_ms), job));
+        }
+    }
+}
+
+const fn adaptive(lease_ms: Option<u64>) -> Credit {
+    Credit { messages: 1_000, is_adaptive: true, lease_ms }
+}
+
+#[test]
+fn a_worker_holds_about_a_second_of_its_work() {
+    type JobTime = fn(u64) -> Option<u64>;
+    let speeds: [(JobTime, usize); 4] =
+        [(|_| Some(5_000), 1), (|_| Some(500), 2), (|_| Some(10), 100), (|_| Some(0), 1_000)];
+    for (job_ms, held_max) in speeds {
+        let mut site = Site::with_jobs(5_000);
+        site.hire(adaptive(None), job_ms);
+        site.run(20_000);
+        assert_eq!(site.workers[0].held_max, held_max, "{:?} ms for a job", job_ms(0));
+    }
+}
+
+#[test]
+fn a_fast_worker_behind_a_satellite_link_gets_a_full_window() {
+    let mut site = Site::with_jobs(10_000);
+    site.hire(adaptive(None), |_| Some(0)).link_ms = 600;
+    site.run(20_000);
+    assert_eq!((site.workers[0].held_max, site.queue.len()), (1_000, 0));
+}
+
+#[test]
+fn a_second_worker_gets_half_of_a_backlog() {
+    let mut site = Site::with_jobs(200);
+    site.hire(adaptive(None), |_| Some(100));
+    site.run(2_000);
+    site.hire(adaptive(None), |_| Some(100));
+    site.run(20_000);
+    assert!((85..=95).contains(&site.workers[1].begun.len()), "{}", site.workers[1].begun.len());
+}
+
+#[test]
+fn a_lease_does_not_run_while_its_job_waits_behind_others() {
+    let mut site = Site::with_jobs(30);
+    site.hire(Credit { messages: 30, is_adaptive: false, lease_ms: Some(2_000) }, |_| Some(500));
+    site.run(60_000);
+    assert_eq!((site.workers[0].begun.clone(), site.dead), ((0..30).collect(), vec![]));
+}
+
+#[test]
+fn a_job_that_crashes_its_workers_dies_alone() {
+    for credit in [adaptive(None), Credit { messages: 50, ..Credit::default() }] {
+        let mut site = Site::with_jobs(50);
+        let mut crashes = 0;
+        while !site.queue.is_empty() {
+            site.hire(credit, |job| Some(if job == 20 { u64::MAX } else { 1 }));
+            site.run(1_000);
+            let worker = site.workers.remove(0);
+            crashes += u32::from(worker.busy.is_some());
+            site.queue.detach(site.now_ms, site.group, worker.id);
+            site.deal();
+            assert!(crashes <= 4);
+        }
+        assert_eq!((site.dead, crashes), (vec![20], 4), "once in company, and three times alone");
+    }
+}
+
+#[test]
+fn a_worker_that_hangs_spoils_only_its_job_and_is_not_flooded() {
+    let mut site = Site::with_jobs(30);
+    site.hire(adaptive(Some(100)), |_| Some(u64::MAX));
+    site.run(20_000);
+    assert_eq!(site.dead, [0]);
+    assert!(site.workers[0].inbox.len() < 20, "{}", site.workers[0].inbox.len());
+}
+
+#[test]
+fn a_worker_that_never_answers_some_jobs_goes_on_with_the_others() {
+    for credit in [adaptive(Some(100)), Credit { messages: 1, is_adaptive: false, lease_ms: Some(100) }] {
+        let mut site = Site::with_jobs(50);
+        site.hire(credit, |job| (![0, 10, 30].contains(&job)).then_some(10));
+        site.run(10_000);
+        site.dead.sort_unstable();
+        assert_eq!((site.dead, site.queue.len()), (vec![0, 10, 30], 0));
+    }
+}
+
+#[test]
+fn a_single_worker_whose_lease_is_too_short_still_runs_each_job_once() {
+    let mut site = Site::with_jobs(10);
+    site.hire(adaptive(Some(200)), |_| Some(300));
+    site.run(10_000);
+    assert_eq!((site.workers[0].begun.get(..10), site.dead), (Some(&(0..10).collect::<Vec<_>>()[..]), vec![]));
+}
+
+#[test]
+fn a_job_that_is_extended_keeps_its_worker() {
+    let (mut queue, _, _) = served(LIMITED, 2);
+    push_all(&mut queue, 0..2);
+    let jobs = deal(&mut queue, 0);
+    queue.extend(5, jobs[1].receipt(), Some(100)).unwrap();
+    let again = tick(&mut queue, 10);
+    assert_eq!((ids(&again), again[0].attempt()), (vec![0], 2), "the worker is alive, and has skipped the first job");
+    again[0].settle(&mut queue, 11, Verdict::Ack).unwrap();
+    assert!(tick(&mut queue, 104).is_empty());
+    assert_eq!(ids(&tick(&mut queue, 105)), [1]);
+}

@@ -1,0 +1,163 @@
+//! Deliveries of a group of a log, and the way of their verdicts to the task of their consumer.
+
+use std::{sync::Arc, time::Duration};
+
+use primer_core::queue::{Attempts, Verdict};
+use primer_mesh::queue::wire::VerdictKind;
+use tokio::sync::mpsc;
+
+use super::{
+    logs::Logs,
+    record::Record,
+    wire::{self, Deal},
+};
+use crate::{clock::millis, queue::REASON_BYTES_MAX};
+
+/// Record for a consumer. A delivery that is dropped has failed, and is delivered again. If the delivery is one of a
+/// batch, another record may be to blame, and the record comes again alone.
+#[derive(Debug)]
+#[must_use = "a delivery that is dropped is delivered again"]
+pub struct LogDelivery {
+    record: Record,
+    skipped: u64,
+    is_doubtful: bool,
+    lease: LogLease,
+}
+
+/// Right to settle a delivered record, without the record.
+#[derive(Debug)]
+pub(crate) struct LogLease {
+    consumer: u64,
+    offset: u64,
+    pub(crate) attempts: Attempts,
+    /// Verdict in case the lease is dropped; `None` once the record is settled.
+    if_dropped: Option<Verdict>,
+    verdicts: Verdicts,
+}
+
+/// Verdict with a hold on the node's stop. A message without a verdict only wakes the task.
+pub(super) type Unsent = (Option<wire::Verdict>, Arc<()>);
+
+/// Sender of verdicts to the task of a consumer.
+#[derive(Debug, Clone)]
+pub(super) struct Verdicts(pub(super) mpsc::Sender<Unsent>, pub(super) Arc<Logs>);
+
+impl Verdicts {
+    pub(super) fn send(&self, verdict: Option<wire::Verdict>) {
+        let _the_record_comes_again = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
+    }
+}
+
+impl LogDelivery {
+    /// Returns the delivery of a deal. A record that cannot be decoded is acknowledged.
+    pub(super) fn of(deal: Deal, consumer: u64, verdicts: &Verdicts) -> Option<Self> {
+        let mut lease = LogLease {
+            consumer,
+            offset: deal.offset,
+            attempts: Attempts { failed: deal.attempt.saturating_sub(1), unanswered: deal.unanswered },
+            if_dropped: Some(Verdict::Release),
+            verdicts: verdicts.clone(),
+        };
+        let Some(record) = Record::decode((deal.offset, deal.unix_ms, deal.record)) else {
+            lease.end(Verdict::Ack, None);
+            return None;
+        };
+        Some(Self { record, skipped: deal.skipped, is_doubtful: deal.is_doubtful, lease })
+    }
+
+    /// Notes that the program has the delivery, alone or with others.
+    pub(super) const fn hand_out(&mut self, is_in_batch: bool) {
+        self.lease.if_dropped = Some(if is_in_batch { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } });
+    }
+
+    /// Acknowledges the record. The log commits that within a second.
+    pub fn ack(mut self) {
+        self.lease.end(Verdict::Ack, None);
+    }
+
+    /// Returns the record to the group, which delivers it again after a delay. The attempt counts as failed.
+    pub fn nack(mut self, delay: Duration) {
+        self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None);
+    }
+
+    /// Moves the record to the queue `$dead/$log/NAME`, with a reason for the people who inspect it.
+    pub fn reject(mut self, why: impl std::fmt::Display) {
+        self.lease.end(Verdict::Reject, Some(&why.to_string()));
+    }
+
+    /// Returns the record to the group unhandled. This delivery does not count as an attempt.
+    pub fn release(mut self) {
+        self.lease.end(Verdict::Release, None);
+    }
+
+    /// Leaves the record to the other consumers of the group, because this one may not read it.
+    pub fn decline(mut self) {
+        self.lease.if_dropped = None;
+        self.lease
+            .verdicts
+            .send(Some(wire::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) }));
+    }
+
+    /// Extends the lease, which then ends `lease` from now. Has no effect in a log without leases.
+    pub fn extend(&self, lease: Duration) {
+        self.lease.extend(Some(lease));
+    }
+
+    /// Returns the number of this attempt: 1, plus the number of times that the record has failed in this group.
+    #[must_use]
+    pub const fn attempt(&self) -> u32 {
+        self.lease.attempts.number()
+    }
+
+    /// Returns true if a consumer of the group may have seen the record before, and may even have handled it.
+    #[must_use]
+    pub const fn is_redelivered(&self) -> bool {
+        self.is_doubtful || self.lease.attempts.is_redelivery()
+    }
+
+    /// Returns the number of records before this one that retention has removed before the group got them.
+    #[must_use]
+    pub const fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    pub(crate) fn into_lease(self) -> LogLease {
+        self.lease
+    }
+}
+
+impl std::ops::Deref for LogDelivery {
+    type Target = Record;
+
+    fn deref(&self) -> &Record {
+        &self.record
+    }
+}
+
+impl LogLease {
+    /// Settles the record. `why` is the reason of a rejection.
+    pub(crate) fn end(&mut self, verdict: Verdict, why: Option<&str>) {
+        if self.if_dropped.take().is_some() {
+            let (kind, time_ms) = VerdictKind::of(verdict);
+            let reason = why.map(|why| why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
+            self.verdicts.send(Some(wire::Verdict { reason, ..self.verdict(kind, time_ms) }));
+        }
+    }
+
+    /// Extends the lease by a time, or by the usual one.
+    pub(crate) fn extend(&self, time: Option<Duration>) {
+        self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))));
+    }
+
+    fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> wire::Verdict {
+        wire::Verdict::new(self.consumer, self.offset, kind, time_ms)
+    }
+}
+
+impl Drop for LogLease {
+    fn drop(&mut self) {
+        if let Some(verdict) = self.if_dropped {
+            self.end(verdict, None);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Workers of all kinds at one queue, which are killed at random.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use crate::cases::safe_filter;
+use crate::site::Site;
+use crate::worker::{Kind, Worker};
+
+const KINDS: [Kind; 5] = [Kind::Paho, Kind::Aiomqtt, Kind::MqttJs, Kind::NodeRed, Kind::Rumqttc];
+const JOBS: usize = 1_000;
+const BAD: [usize; 5] = [0, 199, 200, 640, 999];
+const KILL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The queue has its default settings. mosquitto_sub takes no part: it acknowledges on receipt, and cannot answer.
+#[test]
+fn of_1000_jobs_exactly_the_five_that_crash_their_workers_become_dead_letters() {
+    if !KINDS.iter().all(|kind| kind.is_installed()) {
+        return;
+    }
+    let seed =
+        std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(u64::from(std::process::id()));
+    println!("PRIMER_SEED={seed}");
+    let site = Site::start(5, 2);
+    site.primer("queue create jobs");
+    // Each kind has workers of both versions at both nodes.
+    let hire = |index: usize| {
+        let kind = KINDS[index / 3];
+        let version = if index.is_multiple_of(3) { 4 } else { 5 };
+        Worker::start(kind, site.nodes[index % 2].port(), version, &[safe_filter(kind)], &site.folder.file("ledger"))
+    };
+    let mut workers: Vec<Worker> = (0..3 * KINDS.len()).map(hire).collect();
+    site.until("all workers have started", || site.primer("queue info jobs")["consumers"] == workers.len());
+    site.publish("$queue/jobs", (0..JOBS).map(|n| format!("{n} 100{}", if BAD.contains(&n) { " crash" } else { "" })));
+
+    let mut random = seed;
+    let mut kills = 0;
+    let mut kill_at = Instant::now();
+    site.until("the queue is empty", || {
+        if Instant::now() >= kill_at {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let victim = (random >> 33) as usize % workers.len();
+            workers[victim] = hire(victim);
+            kills += 1;
+            kill_at = Instant::now() + KILL_INTERVAL;
+        }
+        for (index, worker) in workers.iter_mut().enumerate() {
+            if worker.has_ended() {
+                *worker = hire(index);
+            }
+        }
+        site.waiting("jobs") == 0
+    });
+
+    let done = site.done();
+    let different: BTreeSet<String> = done.iter().cloned().collect();
+    let crashes = site.lines_of("ledger", "begin").into_iter().filter(|line| {
+        line.split(' ').next().and_then(|name| name.parse().ok()).is_some_and(|number| BAD.contains(&number))
+    });
+    let repetitions = done.len() - different.len();
+    println!(
+        "{} done, {repetitions} of them again, after {kills} kills and {} crashes",
+        different.len(),
+        crashes.count()
+    );
+    assert_eq!(different, (0..JOBS).filter(|n| !BAD.contains(n)).map(|n| n.to_string()).collect());
+    assert_eq!(site.dead(), BAD.iter().map(usize::to_string).collect());
+}

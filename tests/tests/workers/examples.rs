@@ -1,0 +1,50 @@
+//! The workers in `examples/workers`, as they are.
+
+use std::path::Path;
+
+use crate::site::Site;
+use crate::worker::{Kind, Worker};
+
+/// Gives an example a good job and one that is no text, and then another after a restart of the broker.
+fn check(kind: Kind, name: &str) {
+    let Some(mut command) = kind.interpreter() else { return };
+    let mut site = Site::start(4, 1);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/workers").join(name);
+    let port = site.entrance().port().to_string();
+    let worker = if kind == Kind::NodeRed {
+        let flow =
+            std::fs::read_to_string(path).expect("the flow").replace("1883", &port).replace("localhost", "127.0.0.1");
+        Worker::node_red(command, &serde_json::from_str(&flow).expect("JSON"))
+    } else {
+        command.arg(path).args(["127.0.0.1", &port]);
+        Worker::of(command)
+    };
+    site.publish("$queue/jobs", [&b"print 7 pages"[..], b"\xff"]);
+    site.until("the queue is empty", || site.waiting("jobs") == 0);
+    assert_eq!(site.waiting("$dead/jobs"), 1);
+    site.nodes[0].restart();
+    site.publish("$queue/jobs", ["print 8 pages"]);
+    site.until("the queue is empty again", || site.waiting("jobs") == 0);
+    let output = worker.output();
+    assert!(output.contains("done: print 7 pages") && output.contains("done: print 8 pages"), "{output}");
+}
+
+#[test]
+fn paho() {
+    check(Kind::Paho, "paho_worker.py");
+}
+
+#[test]
+fn aiomqtt() {
+    check(Kind::Aiomqtt, "aiomqtt_worker.py");
+}
+
+#[test]
+fn mqttjs() {
+    check(Kind::MqttJs, "mqttjs_worker.js");
+}
+
+#[test]
+fn node_red() {
+    check(Kind::NodeRed, "node-red-flow.json");
+}

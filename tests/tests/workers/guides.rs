@@ -1,0 +1,78 @@
+//! The subscriptions in the README and the guides, with clients that match topics against filters.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use primer_core::topic;
+
+use crate::site::{RULE, Site};
+use crate::worker::Kind;
+
+/// Topics that the examples publish to. Each filter of an example has to get a message from one of them.
+const PUBLISHED: [&str; 11] = [
+    "$queue/jobs",
+    "$delayed/1/jobs",
+    "home/kitchen/temp",
+    "alarms/door",
+    "sensors/7/temp",
+    "plant/7/telemetry",
+    "room/1",
+    "warnings/7",
+    "a/b",
+    "x",
+    "$dead/jobs",
+];
+
+/// Returns the filters of all examples with `mosquitto_sub` or `primer sub`.
+fn filters() -> BTreeSet<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let guides = std::fs::read_dir(root.join("docs/guides")).expect("the guides").flatten().map(|entry| entry.path());
+    let mut all = BTreeSet::new();
+    for path in guides.chain([root.join("README.md")]) {
+        let text = std::fs::read_to_string(path).expect("a guide");
+        let commands =
+            text.lines().filter_map(|line| line.split_once("mosquitto_sub ").or(line.split_once("primer sub ")));
+        for (_, options) in commands {
+            let given = options.split("-t ").skip(1).filter_map(|rest| rest.split([' ', '`']).next());
+            all.extend(given.map(|filter| filter.trim_matches('\'').to_owned()));
+        }
+    }
+    all
+}
+
+fn check(kind: Kind) {
+    if !kind.is_installed() {
+        return;
+    }
+    let site = Site::start(5, 1);
+    site.folder.write("heat.rhai", RULE);
+    site.primer(&format!("rules apply {}", site.folder.arg("heat.rhai")));
+    site.primer("log create telemetry --bind plant/+/telemetry");
+    site.publish("$queue/jobs", ["to-browse 0"]);
+    let filters = filters();
+    assert!(filters.len() >= 15, "{filters:?}");
+    // A filter at a time would show no more, and each start of Node-RED takes seconds. A look comes before consumers.
+    let (looks, others): (Vec<&str>, Vec<&str>) =
+        filters.iter().map(String::as_str).partition(|one| one.starts_with("$browse/"));
+    for filters in [looks, others] {
+        let _worker = site.hire(kind, &filters);
+        for filter in &filters {
+            let plain = topic::split_shared(filter).expect("a filter").map_or(*filter, |(_, plain)| plain);
+            site.until(filter, || {
+                PUBLISHED.iter().for_each(|topic| site.publish(topic, ["job 0"]));
+                let begun = site.lines_of("ledger", "begin");
+                begun.iter().filter_map(|line| line.rsplit(' ').next()).any(|topic| topic::matches(plain, topic))
+            });
+        }
+    }
+}
+
+#[test]
+fn paho_gets_a_message_for_each_example() {
+    check(Kind::Paho);
+}
+
+#[test]
+fn node_red_gets_a_message_for_each_example() {
+    check(Kind::NodeRed);
+}

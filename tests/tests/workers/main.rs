@@ -1,0 +1,64 @@
+//! Queues and logs with the clients that people have, each unmodified and in a process of its own.
+//!
+//! The matrix below makes the tests, and also the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1 and
+//! 5.0, at one node and at two. A client that is not installed skips its tests, except in CI.
+
+mod cases;
+mod chaos;
+mod examples;
+mod guides;
+mod rumqttc_worker;
+mod site;
+mod worker;
+
+use worker::Kind;
+
+/// Headings of the table, by the name of the case.
+const CASES: [(&str, &str); 9] = [
+    ("topics", "gets queues, dead letters and logs"),
+    ("one_job", "takes one job and leaves"),
+    ("crash", "a crashing job dies alone"),
+    ("lease", "a waiting job keeps its lease"),
+    ("second_worker", "a second worker gets work"),
+    ("killed", "is killed, and loses nothing"),
+    ("answers", "`nack`, `reject`, `extend`"),
+    ("one_sensor", "replays one sensor"),
+    ("producer", "sees a dropped repetition (MQTT 5)"),
+];
+
+/// Makes a test of each case for each client, and the list `MATRIX`.
+macro_rules! matrix {
+    ($($module:ident, $kind:ident: $($case:ident)*;)*) => {
+        $(mod $module {
+            $(#[test]
+            fn $case() {
+                crate::site::at_all_sites(crate::Kind::$kind, crate::cases::$case);
+            })*
+        })*
+        const MATRIX: &[(Kind, &[&str])] = &[$((Kind::$kind, &[$(stringify!($case)),*])),*];
+    };
+}
+
+matrix! {
+    mosquitto, Mosquitto: topics one_job one_sensor producer;
+    paho, Paho: topics one_job crash lease second_worker killed answers one_sensor producer;
+    aiomqtt, Aiomqtt: topics one_job crash lease second_worker killed answers one_sensor;
+    mqttjs, MqttJs: topics one_job crash lease second_worker killed answers one_sensor producer;
+    node_red, NodeRed: topics crash lease second_worker killed answers one_sensor;
+    rumqttc, Rumqttc: topics one_job crash lease second_worker killed answers one_sensor;
+}
+
+#[test]
+fn the_guide_has_the_table_of_these_tests() {
+    let names: Vec<&str> = MATRIX.iter().map(|(kind, _)| kind.name()).collect();
+    let mut table = format!("| | {} |\n|---|{}\n", names.join(" | "), "---|".repeat(names.len()));
+    for (case, heading) in CASES {
+        let cell = |(kind, cases): &(Kind, &[&str])| match cases.contains(&case) {
+            false => "-",
+            true if cases::needs_answers(*kind, case) => "`$ack/+/`",
+            true => "yes",
+        };
+        table += &format!("| {heading} | {} |\n", MATRIX.iter().map(cell).collect::<Vec<_>>().join(" | "));
+    }
+    assert!(include_str!("../../../docs/guides/queues.md").contains(&table), "the table is\n{table}");
+}

@@ -1,0 +1,122 @@
+//! One or two brokers with their workers' ledger. With two, jobs are pushed at the first, and workers use the second.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use primer_harness::{Broker, Client, ScratchDir, port::free_port, ran::against};
+use serde_json::Value;
+
+use crate::worker::{Kind, Worker};
+
+/// Time limit of each wait. Node-RED needs seconds for its start on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// Arguments of each node.
+const ALONE: [&str; 4] = ["--data", "data", "--sys-interval", "1"];
+
+/// The rule of the README.
+pub(crate) const RULE: &str = r#"rule("overheat", "sensors/+/temp", |msg| { enqueue("alarms", msg); ok });"#;
+
+pub(crate) struct Site {
+    pub(crate) nodes: Vec<Broker>,
+    /// Protocol level of the workers: 4 or 5.
+    pub(crate) version: u8,
+    pub(crate) folder: ScratchDir,
+}
+
+/// Runs a case with both versions of MQTT at one node and at two, all at once.
+pub(crate) fn at_all_sites(kind: Kind, case: fn(&Site, Kind)) {
+    if !kind.is_installed() {
+        return;
+    }
+    std::thread::scope(|scope| {
+        for (version, nodes) in [(4, 1), (5, 1), (4, 2), (5, 2)] {
+            let thread = std::thread::Builder::new().name(format!("{kind:?}, level {version}, {nodes} nodes"));
+            thread.spawn_scoped(scope, move || case(&Site::start(version, nodes), kind)).expect("a thread");
+        }
+    });
+}
+
+impl Site {
+    pub(crate) fn start(version: u8, count: usize) -> Self {
+        let folder = ScratchDir::new("workers");
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let join = format!("a secret for the tests@{}", seeds.join(","));
+        let start = |own: &String| match count {
+            1 => Broker::with_args(&ALONE),
+            _ => Broker::with_args(&[&ALONE[..], &["--join", &join, "--cluster-bind", own]].concat()),
+        };
+        let site = Self { nodes: seeds.iter().map(start).collect(), version, folder };
+        if count > 1 {
+            site.nodes.iter().for_each(|node| drop(node.wait_for_line("Connected to")));
+        }
+        site
+    }
+
+    /// Returns the node of the workers.
+    pub(crate) fn entrance(&self) -> &Broker {
+        self.nodes.last().expect("a node")
+    }
+
+    /// Runs `primer` at the first node, and returns its JSON.
+    #[track_caller]
+    pub(crate) fn primer(&self, words: &str) -> Value {
+        against(&self.nodes[0], &format!("{words} --json")).json()
+    }
+
+    /// Publishes at the first node.
+    #[track_caller]
+    pub(crate) fn publish(&self, topic: &str, payloads: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+        let mut publisher = Client::v5(self.nodes[0].addr(), "");
+        for payload in payloads {
+            assert!(publisher.publish(topic, payload, 1) < 0x80);
+        }
+    }
+
+    pub(crate) fn hire(&self, kind: Kind, filters: &[&str]) -> Worker {
+        self.hire_for(kind, filters, "ledger")
+    }
+
+    /// Starts a worker with a ledger of its own.
+    pub(crate) fn hire_for(&self, kind: Kind, filters: &[&str], ledger: &str) -> Worker {
+        Worker::start(kind, self.entrance().port(), self.version, filters, &self.folder.file(ledger))
+    }
+
+    /// Returns the lines of a ledger that begin with a word, without this word.
+    pub(crate) fn lines_of(&self, ledger: &str, word: &str) -> Vec<String> {
+        let text = std::fs::read_to_string(self.folder.file(ledger)).unwrap_or_default();
+        let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        whole.filter_map(|line| Some(line.strip_prefix(word)?.trim_start().to_owned())).collect()
+    }
+
+    /// Returns the names of the finished jobs, with repetitions.
+    pub(crate) fn done(&self) -> Vec<String> {
+        self.lines_of("ledger", "done")
+    }
+
+    /// Returns the number of messages in a queue.
+    pub(crate) fn waiting(&self, queue: &str) -> u64 {
+        self.primer(&format!("queue info {queue}"))["messages"].as_u64().expect("a count")
+    }
+
+    /// Returns the names of the jobs among the dead letters of `jobs`.
+    pub(crate) fn dead(&self) -> BTreeSet<String> {
+        if self.primer("queue info jobs")["dead_letters"] == 0 {
+            return BTreeSet::new();
+        }
+        let page = self.primer("queue browse jobs --dead -n 1000");
+        let texts = page["messages"].as_array().into_iter().flatten().filter_map(|one| one["text"].as_str());
+        texts.filter_map(|text| text.split(' ').next()).map(str::to_owned).collect()
+    }
+
+    /// Waits until a condition holds.
+    #[track_caller]
+    pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+        let end = Instant::now() + PATIENCE;
+        while !is_so() {
+            assert!(Instant::now() < end, "never: {what}; the ledger has {:?}", self.lines_of("ledger", ""));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
