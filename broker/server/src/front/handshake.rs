@@ -7,11 +7,10 @@ use std::{hash::BuildHasher, sync::Arc};
 use primer::face::Charge;
 use primer_devices::Guess;
 use primer_mqtt::{
-    ReasonCode, Version, Violation,
+    ReasonCode, Version,
     auth::scram::METHOD,
-    codec::properties::{Properties, Property},
     codec::{self, Decoded, Role, Rules, packet::Packet},
-    session::{Greeting, Terms, refuse_connect, write_auth},
+    session::{Greeting, refuse_connect, write_auth},
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -22,20 +21,20 @@ use crate::{
     connection::Admitted,
     front::{
         Front,
-        admission::{Admission, Login, is_device, without_metrics, without_secret},
+        admission::{Admission, Login, is_device, without_secret},
         authentication::{Exchange, Reply},
         linger::drain,
         listener::Origin,
         login_throttle::LoginAttempt,
-        transport,
+        request::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
     },
     hub::Hub,
     inspect::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
-    loops::{BrokerName, VIA, is_marked},
+    limits::{CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
+    loops::VIA,
     quotas::Permit,
     session::{
         SharedSession,
@@ -43,44 +42,6 @@ use crate::{
         will::Will,
     },
 };
-
-const NO_IDENTIFIER: &str = "no client identifier can be made up";
-
-/// Reason why a connection gets no session. The client has been informed as far as its protocol allows.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
-    #[error("the connection was lost: {0}")]
-    Lost(#[from] std::io::Error),
-    #[error("the client closed the connection before CONNECT was complete")]
-    Closed,
-    #[error("{0}")]
-    Violation(Violation),
-    #[error("{0}")]
-    NotMqtt(&'static str),
-    #[error("refused: {0}: {1}")]
-    Refused(ReasonCode, &'static str),
-    #[error("others who are not let in yet take all the memory that there is for large packets")]
-    NoRoom,
-    #[error("the client has given up while this node was starting or frozen")]
-    Abandoned,
-    #[error("a newer connection of the client has the session")]
-    Overtaken,
-}
-
-/// Contents of a CONNECT packet, copied from the read buffer.
-struct Request {
-    terms: Terms,
-    client_id: Arc<str>,
-    username: Option<Arc<str>>,
-    will: Option<Box<Will>>,
-    /// Data of the enhanced authentication.
-    data: Option<Vec<u8>>,
-    password: Option<Vec<u8>>,
-    /// Name of this broker, if the client is the bridge of another Primer.
-    own_name: Option<BrokerName>,
-    /// Number of unanswered messages that the client wants from each queue.
-    prefetch: Option<u32>,
-}
 
 /// Carries out the whole handshake. `buffer` contains the first bytes. The caller limits the time.
 pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
@@ -310,78 +271,6 @@ impl Drop for Gathered<'_> {
     }
 }
 
-/// A refusal, with the bytes that report it to the client.
-struct Answer {
-    bytes: Vec<u8>,
-    refusal: Refusal,
-}
-
-fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
-    let rules = Rules { role: Role::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
-    if let Some(hint) = transport::looks_like(buffer) {
-        return Err(Answer { bytes: Vec::new(), refusal: Refusal::NotMqtt(hint) });
-    }
-    let connect = match codec::decode(buffer, &rules) {
-        Ok(Decoded::Packet { packet: Packet::Connect(connect), .. }) => connect,
-        Ok(_) => {
-            let violation = Violation::protocol("MQTT-3.1.0-1", "the first packet is not CONNECT");
-            return Err(Answer { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
-        }
-        Err(violation) => {
-            return Err(Answer { bytes: answer_to(&violation, buffer), refusal: Refusal::Violation(violation) });
-        }
-    };
-    let refused = |reason, why| {
-        let detail = &format!("{reason}: {why}");
-        hub.note(&Event {
-            kind: Kind::Refusal,
-            client: without_secret(connect.client_id),
-            identity: None,
-            topic: "",
-            reason: CONNECT_REFUSED,
-            detail,
-            count: 1,
-        });
-        let mut bytes = Vec::new();
-        let told = connect.properties.request_problem_information().unwrap_or(true);
-        let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
-        refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
-        Answer { bytes, refusal: Refusal::Refused(reason, why) }
-    };
-    if hub.is_stopping() {
-        return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping"));
-    }
-    // Existing sessions are admitted, because their queues may be what uses up the budget.
-    if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
-        return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
-    }
-    let terms = Terms::negotiate(&connect, &hub.options.protocol).map_err(|(reason, why)| refused(reason, why))?;
-    let client_id = match connect.client_id {
-        "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
-        given => given.into(),
-    };
-    let prefetch = prefetch_of(connect.properties).map_err(|why| refused(ReasonCode::IMPLEMENTATION_SPECIFIC, why))?;
-    Ok(Request {
-        prefetch,
-        client_id,
-        username: connect.username.and_then(|name| without_metrics(hub, name)).map(Into::into),
-        will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
-        data: connect.properties.authentication_data().map(<[u8]>::to_vec),
-        password: connect.password.map(<[u8]>::to_vec),
-        own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
-        terms,
-    })
-}
-
-/// Reads the user property `primer-prefetch` of a CONNECT.
-fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> {
-    let given = properties.iter().find_map(|property| match property {
-        Property::UserProperty("primer-prefetch", text) => Some(text.parse().ok().filter(|number| *number > 0)),
-        _ => None,
-    });
-    given.map(|number| number.ok_or("primer-prefetch is to be a number from 1")).transpose()
-}
-
 /// Waits until the address may try a password; `None` if there is no password to check. The caller limits the time.
 async fn wait_for_turn<'h>(front: &'h Front, request: &Request, origin: &Origin) -> Option<LoginAttempt<'h>> {
     let method = request.terms.authentication_method.as_deref();
@@ -449,33 +338,6 @@ async fn admit(
         request.client_id = client_id;
     }
     Ok((standing, grant))
-}
-
-/// Returns the response to a CONNECT that cannot be decoded. Before MQTT 5.0 there is none [MQTT-3.1.4-1], except for
-/// an unknown protocol version [MQTT-3.1.2-2].
-fn answer_to(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    match codec::connect_level(buffer) {
-        Some(level) if violation.reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
-            let version = if level > 5 { Version::V5 } else { Version::V311 };
-            refuse_connect(version, violation.reason, "", u32::MAX, &mut bytes);
-        }
-        Some(5) => refuse_connect(Version::V5, violation.reason, violation.detail, u32::MAX, &mut bytes),
-        _ => {}
-    }
-    bytes
-}
-
-/// Returns a new client identifier that no other client has.
-fn assigned_id() -> Result<Arc<str>, ReasonCode> {
-    let mut random = [0_u8; ASSIGNED_ID_BYTES];
-    // Without random bytes from the system, the identifier could be in use, and its session would be taken over.
-    getrandom::fill(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
-    let mut id = String::from("auto-");
-    for byte in random {
-        id.push_str(&format!("{byte:02x}"));
-    }
-    Ok(id.into())
 }
 
 /// Exchanges AUTH packets between CONNECT and CONNACK.

@@ -10,6 +10,7 @@ mod ingress;
 pub(crate) mod pipeline;
 pub(crate) mod recovery;
 pub(crate) mod refusal;
+mod requests;
 pub(crate) mod retaining;
 mod served;
 mod share_dispatch;

@@ -15,14 +15,13 @@ use primer_core::{
     message::NEVER_MS,
 };
 use primer_mqtt::{
-    Version, Violation,
+    Violation,
     codec::packet::QoS,
     session::{Incoming, PublishToken},
 };
 
 use crate::{
     access::{self, Identity},
-    control,
     hub::{Hub, Later},
     loops::{BrokerName, is_marked},
     publish::{
@@ -31,6 +30,7 @@ use crate::{
         batch::{Batch, Burst, Publication, expires_at_ms},
         bridged, enqueue, fanout, ingress,
         refusal::{code_of, note_refusal, tell_denied},
+        requests::{is_v5, take_answers, take_commands},
         retaining, served,
         targets::{target, undelayed},
     },
@@ -147,40 +147,6 @@ pub(crate) fn route(
         }
     }
     collector.why.is_some()
-}
-
-fn take_commands(hub: &Hub, from: &Publisher<'_>, requests: &[Publication<'_>], collector: &mut AckCollector<'_>) {
-    for (index, request) in requests.iter().enumerate() {
-        let taken = control::take_in(hub, from.session, from.identity, request);
-        if let Err(why) = taken {
-            hub.plane.drops.add(reason_of(why), 1);
-        }
-        collector.count(index, taken.map_or_else(|why| Delivered::Queued(Err(why)), |()| Delivered::Live));
-    }
-}
-
-/// Carries out the answers of a worker to one of its deliveries.
-#[inline(never)]
-fn take_answers(hub: &Hub, from: &Publisher<'_>, token: &str, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    for index in 0..burst.len() {
-        let answered = from.session.lock().answer_delivery(token, burst.get(index).payload);
-        let Err(why) = answered else {
-            collector.count(index, Delivered::Live);
-            continue;
-        };
-        hub.plane.drops.add(reason_of(why), 1);
-        tell_denied(hub, hub.plane.clock.now_ms(), from.identity, burst.first(), &why);
-        // Before 5.0 a refusal ends the connection, and the client would repeat the answer on each new one.
-        if is_v5(from.session) {
-            collector.count(index, Delivered::Queued(Err(why)));
-        } else {
-            note_refusal(hub, from.identity, burst, why, 1);
-        }
-    }
-}
-
-fn is_v5(session: &SharedSession) -> bool {
-    session.lock().machine.version().is_some_and(Version::is_v5)
 }
 
 /// Passes publications of one topic and QoS through the ingress, if selected for the topic, and to their destinations.

@@ -12,6 +12,7 @@ mod group;
 mod idle;
 mod inbox;
 pub(crate) mod item;
+mod keeping;
 mod moving;
 mod options;
 mod publisher;

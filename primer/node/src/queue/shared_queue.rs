@@ -39,7 +39,7 @@ use crate::{
     clock::millis,
     definition::{Definition, Keeping},
     inner::Inner,
-    journal::{self, Change, CommitId, Draft, Journal, QueueId, Ticket, Whereabouts},
+    journal::{self, Change, Draft, Journal, QueueId, Ticket, Whereabouts},
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
@@ -412,29 +412,6 @@ impl QueueState {
         }
     }
 
-    /// Records the queue in the store, unless it is there already or belongs in memory only.
-    pub(crate) fn begin_keeping(&mut self, name: &str, inner: &Inner) {
-        let Some(journal) = inner.journal() else { return };
-        if self.definition.sync == Keeping::Memory || self.kept.is_some() || self.is_ended {
-            return;
-        }
-        let id = journal.store().new_queue();
-        self.draft.change(Change::Define { queue: id, name: record::queue_name(name) });
-        self.kept = Some(Box::new(StoredQueue::new(id, 0)));
-        if self.is_own {
-            self.keep_definition();
-        }
-        self.replicated.iter_mut().for_each(|one| one.replica.tell_all());
-        if self.machine.is_paused() {
-            self.keep_paused();
-        }
-        let groups: Vec<(GroupId, Box<str>, GroupOptions)> =
-            self.machine.groups().map(|(group, name, options)| (group, name.into(), options)).collect();
-        for (group, name, options) in groups {
-            self.keep_group(inner, group, &name, options, 0);
-        }
-    }
-
     /// Pauses or resumes the queue, also in the store and at other nodes.
     pub(crate) fn set_paused(&mut self, inner: &Inner, is_paused: bool) {
         if is_paused {
@@ -501,34 +478,6 @@ impl QueueState {
         self.replicated.iter_mut().for_each(|one| one.change_consumers());
     }
 
-    /// Records in the store whether the queue is paused.
-    fn keep_paused(&mut self) {
-        let Some(queue) = self.kept.as_ref().map(|kept| kept.id) else { return };
-        let key = record::PAUSED.into();
-        self.draft.change(match self.machine.is_paused() {
-            true => Change::Put { queue, key, value: Box::default() },
-            false => Change::Remove { queue, key },
-        });
-    }
-
-    /// Returns true if messages are to be written to the store. A queue that is on the disk stays there, even if its
-    /// definition changes to memory only.
-    pub(crate) fn may_keep(&self, inner: &Inner) -> bool {
-        inner.journal().is_some() && (self.kept.is_some() || self.definition.sync != Keeping::Memory)
-    }
-
-    /// Records an identifier in the store. Also for a duplicate, which must not be acknowledged before the original is
-    /// durable.
-    fn keep_id(&mut self, inner: &Inner, now_ms: u64, id: &[u8], position: Position) {
-        if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
-            let value = record::id_value(
-                inner.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX),
-                position.0,
-            );
-            self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
-        }
-    }
-
     /// Limits the message's time to live to `ttl_ms`, or else to that of the queue.
     fn bounded(&self, now_ms: u64, message: Message, ttl_ms: Option<u64>) -> Message {
         match ttl_ms.or(self.definition.ttl.map(millis)) {
@@ -557,29 +506,6 @@ impl QueueState {
                 self.draft.change(Change::Drop(id));
             }
         }
-    }
-
-    /// Records a group in the store.
-    pub(crate) fn keep_group(&mut self, inner: &Inner, group: GroupId, name: &str, options: GroupOptions, from: u64) {
-        let (Some(kept), Some(journal)) = (&mut self.kept, inner.journal()) else { return };
-        let id = journal.store().new_queue();
-        kept.groups.insert(group, id);
-        self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
-        let (key, value) = (record::OPTIONS.into(), record::options(options, from));
-        self.draft.change(Change::Put { queue: id, key, value });
-    }
-
-    /// Records the queue's own definition in the store.
-    pub(crate) fn keep_definition(&mut self) {
-        let Some(kept) = &self.kept else { return };
-        let value = serde_json::to_vec(&*self.definition).unwrap_or_default().into();
-        self.draft.change(Change::Put { queue: kept.id, key: record::DEFINITION.into(), value });
-    }
-
-    /// Submits the draft. Returns its commit, or `None` if there is nothing to write.
-    pub(crate) fn submit(&mut self, inner: &Inner) -> Option<CommitId> {
-        let journal = inner.journal()?;
-        (!self.draft.is_empty()).then(|| journal.store().submit(std::mem::take(&mut self.draft)))
     }
 }
 

@@ -20,7 +20,7 @@ use self::{
 };
 use crate::{
     connection::Connection,
-    front::{Front, handshake, transport::Tls},
+    front::{Front, handshake, request::Refusal, transport::Tls},
     hub::Hub,
     limits,
     sys::events,
@@ -235,7 +235,7 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let admitted = match shaken {
         Ok(Ok(admitted)) => admitted,
-        Ok(Err(handshake::Refusal::Overtaken)) => {
+        Ok(Err(Refusal::Overtaken)) => {
             tracing::debug!("A connection from {peer} lost its session to a newer one of its client at once");
             return None;
         }
