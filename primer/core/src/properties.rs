@@ -152,6 +152,18 @@ pub fn put(out: &mut Vec<u8>, property: Property<'_>) -> bool {
     true
 }
 
+/// Appends a user property whose texts are known to be [clean](text::is_clean), such as a topic or a number. Appends
+/// nothing if a text is longer than 65,535 bytes.
+#[inline]
+pub fn put_clean(out: &mut Vec<u8>, name: &str, value: &str) {
+    let (Ok(name_len), Ok(value_len)) = (u16::try_from(name.len()), u16::try_from(value.len())) else { return };
+    out.push(0x26);
+    out.extend_from_slice(&name_len.to_be_bytes());
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(&value_len.to_be_bytes());
+    out.extend_from_slice(value.as_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,7 +34,7 @@ pub use crate::{
         content::FoundRows,
         row::{KeyedRow, keyed_name, read_keyed_name},
     },
-    lease::{Lease, WorkerAnswer},
+    lease::{Acknowledgements, Lease, WorkerAnswer},
     message::QUEUE_PROPERTIES,
     plane::{NodeOptions, Plane},
     publish::Face,

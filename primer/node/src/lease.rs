@@ -48,6 +48,26 @@ pub enum WorkerAnswer {
     Extend(Option<Duration>),
 }
 
+/// Acknowledgements that arrive together, and cost a queue only one turn.
+#[derive(Debug, Default)]
+pub struct Acknowledgements(Vec<QueueLease>);
+
+impl Acknowledgements {
+    /// Adds the acknowledgement of a message, which counts at the latest after [`send`](Self::send).
+    #[inline]
+    pub fn add(&mut self, lease: Lease) {
+        match lease.0 {
+            Source::Queue(lease) => self.0.push(lease),
+            Source::Log(mut lease) => lease.end(Verdict::Ack, None),
+        }
+    }
+
+    /// Passes the acknowledgements to their queues. Returns the number of leases that were over.
+    pub fn send(&mut self) -> usize {
+        QueueLease::ack_all(&mut std::mem::take(&mut self.0))
+    }
+}
+
 impl Lease {
     /// Ends the lease. `why` is the reason of a rejection, for the dead letter.
     ///

@@ -185,6 +185,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
         }
+        if let Some(consuming) = &mut state.consuming {
+            consuming.leases.end_read();
+        }
         if got_credit {
             state.pump(&self.hub, now_ms); // also submits the session's changes to the store
             self.session.note_room(state);

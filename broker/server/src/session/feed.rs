@@ -44,6 +44,8 @@ pub(crate) struct Feed {
     pub(crate) log: Option<Box<LogFeed>>,
     /// True once the log has said that the client may not read a record.
     has_withheld: bool,
+    /// Properties of the last delivery, kept for their memory.
+    buffer: Vec<u8>,
 }
 
 /// [`DeliveryForm`] with its own memory.
@@ -97,6 +99,7 @@ impl Feed {
             consumer: None,
             log: None,
             has_withheld: false,
+            buffer: Vec::new(),
         }
     }
 
@@ -246,12 +249,12 @@ impl Feed {
     }
 
     /// Returns the message to send. `answered_as` is the number of a delivery that is acknowledged explicitly.
-    fn build(&self, outgoing: &Outgoing<'_>, worker: Worker<'_>, answered_as: Option<u64>) -> Message {
+    fn build(&mut self, outgoing: &Outgoing<'_>, worker: Worker<'_>, answered_as: Option<u64>) -> Message {
         let OwnedForm { address, suffix, is_explicit, keeps_topic } = &self.form;
         let form =
             DeliveryForm { address, suffix: suffix.as_deref(), is_explicit: *is_explicit, keeps_topic: *keeps_topic };
         let token = answered_as.map(lease::token);
-        outgoing.build(Recipient { form, token: token.as_deref(), gets_properties: worker.is_v5 })
+        outgoing.build(Recipient { form, token: token.as_deref(), gets_properties: worker.is_v5 }, &mut self.buffer)
     }
 
     fn tell_withheld(&mut self, worker: Worker<'_>, topic: &str) {

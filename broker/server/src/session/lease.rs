@@ -63,6 +63,8 @@ pub(crate) struct OpenLeases {
     /// True once the client has settled a message.
     has_answered: bool,
     pause: Option<Pause>,
+    /// Acknowledgements of the current read.
+    acknowledged: face::Acknowledgements,
 }
 
 /// Time in which a connection gets no further message from any queue.
@@ -151,6 +153,25 @@ impl OpenLeases {
     pub(crate) fn complete(&mut self, packet_id: PacketId) {
         if let Some(lease) = self.received.remove(&packet_id) {
             self.acknowledge(lease, ReasonCode::SUCCESS);
+        }
+    }
+
+    /// Settles a lease by the reason code of a PUBACK. A success counts after [`Self::end_read`].
+    #[inline]
+    pub(crate) fn acknowledge_in_read(&mut self, lease: Lease, reason: ReasonCode) {
+        match lease.kind {
+            LeaseKind::Implicit(of_group) if !reason.is_error() => {
+                self.on_answered(lease.number);
+                self.acknowledged.add(of_group);
+            }
+            _ => self.acknowledge(lease, reason),
+        }
+    }
+
+    /// Passes on the acknowledgements of one read.
+    pub(crate) fn end_read(&mut self) {
+        if self.acknowledged.send() > 0 {
+            tracing::debug!("a consumer answered after its lease was over");
         }
     }
 

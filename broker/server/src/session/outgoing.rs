@@ -5,8 +5,12 @@ use primer::{DeadLetter, face::unix_ms_of, log::Record};
 use primer_core::{
     address::{ACK, DeliveryForm},
     message::{Message, Parts},
-    properties::{Properties, Property, put},
+    properties::{Properties, Property, put, put_clean},
+    text::cleaned,
 };
+
+/// Capacity that the buffer for properties keeps after a large message.
+const BUFFER_BYTES_KEPT: usize = 512;
 
 /// User properties that only the broker sets. They are removed from a message, whose publisher may have copied them
 /// from a delivery, or may want to mislead the consumer.
@@ -44,31 +48,32 @@ pub(crate) struct Recipient<'a> {
 }
 
 impl Outgoing<'_> {
-    /// Returns the message to send.
-    pub(crate) fn build(&self, to: Recipient<'_>) -> Message {
+    /// Returns the message to send. `properties` is a buffer that saves an allocation for each message.
+    pub(crate) fn build(&self, to: Recipient<'_>, properties: &mut Vec<u8>) -> Message {
         let original = self.message.parts();
         let topic = to.form.topic(to.token.unwrap_or_default(), original.topic);
-        let properties = if to.gets_properties { self.properties(to) } else { Vec::new() };
+        properties.clear();
+        properties.shrink_to(BUFFER_BYTES_KEPT);
+        if to.gets_properties {
+            self.put_properties(to, original.topic, properties);
+        }
         if topic == original.topic && (!to.gets_properties || properties == original.properties) {
             return self.message.clone();
         }
-        Message::new(&Parts { topic: &topic, properties: &properties, ..original })
+        Message::new(&Parts { topic: &topic, properties, ..original })
     }
 
-    fn properties(&self, to: Recipient<'_>) -> Vec<u8> {
-        let mut all = Vec::with_capacity(self.message.properties().len() + 64);
+    fn put_properties(&self, to: Recipient<'_>, original_topic: &str, all: &mut Vec<u8>) {
         let is_record = matches!(self.origin, Origin::Log(..));
         let is_reserved = |name| RESERVED.contains(&name) || is_record && RESERVED_IN_LOGS.contains(&name);
         for property in Properties::of(self.message.properties()) {
             if !matches!(property, Property::User(name, _) if is_reserved(name)) {
-                let _it_was_encoded_before = put(&mut all, property);
+                let _it_was_encoded_before = put(all, property);
             }
         }
-        let mut add = |name: &str, value: &str| {
-            let _names_and_numbers_are_short = put(&mut all, Property::User(name, value));
-        };
+        let mut add = |name: &str, value: &str| put_clean(all, name, value);
         if !to.form.keeps_topic {
-            add("primer-topic", self.message.topic());
+            add("primer-topic", original_topic);
         }
         if let Some(token) = to.token {
             add("primer-ack", &format!("{ACK}{token}"));
@@ -83,8 +88,8 @@ impl Outgoing<'_> {
             Origin::Queue(None) => {}
             Origin::Queue(Some(letter)) => {
                 add("primer-dead-reason", letter.reason);
-                add("primer-dead-queue", &letter.queue);
-                add("primer-dead-group", &letter.group);
+                add("primer-dead-queue", &cleaned(&letter.queue));
+                add("primer-dead-group", &cleaned(&letter.group));
                 add("primer-dead-deliveries", &letter.deliveries.to_string());
                 add("primer-dead-at", &letter.died_unix_ms.to_string());
             }
@@ -96,6 +101,5 @@ impl Outgoing<'_> {
                 }
             }
         }
-        all
     }
 }

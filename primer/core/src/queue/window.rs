@@ -271,11 +271,16 @@ impl Window {
         // An answer can wait for the handler of the next message, and has to arrive within the lease nevertheless.
         let work_ms = self.credit.lease_ms.map_or(PREFETCH_WORK_MS, |lease_ms| PREFETCH_WORK_MS.min(lease_ms / 2));
         let taken_ms = now_ms.saturating_sub(answered.given_ms).max(1);
-        let fitting = (u64::from(answered.held_then) * work_ms + taken_ms / 2) / taken_ms;
-        // A window that is mostly empty proves nothing about a larger one (RFC 7661).
-        let is_in_use = self.len() + 1 > self.size / 2;
-        let grown = self.size.saturating_add(u32::from(is_in_use)).min(self.credit.messages);
-        self.size = grown.min(u32::try_from(fitting).unwrap_or(u32::MAX)).max(1);
+        let fitting = |messages: u32| (u64::from(messages) * work_ms + taken_ms / 2) / taken_ms;
+        if fitting(answered.held_then) > u64::from(self.size) {
+            // A window that is mostly empty proves nothing about a larger one (RFC 7661).
+            let was_in_use = answered.held_then > self.size / 2;
+            self.size = self.size.saturating_add(u32::from(was_in_use)).min(self.credit.messages).max(1);
+        } else {
+            // Over a long link the first message of a burst takes as long as the last, although none was before it.
+            let fitting = fitting(answered.held_then.max(self.len() + 1));
+            self.size = self.size.min(u32::try_from(fitting).unwrap_or(u32::MAX)).max(1);
+        }
     }
 
     /// Returns true if one message is to blame for the consumer's silence or end.

@@ -336,18 +336,7 @@ impl Delivery {
     /// of deliveries whose lease was over.
     pub fn ack_all(deliveries: impl IntoIterator<Item = Self>) -> usize {
         let mut all: Vec<QueueLease> = deliveries.into_iter().map(Self::into_lease).collect();
-        let mut over = 0;
-        for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
-            let Some(place) = same.first().map(|first| Arc::clone(&first.place)) else { continue };
-            place.shared_queue.with(&place.node.inner, |state, now_ms| {
-                for lease in same {
-                    let Some(id) = lease.id.take() else { continue };
-                    let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
-                    over += usize::from(answered.is_err());
-                }
-            });
-        }
-        over
+        QueueLease::ack_all(&mut all)
     }
 
     /// Returns the message to the queue for another delivery after `delay`.
@@ -489,6 +478,23 @@ impl QueueLease {
         // The change is in the next commit or in an earlier one.
         let commit = node.inner.journal().map(|journal| journal.store().last());
         Ok(Settled { node, commit })
+    }
+
+    /// Acknowledges messages, with one turn of the queue for each run of one consumer. Returns the number of leases
+    /// that were over.
+    pub(crate) fn ack_all(all: &mut [Self]) -> usize {
+        let mut over = 0;
+        for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
+            let Some(place) = same.first().map(|first| Arc::clone(&first.place)) else { continue };
+            place.shared_queue.with(&place.node.inner, |state, now_ms| {
+                for lease in same {
+                    let Some(id) = lease.id.take() else { continue };
+                    let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
+                    over += usize::from(answered.is_err());
+                }
+            });
+        }
+        over
     }
 
     /// Extends the lease by a time, or by the usual one.

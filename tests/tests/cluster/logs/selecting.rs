@@ -6,7 +6,7 @@ use super::{header, log};
 use crate::fixture::{Cluster, DATA, eventually, publish_numbers, queue_info, resume, worker};
 
 fn publish(node: &Broker, messages: &[(&str, &str)]) {
-    let mut client = Client::v5_with(node.addr(), "", |connect| connect.user("root"));
+    let mut client = Client::v5_with(node.addr(), "", |connect| connect.user("root").password(b"secret"));
     messages.iter().for_each(|(topic, payload)| assert_eq!(client.publish(topic, payload, 1), 0));
 }
 

@@ -217,7 +217,7 @@ impl SessionState {
             match self.receiving.filter(|_| !reason.is_error()) {
                 // The client's program gets the message only at PUBREL.
                 Some(packet_id) => self.leases().await_completion(packet_id, *lease),
-                None => self.leases().acknowledge(*lease, reason),
+                None => self.leases().acknowledge_in_read(*lease, reason),
             }
         } else if reason.is_error() {
             self.count_drops(hub, Reason::RejectedByConsumer, 1);

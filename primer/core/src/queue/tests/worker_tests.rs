@@ -110,6 +110,25 @@ fn a_worker_holds_about_a_second_of_its_work() {
     }
 }
 
+/// Regression: if all answers of a round came together, the window stayed at a fraction of what the link takes.
+#[test]
+fn a_window_that_is_answered_in_bursts_grows_over_a_long_link() {
+    for round_trip_ms in [1, 50, 600] {
+        let mut window = Window::new(adaptive(None));
+        let mut leases = (0..).map(LeaseId);
+        for round in 0..40 {
+            let burst: Vec<LeaseId> = leases.by_ref().take(window.free() as usize).collect();
+            for &lease in &burst {
+                window.lend(round * round_trip_ms, Loan { lease, position: 0, attempts: Attempts::default() }, false);
+            }
+            for lease in burst {
+                window.answer((round + 1) * round_trip_ms, lease, Verdict::Ack);
+            }
+        }
+        assert_eq!(window.free(), 1_000, "{round_trip_ms} ms");
+    }
+}
+
 #[test]
 fn a_fast_worker_behind_a_satellite_link_gets_a_full_window() {
     let mut site = Site::with_jobs(10_000);
