@@ -146,13 +146,15 @@ impl Plan {
     }
 
     /// Returns the local topic of a message of the remote; `None` if the message is not wanted.
-    /// The flag is true for a message of a queue or a log. Such messages have any topic, so their mappings come last.
-    pub(crate) fn map_in<'t>(&self, name: &'t str) -> Option<(Cow<'t, str>, bool)> {
-        let found = self
-            .inward
-            .iter()
-            .filter(|route| route.takes(name))
-            .min_by_key(|route| route.is_queue && !route.names(name));
+    /// The flag is true for a message of a queue or a log, which is mapped by the `original` topic if Primer has told
+    /// it.
+    pub(crate) fn map_in<'t>(&self, name: &'t str, original: Option<&'t str>) -> Option<(Cow<'t, str>, bool)> {
+        if let Some(route) = self.inward.iter().find(|route| route.names(name)) {
+            let name = original.unwrap_or(name);
+            return (!route.excepts(name)).then(|| (route.map.apply(name), true));
+        }
+        // EMQX delivers the messages of a queue under any topic, so the mappings of queues come last.
+        let found = self.inward.iter().filter(|route| route.takes(name)).min_by_key(|route| route.is_queue);
         found.map(|route| (route.map.apply(name), route.is_queue))
     }
 
@@ -353,7 +355,7 @@ impl Route {
         for filter in except.iter().chain([whole]) {
             topic::check_filter(filter).map_err(|error| format!("the filter {filter:?} {error}"))?;
         }
-        let filter = topic::split_shared(whole).ok().flatten().map_or(whole.as_str(), |(_, filter)| filter);
+        let filter = unshared(whole);
         let is_queue = [QUEUE, LOG, STREAM].iter().any(|prefix| filter.starts_with(prefix));
         let local = to.as_deref().or((!is_queue).then_some(filter)).unwrap_or_default();
         let of_lane = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
@@ -385,20 +387,28 @@ impl Route {
         if let Some((_, why)) = faults.into_iter().find(|(is_wrong, _)| *is_wrong) {
             return Err(format!("{whole:?}: {why}"));
         }
-        // Messages of a queue or a log keep the topics to which they were published.
+        // Messages of a queue or a log are mapped by the topics to which they were published.
         let map = TopicMap::new(if is_queue { "#" } else { filter }, to.as_deref())?;
         Ok(Self { mapping: mapping.clone(), qos: qos_of(mapping.qos.unwrap_or(1)), map, is_queue })
     }
 
     fn takes(&self, name: &str) -> bool {
-        (self.map.matches(name) || self.names(name))
-            && !self.mapping.except.iter().any(|filter| topic::matches(filter, name))
+        self.map.matches(name) && !self.excepts(name)
     }
 
-    /// Returns true if a topic is the address of this route's queue.
-    fn names(&self, name: &str) -> bool {
-        self.is_queue && name.starts_with('$') && self.mapping.topic.ends_with(name)
+    fn excepts(&self, name: &str) -> bool {
+        self.mapping.except.iter().any(|filter| topic::matches(filter, name))
     }
+
+    /// Returns true if a topic matches the subscription to this route's queue or log.
+    fn names(&self, name: &str) -> bool {
+        self.is_queue && topic::matches(unshared(&self.mapping.topic), name)
+    }
+}
+
+/// Returns a filter without `$share/GROUP/`.
+fn unshared(whole: &str) -> &str {
+    topic::split_shared(whole).ok().flatten().map_or(whole, |(_, filter)| filter)
 }
 
 pub(crate) const fn qos_of(number: u8) -> QoS {

@@ -2,7 +2,6 @@
 //! acknowledgements need the same proof as those for clients.
 
 use std::{
-    borrow::Cow,
     task::{Context, Poll},
     time::Duration,
 };
@@ -11,6 +10,7 @@ use foldhash::HashSet;
 use primer::drops::reason_of;
 use primer_broker::bridging::{Entering, Inlet, Repeat};
 use primer_core::commit::{Outcome, Refused};
+use primer_core::topic::check_topic;
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
@@ -254,11 +254,13 @@ impl Link<'_> {
                 return None;
             }
         }
-        let Some((topic, is_dealt)) = self.plan.map_in(&incoming.topic) else {
+        let original = incoming.properties.user_properties().find(|(name, _)| *name == "primer-topic");
+        let original = original.map(|(_, topic)| topic).filter(|topic| check_topic(topic).is_ok());
+        let Some((topic, is_dealt)) = self.plan.map_in(&incoming.topic, original) else {
             counters.unwanted += 1;
             return None;
         };
-        if let Cow::Owned(topic) = topic {
+        if topic != *incoming.topic {
             incoming.topic = TopicRef::Alias(topic.into());
         }
         let options = &broker.options().protocol;

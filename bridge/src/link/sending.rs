@@ -170,7 +170,7 @@ impl Link<'_> {
         let qos = qos.min(self.terms.qos_max);
         let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| key_of(delivery));
         let history = key.map(|key| self.memory.window.history(key)).unwrap_or_default();
-        let is_two_way = (delivery.sent().retain || self.expects_echoes()) && self.plan.map_in(&topic).is_some();
+        let is_two_way = (delivery.sent().retain || self.expects_echoes()) && self.plan.map_in(&topic, None).is_some();
         if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
             return Err(Obstacle::Wait);
         }

@@ -62,7 +62,7 @@ impl Subscriptions {
         let mut all: BTreeMap<String, Filters> = bridge.recall(FILTERS);
         let is_two_way = |route: &crate::plan::Route| {
             let sample = route.mapping.topic.replace(['+', '#'], "x");
-            plan.map_in(&plan.map_out(&sample).0).is_some()
+            plan.map_in(&plan.map_out(&sample).0, None).is_some()
         };
         let known = all.remove(session).filter(|_| terms.is_resumed).unwrap_or_default();
         let is_new = index == 0 && (!terms.is_resumed || known.values().any(Option::is_none));

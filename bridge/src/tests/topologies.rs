@@ -139,3 +139,21 @@ fn jobs_that_a_site_has_pushed_into_a_remote_queue_come_back_beside_other_topics
         assert_eq!((worker.numbers("work"), worker.numbers("cmd/it")), ((0..20).collect(), vec![0]));
     });
 }
+
+#[test]
+fn messages_of_a_remote_queue_are_mapped_by_their_original_topics() {
+    simulate(1, async |network| {
+        let far = Site::start(network, "far", json!({}));
+        for (name, filter) in [("a", "do/#"), ("b", "say/#")] {
+            let definition = primer::Definition { bind: vec![filter.to_owned()], ..primer::Definition::default() };
+            far.broker.node().create_queue(name, definition).unwrap();
+        }
+        let edge = edge(network, &json!({"in": [{"topic": "$queue/a"}, {"topic": "$queue/b/#", "to": "far/#"}]}));
+        let worker = edge.device(&["#"]).await;
+        edge.await_connected().await;
+        far.publish("do/it", 0..2, 1).await;
+        far.publish("say/it", 2..4, 1).await;
+        sleep(SECOND).await;
+        assert_eq!((worker.numbers("do/it"), worker.numbers("far/say/it")), (vec![0, 1], vec![2, 3]));
+    });
+}

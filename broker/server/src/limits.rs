@@ -175,8 +175,11 @@ pub(crate) const PULL_KEPT_LEASES: u64 = 3;
 /// Delay before a message that was too large for a consumer is delivered again, in milliseconds.
 pub(crate) const TOO_LARGE_PAUSE_MS: u64 = 1_000;
 
-/// Longest time for which a client's other queues wait while the client has a suspect, in milliseconds.
+/// Time for which a client's other queues wait while the client has a new suspect, in milliseconds.
 pub(crate) const SUSPECT_PAUSE_MS: u64 = 2_000;
+
+/// The pause doubles with each further delivery without an answer, up to about an hour.
+pub(crate) const SUSPECT_PAUSE_DOUBLINGS_MAX: u32 = 11;
 
 /// Time between the first two messages of a consumer at QoS 0, in milliseconds. A client that wants one message has
 /// left by then.

@@ -69,6 +69,15 @@ impl Acknowledgements {
 }
 
 impl Lease {
+    /// Returns true if the group has dealt the message alone, to find out whether the message is to blame.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        match &self.0 {
+            Source::Queue(lease) => lease.attempts.is_suspect() && lease.has_limit(),
+            Source::Log(_) => self.attempts().is_suspect(),
+        }
+    }
+
     /// Ends the lease. `why` is the reason of a rejection, for the dead letter.
     ///
     /// # Errors

@@ -94,3 +94,17 @@ fn a_denied_topic_of_a_queued_message_is_told_in_the_log() {
     assert_eq!(client.publish_with("$queue/jobs", "x", 1, &[user_property("primer-topic", "b")]), 0x87);
     let _line = broker.wait_for_line("Denied PUBLISH from boiler (q1, r0, 'b'): it may not write there");
 }
+
+/// Node-RED passes on the properties of a job, and with them the job's original topic.
+#[test]
+fn a_worker_may_pass_on_a_job_whose_topic_it_may_not_write() {
+    let folder = ScratchDir::new("denied-relay");
+    folder.write("acl", "topic read $queue/in\ntopic $queue/out\n");
+    folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");
+    let broker = Launch::new().args(&["--config", &folder.arg("primer.toml")]).start();
+    let mut client = Client::v5(broker.addr(), "flow");
+    client.subscribe("$queue/in", 1);
+    assert_eq!(client.publish_with("$queue/out", "x", 1, &[user_property("primer-topic", "sensors/7")]), 0);
+    client.subscribe("$queue/out/#", 1);
+    assert_eq!(client.recv().topic, "$queue/out", "the denied topic is not shown");
+}

@@ -177,3 +177,49 @@ fn the_puback_of_a_duplicate_says_so() {
         assert!(prop::text(puback.props(), prop::REASON_STRING).is_some_and(|why| why.starts_with("duplicate")));
     }
 }
+
+/// Regression: the command sent only PUBACK, so that it printed the same job until that was a dead letter.
+#[test]
+fn the_command_line_answers_a_queue_that_demands_answers() {
+    let broker = Broker::start();
+    queue(&broker, "create jobs --explicit-ack");
+    push(&broker, JOBS, &["a", "b", "c"]);
+    assert_eq!(against(&broker, "queue get jobs -n 2").text(), "a\nb\n");
+    assert_eq!(against(&broker, "queue get jobs --reject").text(), "c\n");
+    eventually("only the rejected job is left", || {
+        let info = queue(&broker, "info jobs");
+        info["messages"] == 0 && queue(&broker, "info jobs --dead")["messages"] == 1
+    });
+}
+
+/// Regression: the second attempt was stored as failed in advance, and a stop in good order did not take that back.
+#[test]
+fn a_stop_of_the_broker_is_no_failure() {
+    let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
+    queue(&broker, "create jobs --max-deliveries 2");
+    push(&broker, JOBS, &["a"]);
+    let mut first = worker(&broker, Version::V5, "first", EXPLICIT);
+    let job = first.recv();
+    first.publish(&job.topic, "nack", 1);
+    assert_eq!(user(&first.recv(), "primer-attempt"), Some("2"));
+    broker.terminate();
+    assert!(broker.wait(primer_harness::TIMEOUT).is_some());
+    broker.start_again();
+    assert_eq!(user(&worker(&broker, Version::V5, "second", JOBS).recv(), "primer-attempt"), Some("2"));
+}
+
+/// Regression: a long job that had company after its pause took the blame for each crash of the other job.
+#[test]
+fn a_suspect_in_company_has_not_failed() {
+    let broker = Broker::start();
+    queue(&broker, "create jobs --max-deliveries 2");
+    push(&broker, JOBS, &["long"]);
+    push(&broker, "$queue/more", &["poison"]);
+    for _ in 0..2 {
+        let mut client = worker(&broker, Version::V5, "worker", EXPLICIT);
+        client.subscribe("$ack/+/$queue/more", 1);
+        client.recv_publishes(2);
+        client.abort();
+    }
+    assert_eq!(user(&worker(&broker, Version::V5, "last", JOBS).recv(), "primer-attempt"), None);
+}

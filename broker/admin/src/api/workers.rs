@@ -170,9 +170,10 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
         return Err(ApiError::bad("`topic` is for logs: a queue gives all its messages"));
     }
     let (wait, _place) = request.wait(&app)?;
+    let messages_max = request.max()? as usize;
     let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
     let group = queue.group(request.group()).map_err(ApiError::of_node)?;
-    let deliveries = group.pull(request.max()? as usize, wait).await.map_err(ApiError::of_node)?;
+    let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::of_node)?;
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
 }
 

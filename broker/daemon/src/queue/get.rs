@@ -8,6 +8,7 @@ use std::{
 use anyhow::bail;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
+use primer_mqtt::codec::properties::PropertiesBuf;
 use primer_mqtt::{
     ReasonCode,
     codec::packet::{PacketId, QoS, SubscribeOptions},
@@ -59,12 +60,20 @@ pub(crate) struct Get {
     target: Target,
 }
 
+/// Message that has not been answered.
+struct Held {
+    packet_id: Option<PacketId>,
+    /// Topic for the answer, if the group acknowledges explicitly.
+    answer_topic: Option<String>,
+}
+
 impl Get {
-    const fn reason(&self) -> ReasonCode {
+    /// Returns the answer as the reason code of a PUBACK, and as the word of an explicit acknowledgement.
+    const fn answer(&self) -> (ReasonCode, &'static str) {
         match (self.nack, self.reject) {
-            (true, _) => ReasonCode::UNSPECIFIED_ERROR,
-            (_, true) => ReasonCode::PAYLOAD_FORMAT_INVALID,
-            _ => ReasonCode::SUCCESS,
+            (true, _) => (ReasonCode::UNSPECIFIED_ERROR, "nack"),
+            (_, true) => (ReasonCode::PAYLOAD_FORMAT_INVALID, "reject"),
+            _ => (ReasonCode::SUCCESS, "ack"),
         }
     }
 }
@@ -81,11 +90,14 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
     let mut client = Client::connect(&get.target, Some(window))?;
     let filter = format!("$share/{}/{}", get.group, address(&get.named.name()));
     client.subscribe(&filter, SubscribeOptions::from_qos(QoS::AtLeastOnce))?;
-    let mut held: Vec<PacketId> = Vec::new();
+    let mut held: Vec<Held> = Vec::new();
     let mut got = 0;
     while got < get.count {
         let Some(mut arrived) = client.next(Instant::now() + get.wait)? else { break };
-        restore_topic(&mut arrived);
+        if let Some(original) = take_header(&mut arrived, "primer-topic") {
+            arrived.topic = original;
+        }
+        held.push(Held { packet_id: arrived.packet_id, answer_topic: take_header(&mut arrived, "primer-ack") });
         got += 1;
         if get.target.json {
             let before = if got == 1 { '[' } else { ',' };
@@ -93,7 +105,6 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
         } else {
             write(&text(&arrived, get.verbose))?;
         }
-        held.extend(arrived.packet_id);
         // Each acknowledgement lets the broker send another message. Holding the last one prevents a surplus message.
         if !get.nack && got < get.count {
             answer(&mut client, get, &mut held)?;
@@ -112,16 +123,24 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Answers all held messages with the reason code that the options select.
-fn answer(client: &mut Client, get: &Get, held: &mut Vec<PacketId>) -> anyhow::Result<()> {
-    held.drain(..).try_for_each(|id| client.acknowledge(id, get.reason()))
+/// Answers all held messages as the options say.
+fn answer(client: &mut Client, get: &Get, held: &mut Vec<Held>) -> anyhow::Result<()> {
+    let (reason, word) = get.answer();
+    for Held { packet_id, answer_topic } in held.drain(..) {
+        if let Some(id) = packet_id {
+            client.acknowledge(id, if answer_topic.is_some() { ReasonCode::SUCCESS } else { reason })?;
+        }
+        if let Some(topic) = answer_topic {
+            client.publish(&topic, &PropertiesBuf::new(), word.as_bytes())?;
+        }
+    }
+    client.await_acks()
 }
 
-/// Replaces the topic of the subscription by the original topic, which the broker has put into a header.
-fn restore_topic(arrived: &mut Arrived) {
-    if let Some(index) = arrived.headers.iter().position(|(name, _)| name == "primer-topic") {
-        arrived.topic = arrived.headers.remove(index).1;
-    }
+/// Removes a header that the broker has added, and returns the value.
+fn take_header(arrived: &mut Arrived, name: &str) -> Option<String> {
+    let index = arrived.headers.iter().position(|(known, _)| known == name)?;
+    Some(arrived.headers.remove(index).1)
 }
 
 fn address(name: &str) -> String {

@@ -17,8 +17,7 @@ use crate::{
     cluster::sessions::copies,
     heavy,
     hub::Hub,
-    limits::COPIES_EACH_MAX,
-    limits::SHARE_LOOKS_MAX,
+    limits::{COPIES_EACH_MAX, SHARE_LOOKS_MAX},
     loops::WANTS_MARKS,
     options::{Overlap, ShareStrategy},
     publish::{

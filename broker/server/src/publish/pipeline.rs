@@ -125,7 +125,7 @@ pub(crate) fn route(
         Ok(Target { address: Address::Queue(_), delay_s: None, .. })
             if publications.iter().any(|one| enqueue::shown_topic(one).is_some()) =>
         {
-            push_shown(hub, batch, identity, &publications, &mut collector);
+            push_shown(hub, batch, from, &publications, &mut collector);
         }
         // A client that has proven nothing reaches neither the rules nor the delayed store.
         Ok(_) if identity.is_provisioning() => served::serve(hub, batch, burst, &mut collector, give_to_topic),
@@ -193,7 +193,7 @@ fn without_delay<'a>(publications: &[Publication<'a>]) -> Vec<Publication<'a>> {
 fn push_shown(
     hub: &Hub,
     batch: &mut Batch<'_>,
-    identity: &Identity,
+    &Publisher { identity, session, .. }: &Publisher<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
 ) {
@@ -201,6 +201,9 @@ fn push_shown(
         let shown = Publication { topic: enqueue::shown_topic(one).unwrap_or(one.topic), ..*one };
         let answers = if hub.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
             enqueue::enqueue_shown(hub, batch, one.topic, &shown)
+        } else if session.lock().consuming.is_some() {
+            // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
+            enqueue::enqueue_shown(hub, batch, one.topic, one)
         } else {
             tell_denied(hub, batch.now_ms, identity, &shown, &"it may not write there");
             enqueue::refusal(hub, Refused::NotAuthorized)

@@ -16,7 +16,9 @@ use primer_core::{
 };
 use primer_mqtt::{ReasonCode, codec::packet::PacketId};
 
-use crate::limits::{EXPLICIT_LEASES_MAX, FIRST_QOS0_PAUSE_MS, SUSPECT_PAUSE_MS, TOO_LARGE_PAUSE_MS};
+use crate::limits::{
+    EXPLICIT_LEASES_MAX, FIRST_QOS0_PAUSE_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS, TOO_LARGE_PAUSE_MS,
+};
 
 /// Offsets that a reader of a log has sent, and that are not acknowledged.
 pub(crate) type Unacknowledged = Arc<Mutex<BTreeSet<u64>>>;
@@ -114,13 +116,16 @@ impl OpenLeases {
     /// subscriptions. And at QoS 0 the first message is finished at once, so that a client that has come for one
     /// message would take the whole queue along.
     pub(crate) fn pause_after(&mut self, now_ms: u64, lease: &Lease, is_qos0: bool, has_others: bool) -> Option<u64> {
-        let (attempts, is_answered) = match &lease.kind {
-            LeaseKind::Implicit(lease) => (lease.attempts(), !is_qos0),
-            LeaseKind::Explicit(lease) => (lease.as_ref()?.attempts(), true),
+        let (lease_of_group, is_answered) = match &lease.kind {
+            LeaseKind::Implicit(lease) => (lease, !is_qos0),
+            LeaseKind::Explicit(lease) => (lease.as_ref()?, true),
             LeaseKind::Position(..) => return None,
         };
-        let pause = if is_answered && attempts.is_suspect() && has_others {
-            Pause { until_ms: now_ms + SUSPECT_PAUSE_MS, ended_by: Some(lease.number) }
+        let pause = if is_answered && has_others && lease_of_group.is_isolated() {
+            // A long job needs a long pause to finish alone.
+            let doublings = (lease_of_group.attempts().unanswered - 1).min(SUSPECT_PAUSE_DOUBLINGS_MAX);
+            let pause_ms = SUSPECT_PAUSE_MS << doublings;
+            Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
         } else if !is_answered && !self.has_answered {
             Pause { until_ms: now_ms + FIRST_QOS0_PAUSE_MS, ended_by: None }
         } else {
@@ -251,11 +256,13 @@ const fn is_to_blame(oldest: Attempts, has_company: bool, leaving: Leaving, has_
     // After other work, the oldest message proves nothing at its first loss. It may be finished, with its
     // acknowledgement still in the client's buffer. Or it has reached a client that was leaving: `mosquitto_sub -C 1`
     // then hangs up without a goodbye.
-    let is_only_job = !has_company && !has_answered;
+    let has_given_cause = !has_answered || oldest.is_suspect();
     match leaving {
         Leaving::Dismissed => false,
-        Leaving::Lost => is_only_job || oldest.is_suspect(),
+        _ if oldest.is_out_of_excuses() => true,
+        _ if has_company => false,
+        Leaving::Lost => has_given_cause,
         // Many programs also say goodbye when an exception ends them.
-        Leaving::Goodbye => is_only_job || oldest.is_suspect() && (!has_answered || oldest.is_out_of_excuses()),
+        Leaving::Goodbye => !has_answered,
     }
 }

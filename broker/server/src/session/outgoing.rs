@@ -65,7 +65,12 @@ impl Outgoing<'_> {
 
     fn put_properties(&self, to: Recipient<'_>, original_topic: &str, all: &mut Vec<u8>) {
         let is_record = matches!(self.origin, Origin::Log(..));
-        let is_reserved = |name| RESERVED.contains(&name) || is_record && RESERVED_IN_LOGS.contains(&name);
+        let is_dead_letter = matches!(self.origin, Origin::Queue(Some(_)));
+        let is_reserved = |name: &str| {
+            RESERVED.contains(&name)
+                || is_record && RESERVED_IN_LOGS.contains(&name)
+                || is_dead_letter && name.starts_with("primer-dead-")
+        };
         for property in Properties::of(self.message.properties()) {
             if !matches!(property, Property::User(name, _) if is_reserved(name)) {
                 let _it_was_encoded_before = put(all, property);

@@ -8,6 +8,9 @@ use primer_core::{
 
 use crate::access::{Decider, Identity, Reading};
 
+/// Beginning of the names of the queues that have the dead letters of logs.
+const DEAD_LETTERS_OF_LOGS: &str = "$dead/$log/";
+
 /// Splits a filter, as the client wrote it, into the filter of the routing table and the name of the share group.
 pub(crate) fn split(whole: &str) -> (&str, Option<&str>) {
     match topic::split_shared(whole) {
@@ -31,7 +34,14 @@ pub(crate) fn reading(
 ) -> Reading {
     let asked = |filter: &str| decider.may_subscribe(identity, filter);
     let all_or_nothing = |name: &str| if asked(name) == Reading::All { Reading::All } else { Reading::None };
+    let may_read_all = || asked("#") == Reading::All;
     match address {
+        // Dead letters of a log have records of any topic, also those that this client was not given.
+        Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. })
+            if name.starts_with(DEAD_LETTERS_OF_LOGS) && !may_read_all() =>
+        {
+            Reading::None
+        }
         Some(FilterAddress::Queue { name, .. }) => {
             let queue = all_or_nothing(&address::queue_rule_topic(name));
             let is_whole = queue == Reading::None || !is_routed || asked(split(whole).0) == Reading::All;

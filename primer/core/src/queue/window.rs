@@ -1,4 +1,4 @@
-//! Window of a consumer: the messages that it holds, the number that it may hold, and the clock of its leases. Groups
+//! Window of a consumer: the unanswered messages, the limit of their number, and the clock of the leases. Groups
 //! of queues and groups of logs keep one for each consumer. The window knows neither messages nor other consumers.
 //!
 //! - **Prefetch.** An adaptive window begins with one message. It grows by one with each answer, as in the slow start
@@ -55,7 +55,7 @@ pub struct Others {
 struct Held {
     loan: Loan,
     given_ms: u64,
-    /// Number of messages that the consumer held once it had this one.
+    /// Number of messages in the window just after the delivery.
     held_then: u32,
     /// Time up to which the consumer has extended the lease before the lease began to run; 0 for none.
     extended_ms: u64,
@@ -109,8 +109,8 @@ impl Window {
         self.credit = credit;
     }
 
-    /// Gives a message to the consumer. With `is_isolated`, the consumer has to hold nothing else until it answers.
-    /// Returns false if the consumer holds other messages: it then gets no more until it has answered all of them.
+    /// Gives a message to the consumer. With `is_isolated`, the consumer has to hold nothing else until the answer.
+    /// Returns false if the consumer holds other messages, and then gives no more until the window is empty.
     pub fn lend(&mut self, now_ms: u64, loan: Loan, is_isolated: bool) -> bool {
         assert!(self.held.back().is_none_or(|last| last.loan.lease < loan.lease), "the leases of a window ascend");
         if is_isolated && !self.held.is_empty() {
@@ -294,8 +294,8 @@ impl Window {
 
     /// Takes all messages from a consumer that has not answered for a whole lease.
     ///
-    /// The consumer may hang, or may have dropped one message and wait for the next. So it gets one message now and
-    /// then, at intervals that double.
+    /// The consumer may hang, or may have dropped a message and wait for the next. So a single message follows now
+    /// and then, at doubling intervals.
     fn on_silence(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
         let lease_ms = self.credit.lease_ms.unwrap_or(0);
         let has_culprit = self.has_culprit();

@@ -21,7 +21,7 @@ pub(super) struct Place {
 
 /// Last record of each topic below an offset.
 #[derive(Debug, Default)]
-pub(super) struct LastIndex {
+struct LastIndex {
     topics: BTreeMap<Box<str>, Place>,
     /// Offset of the first record that has not been read.
     end: u64,
@@ -29,6 +29,14 @@ pub(super) struct LastIndex {
     first: u64,
     bytes: usize,
     charge: Option<(Arc<Budget>, Charge)>,
+}
+
+/// Indexes of one log.
+#[derive(Debug, Default)]
+pub(super) struct LastIndexes {
+    all: LastIndex,
+    /// Index of the last filter that was asked for, if the log has too many topics for `all`.
+    filtered: Option<(Box<str>, LastIndex)>,
 }
 
 /// Part of the topics of a log.
@@ -104,15 +112,16 @@ impl Logs {
         wanted: Topics<'_>,
         topics_max: usize,
     ) -> Result<(Vec<Place>, u64), LogError> {
-        let mut shared = log.last.lock().await;
-        match shared.update(self, log, None).await {
-            // The topics of one filter may still fit. The lock stays, so that there is one such index at a time.
-            Err(LogError::TooManyTopics) if wanted.filter.is_some() => {
-                let mut own = LastIndex::default();
-                own.update(self, log, wanted.filter).await?;
-                Ok(own.select(wanted, topics_max))
+        let LastIndexes { all, filtered } = &mut *log.last.lock().await;
+        match (all.update(self, log, None).await, wanted.filter) {
+            // The topics of one filter may still fit.
+            (Err(LogError::TooManyTopics), Some(filter)) => {
+                filtered.take_if(|(known, _)| **known != *filter);
+                let (_, index) = filtered.get_or_insert_with(|| (filter.into(), LastIndex::default()));
+                index.update(self, log, Some(filter)).await?;
+                Ok(index.select(wanted, topics_max))
             }
-            updated => updated.map(|()| shared.select(wanted, topics_max)),
+            (updated, _) => updated.map(|()| all.select(wanted, topics_max)),
         }
     }
 

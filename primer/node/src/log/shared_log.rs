@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
     definition::LogDefinition,
-    last::LastIndex,
+    last::LastIndexes,
     limits::{BLOCK_BYTES, RECORD_OVERHEAD_BYTES},
     wire::{Answer, GroupStatus, Page, Pull, Span, Status},
 };
@@ -30,7 +30,7 @@ pub(crate) struct SharedLog {
     /// Notified after commits and rolls.
     pub(super) changed: Notify,
     /// Last record of each topic; empty until a reader asks.
-    pub(super) last: tokio::sync::Mutex<LastIndex>,
+    pub(super) last: tokio::sync::Mutex<LastIndexes>,
 }
 
 #[derive(Debug, Default)]

@@ -38,6 +38,11 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
+    /// Returns the number of failures that make a dead letter; 0 for no limit.
+    fn deliveries_max(&self) -> u32 {
+        if self.shared_queue.is_dead() { 0 } else { self.shared_queue.state.lock().definition.deliveries_max }
+    }
+
     /// Joins a group, given by identifier and name, because a new group may have the identifier of a removed one.
     pub(crate) fn join(
         node: &Node,
@@ -403,9 +408,7 @@ impl Delivery {
         if self.lease.id.is_none() {
             return true;
         }
-        let shared_queue = &self.lease.place.shared_queue;
-        let deliveries_max =
-            if shared_queue.is_dead() { 0 } else { shared_queue.state.lock().definition.deliveries_max };
+        let deliveries_max = self.lease.place.deliveries_max();
         deliveries_max > 0 && self.attempt() >= deliveries_max
     }
 
@@ -497,6 +500,11 @@ impl QueueLease {
         over
     }
 
+    /// Returns true if failures can make a dead letter of the message.
+    pub(crate) fn has_limit(&self) -> bool {
+        self.place.deliveries_max() > 0
+    }
+
     /// Extends the lease by a time, or by the usual one.
     pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
         let Some(id) = self.id else { return Ok(()) };
@@ -518,14 +526,21 @@ impl QueueLease {
         answer: Answer,
         why: Option<Box<str>>,
     ) -> Result<(), Stale> {
-        state.answer(now_ms, self.place.receipt(self.position, id), self.dealer.as_deref(), answer, why)
+        state.answer(now_ms, self.place.receipt(self.position, id), self.dealer.as_deref(), answer, why)?;
+        if self.dealer.is_none() && matches!(answer, Answer::End(Verdict::Release | Verdict::Abandon)) {
+            state.note_excused(self.place.group, self.position, self.attempts);
+        }
+        Ok(())
     }
 }
 
 impl Drop for QueueLease {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            let verdict = if self.is_in_batch { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
+            // Without a limit there is no culprit to find, and only the retry delay keeps a failing handler from
+            // spinning.
+            let is_suspect = self.is_in_batch && self.has_limit();
+            let verdict = if is_suspect { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
             let _it_may_be_over = self.answer(id, Answer::End(verdict), None);
         } else if self.is_at_most_once {
             let _there_is_no_lease = self.answer(LeaseId(0), Answer::Taken, None);

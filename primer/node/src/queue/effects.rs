@@ -168,12 +168,24 @@ impl QueueState {
     }
 
     fn note_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
+        // The end of the process counts as a failure only for a message that has given cause before. The others have
+        // probably waited behind the culprit, and become suspects without a count.
+        let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
+        self.store_failures(group, position, attempts, failed);
+    }
+
+    /// Takes back the failure that was stored in advance for a delivery, which has now ended without blame.
+    pub(super) fn note_excused(&mut self, group: GroupId, position: Position, attempts: Attempts) {
+        if attempts.is_redelivery() {
+            self.store_failures(group, position, attempts, attempts.failed);
+        }
+    }
+
+    fn store_failures(&mut self, group: GroupId, position: Position, attempts: Attempts, failed: u32) {
         let Some(kept) = &self.kept else { return };
-        if self.stores_attempt(position, attempts.number()) {
-            let Some(queue) = kept.groups.get(&group) else { return };
-            // The end of the process counts as a failure only for a message that has given cause before. The others
-            // have probably waited behind the culprit, and become suspects without a count.
-            let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
+        if self.stores_attempt(position, attempts.number())
+            && let Some(queue) = kept.groups.get(&group)
+        {
             let tag = u16::try_from(failed).unwrap_or(u16::MAX);
             self.draft.change(Change::Lease { queue: *queue, position: position.0, tag });
         }

@@ -95,7 +95,7 @@ fn a_filtered_session_keeps_up_with_records_of_other_topics() {
 fn a_reader_gets_only_the_topics_that_it_may_read() {
     let scratch = ScratchDir::new("logs");
     let acl = "topic $CONTROL/#\nuser root\ntopic #\ntopic $log/l\n\
-               user x\ntopic read $log/l\ntopic read p/x\ntopic $CONTROL/#\n";
+               user x\ntopic read $log/l\ntopic read $dead/#\ntopic read p/x\ntopic $CONTROL/#\n";
     scratch.write("acl", acl);
     scratch.write(
         "primer.toml",
@@ -117,6 +117,7 @@ fn a_reader_gets_only_the_topics_that_it_may_read() {
         members.push(client);
     }
     assert_eq!(texts(&mut connect("root", "$share/g/$log/l"), 2), ["secret"; 2], "x has not made them vanish");
+    assert_eq!(members[0].subscribe("$dead/$log/l", 1), 0x87, "dead letters can have any topic");
     for command in ["read", "last"] {
         let ran = against(&broker, &format!("log {command} l --raw -u x -P secret"));
         assert_eq!((&*ran.stdout, ran.stderr.contains("the ACL")), ("own\n", true));
