@@ -1,12 +1,22 @@
 """A worker for the queue `jobs`, with aiomqtt 2. Run: python aiomqtt_worker.py [HOST [PORT]]"""
 
 import asyncio
+import socket
 import sys
 
 import aiomqtt
 
+# Without this option, the system holds each answer back for 40 ms.
+NO_DELAY = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)]
+
+
+class BadJob(Exception):
+    """The job will never work."""
+
 
 async def handle(payload):
+    if not payload:
+        raise BadJob("the job is empty")
     print("done:", payload.decode(), flush=True)  # your work
 
 
@@ -16,8 +26,8 @@ async def work(client):
         try:
             await handle(job.payload)
             answer = "ack"
-        except ValueError as error:
-            answer = f"reject {error}"  # it will never work: to the dead letters
+        except BadJob as error:
+            answer = f"reject {error}"  # to the dead letters
         except Exception as error:
             print("failed:", error, file=sys.stderr)
             answer = "nack 10s"  # it may work later
@@ -27,7 +37,7 @@ async def work(client):
 async def main(host="localhost", port=1883):
     while True:
         try:
-            async with aiomqtt.Client(host, int(port)) as client:
+            async with aiomqtt.Client(host, int(port), socket_options=NO_DELAY) as client:
                 await work(client)
         except aiomqtt.MqttError as error:
             print("connecting again:", error, file=sys.stderr)

@@ -1,9 +1,12 @@
 // A worker for the queue `jobs`, with MQTT.js 5. Run: node mqttjs_worker.js [HOST [PORT]]
 const mqtt = require('mqtt');
 
+// The job will never work.
+class BadJob extends Error {}
+
 async function handle(payload) {
-  const text = new TextDecoder('utf-8', { fatal: true }).decode(payload);
-  console.log('done:', text); // your work
+  if (payload.length === 0) throw new BadJob('the job is empty');
+  console.log('done:', payload.toString()); // your work
 }
 
 const [host = 'localhost', port = 1883] = process.argv.slice(2);
@@ -11,7 +14,7 @@ const client = mqtt.connect({ host, port: Number(port) });
 client.on('error', (error) => console.error('connecting again:', error.message));
 client.subscribe('$ack/+/$queue/jobs', { qos: 1 }); // MQTT.js subscribes again on each new connection
 
-// Several jobs can be in `handle` at once.
+// Several jobs can be in `handle` at once. To run slow jobs side by side: primer queue update jobs --prefetch 10
 client.on('message', async (topic, payload) => {
   let answer = 'ack';
   try {
@@ -19,7 +22,7 @@ client.on('message', async (topic, payload) => {
   } catch (error) {
     console.error('failed:', error.message);
     // A job that will never work goes to the dead letters. Any other may work later.
-    answer = error instanceof TypeError ? `reject ${error.message}` : 'nack 10s';
+    answer = error instanceof BadJob ? `reject ${error.message}` : 'nack 10s';
   }
   client.publish(topic, answer, { qos: 1 });
 });

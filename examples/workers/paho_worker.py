@@ -6,7 +6,13 @@ import sys
 import paho.mqtt.client as mqtt
 
 
+class BadJob(Exception):
+    """The job will never work."""
+
+
 def handle(payload):
+    if not payload:
+        raise BadJob("the job is empty")
     print("done:", payload.decode(), flush=True)  # your work
 
 
@@ -24,8 +30,8 @@ while True:
     try:
         handle(job.payload)
         answer = "ack"
-    except ValueError as error:
-        answer = f"reject {error}"  # it will never work: to the dead letters
+    except BadJob as error:
+        answer = f"reject {error}"  # to the dead letters
     except Exception as error:
         print("failed:", error, file=sys.stderr)
         answer = "nack 10s"  # it may work later

@@ -15,6 +15,9 @@ const FIRST: [&str; 3] = ["offset", "time", "topic"];
 /// Last column, for payloads that the other columns cannot show in full.
 const PAYLOAD: &str = "payload";
 
+/// Size from which on a whole number does not fit into 64 bits with a sign.
+const WHOLE_NUMBER_MAX: f64 = 9.2e18;
+
 /// Columns of an export.
 ///
 /// ```
@@ -85,13 +88,15 @@ fn fields(payload: &[u8]) -> Option<Vec<(String, String)>> {
 }
 
 /// Adds the fields of an object. The parser has limited the depth. Returns `None` if a path gets so long that its
-/// copies could take much memory.
+/// copies could take much memory, or if a number has lost digits.
 fn flatten(prefix: &str, object: Map<String, Value>, all: &mut Vec<(String, String)>) -> Option<()> {
     for (name, value) in object {
         let path = Some(format!("{prefix}{name}")).filter(|path| path.len() <= NAME_BYTES_MAX)?;
         match value {
-            Value::Object(inner) => flatten(&format!("{path}."), inner, all)?,
+            Value::Object(inner) if !inner.is_empty() => flatten(&format!("{path}."), inner, all)?,
             Value::String(text) => all.push((path, text)),
+            // The parser has rounded such a number, which is probably an identifier.
+            Value::Number(number) if number.is_f64() && number.as_f64()?.abs() >= WHOLE_NUMBER_MAX => return None,
             Value::Null => all.push((path, String::new())),
             other => all.push((path, other.to_string())),
         }

@@ -175,6 +175,9 @@ pub(crate) const PULL_KEPT_LEASES: u64 = 3;
 /// Delay before a message that was too large for a consumer is delivered again, in milliseconds.
 pub(crate) const TOO_LARGE_PAUSE_MS: u64 = 1_000;
 
+/// Shortest time between two renewals of the leases that wait at a client with several queues, in milliseconds.
+pub(crate) const RENEWAL_INTERVAL_MS: u64 = 100;
+
 /// Time for which a client's other queues wait while the client has a new suspect, in milliseconds.
 pub(crate) const SUSPECT_PAUSE_MS: u64 = 2_000;
 

@@ -1,6 +1,6 @@
 //! Leases for faces: the right to settle a delivery of a queue or of a log, and the answers of workers in words.
 
-use std::{str::FromStr, time::Duration};
+use std::{collections::HashSet, str::FromStr, time::Duration};
 
 use primer_core::{
     commit::Refused,
@@ -69,6 +69,20 @@ impl Acknowledgements {
 }
 
 impl Lease {
+    /// Renews the first lease of each consumer, because the messages have only waited so far.
+    pub fn renew_first<'l>(waiting: impl IntoIterator<Item = &'l Self>) {
+        let mut consumers = HashSet::new();
+        for lease in waiting {
+            match &lease.0 {
+                Source::Queue(lease) if consumers.insert(lease.consumer_key()) => {
+                    let _it_may_be_over = lease.extend(None);
+                }
+                Source::Log(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
+                _ => {}
+            }
+        }
+    }
+
     /// Returns true if the group has dealt the message alone, to find out whether the message is to blame.
     #[must_use]
     pub fn is_isolated(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Explicit acknowledgement, prefetch and blame, at the level of packets. `tests/tests/workers` has the real clients.
 
+use std::time::Duration;
+
 use primer_harness::wire::{self, Ack, prop};
 use primer_harness::{Broker, Client, Packet, Publish, SILENCE, Version, eventually, ran::against};
 
@@ -222,4 +224,39 @@ fn a_suspect_in_company_has_not_failed() {
         client.abort();
     }
     assert_eq!(user(&worker(&broker, Version::V5, "last", JOBS).recv(), "primer-attempt"), None);
+}
+
+/// Regression: each queue ran the lease of its own oldest job, although the jobs of all queues waited in one line.
+#[test]
+fn a_job_that_waits_behind_jobs_of_other_queues_keeps_its_lease() {
+    let broker = Broker::start();
+    let mut client = Client::v5(broker.addr(), "worker");
+    for name in 0..8 {
+        queue(&broker, &format!("create q{name} --lease 2s --max-deliveries 1"));
+        client.subscribe(&format!("$ack/+/$queue/q{name}"), 1);
+    }
+    (0..8).for_each(|name| push(&broker, &format!("$queue/q{name}"), &["job"]));
+    for job in client.recv_publishes(8) {
+        std::thread::sleep(Duration::from_millis(500));
+        assert_eq!(client.publish(&job.topic, "ack", 1), 0, "{}", job.topic);
+    }
+    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there are no dead letters");
+}
+
+/// Regression: the leases ended before the answers were read, which had waited in the sockets.
+#[test]
+fn a_frozen_broker_blames_no_worker_that_has_answered_in_time() {
+    let mut broker = Broker::start();
+    queue(&broker, "create jobs --lease 2s --max-deliveries 1");
+    let mut workers: Vec<Client> = (0..10).map(|id| worker(&broker, Version::V5, &id.to_string(), EXPLICIT)).collect();
+    push(&broker, JOBS, &["job"; 10]);
+    let jobs: Vec<Publish> = workers.iter_mut().map(Client::recv).collect();
+    broker.pause();
+    for (client, job) in workers.iter_mut().zip(jobs) {
+        client.publish(&job.topic, "ack", 0);
+    }
+    std::thread::sleep(Duration::from_secs(3));
+    broker.resume();
+    eventually("the queue is empty", || queue(&broker, "info jobs")["messages"] == 0);
+    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there are no dead letters");
 }

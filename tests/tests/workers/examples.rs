@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::site::Site;
 use crate::worker::{Kind, Worker};
 
-/// Gives an example a good job and one that is no text, and then another after a restart of the broker.
+/// Gives an example a good job and an empty one, and then another after a restart of the broker.
 fn check(kind: Kind, name: &str) {
     let Some(mut command) = kind.interpreter() else { return };
     let mut site = Site::start(4, 1);
@@ -19,7 +19,7 @@ fn check(kind: Kind, name: &str) {
         command.arg(path).args(["127.0.0.1", &port]);
         Worker::of(command)
     };
-    site.publish("$queue/jobs", [&b"print 7 pages"[..], b"\xff"]);
+    site.publish("$queue/jobs", ["print 7 pages", ""]);
     site.until("the queue is empty", || site.waiting("jobs") == 0);
     assert_eq!(site.waiting("$dead/jobs"), 1);
     site.nodes[0].restart();

@@ -286,6 +286,9 @@ async fn export_records(
         let from = if from == Start::Last { from } else { Start::Offset(log.offset_of(from).await?) };
         // The reader for the columns ends no earlier than that for the rows.
         let rows = log.read_between(from, to).await?;
+        if from == Start::Last {
+            log.last_records(None, 1).await?; // a log with too many topics has to fail before the status is sent
+        }
         Ok::<_, LogError>(Exporting {
             columns: Some(log.read_between(from, to).await?),
             rows,

@@ -17,7 +17,8 @@ use primer_core::{
 use primer_mqtt::{ReasonCode, codec::packet::PacketId};
 
 use crate::limits::{
-    EXPLICIT_LEASES_MAX, FIRST_QOS0_PAUSE_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS, TOO_LARGE_PAUSE_MS,
+    EXPLICIT_LEASES_MAX, FIRST_QOS0_PAUSE_MS, RENEWAL_INTERVAL_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS,
+    TOO_LARGE_PAUSE_MS,
 };
 
 /// Offsets that a reader of a log has sent, and that are not acknowledged.
@@ -62,8 +63,10 @@ pub(crate) struct OpenLeases {
     received: BTreeMap<PacketId, Lease>,
     /// Number of the last delivery; `None` before the first.
     last_number: Option<u64>,
-    /// True once the client has settled a message.
-    has_answered: bool,
+    /// Number of the delivery that the client has settled last; `None` before the first.
+    last_answered: Option<u64>,
+    /// Value of `last_answered` at the last renewal of waiting leases, and the time of that renewal.
+    renewed: Option<(u64, u64)>,
     pause: Option<Pause>,
     /// Acknowledgements of the current read.
     acknowledged: face::Acknowledgements,
@@ -126,7 +129,7 @@ impl OpenLeases {
             let doublings = (lease_of_group.attempts().unanswered - 1).min(SUSPECT_PAUSE_DOUBLINGS_MAX);
             let pause_ms = SUSPECT_PAUSE_MS << doublings;
             Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
-        } else if !is_answered && !self.has_answered {
+        } else if !is_answered && self.last_answered.is_none() {
             Pause { until_ms: now_ms + FIRST_QOS0_PAUSE_MS, ended_by: None }
         } else {
             return None;
@@ -223,6 +226,21 @@ impl OpenLeases {
         answered.map_err(|_| Refused::NoLease)
     }
 
+    /// Renews the leases of messages that have waited behind the one that the client has just answered. A group sees
+    /// only its own messages, but a client with several subscriptions works through all of them in one line.
+    pub(crate) fn renew_waiting<'l>(&'l mut self, now_ms: u64, in_backlog: impl Iterator<Item = &'l Lease>) {
+        let Some(answered) = self.last_answered else { return };
+        if self.renewed.is_some_and(|(number, at_ms)| number == answered || now_ms < at_ms + RENEWAL_INTERVAL_MS) {
+            return;
+        }
+        self.renewed = Some((answered, now_ms));
+        let implicit = self.received.values().chain(in_backlog).filter_map(|lease| match &lease.kind {
+            LeaseKind::Implicit(of_group) if lease.number > answered => Some(of_group),
+            _ => None,
+        });
+        face::Lease::renew_first(self.explicit.range(answered + 1..).map(|(_, lease)| lease).chain(implicit));
+    }
+
     /// Returns all messages that the client has been sent to their groups, with the blame that they deserve.
     pub(crate) fn close(self, in_backlog: impl Iterator<Item = Lease>, leaving: Leaving) {
         let others = in_backlog.chain(self.received.into_values());
@@ -230,7 +248,8 @@ impl OpenLeases {
         all.extend(others.filter_map(|lease| Some((lease.number, lease.into_group_lease()?))));
         let has_company = all.len() > 1;
         for (index, mut lease) in all.into_values().enumerate() {
-            let is_culprit = index == 0 && is_to_blame(lease.attempts(), has_company, leaving, self.has_answered);
+            let is_culprit =
+                index == 0 && is_to_blame(lease.attempts(), has_company, leaving, self.last_answered.is_some());
             let _it_may_be_over = lease.end(if is_culprit { Verdict::Crash } else { Verdict::Abandon }, None);
         }
     }
@@ -241,7 +260,7 @@ impl OpenLeases {
     }
 
     fn on_answered(&mut self, number: u64) {
-        self.has_answered = true;
+        self.last_answered = Some(number);
         self.pause.take_if(|pause| pause.ended_by == Some(number));
     }
 }

@@ -44,7 +44,7 @@ impl<T: Content> Queue<T> {
     /// not included: if [`take_to_load`](Self::take_to_load) returns any, load them and pull again.
     pub fn pull(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId, messages_max: u32) {
         let Some(Some(known)) = self.groups.get_mut(usize::from(group.0)) else { return };
-        known.with_window(consumer, |window| window.hear(now_ms));
+        known.with_window(consumer, |window| window.hear(now_ms, |_| true));
         let Some(window) = known.consumer(consumer).map(|known| &known.window) else { return };
         let credit = window.credit();
         let messages = window.len().saturating_add(messages_max);

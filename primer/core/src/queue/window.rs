@@ -87,6 +87,11 @@ pub struct Window {
     has_skipped: bool,
     /// Number of leases in a row that have passed without any answer.
     silences: u32,
+    /// Last message that the consumer has lost by its silence. Until it answers for this one or a later one, it may be
+    /// busy with messages that it no longer holds.
+    overdue: Option<Loan>,
+    /// True if the consumer has answered for some lost messages, and so is slow and will reach `overdue` too.
+    answers_late: bool,
 }
 
 impl Window {
@@ -101,6 +106,8 @@ impl Window {
             pause: None,
             has_skipped: false,
             silences: 0,
+            overdue: None,
+            answers_late: false,
         }
     }
 
@@ -134,7 +141,7 @@ impl Window {
 
     /// Ends a lease with the consumer's verdict. Returns `None` if the lease is over.
     pub fn answer(&mut self, now_ms: u64, lease: LeaseId, verdict: Verdict) -> Option<Loan> {
-        self.hear(now_ms);
+        self.hear(now_ms, |overdue| overdue.lease <= lease);
         let index = self.index_of(lease)?;
         let held = self.held.remove(index)?;
         if matches!(verdict, Verdict::Ack | Verdict::Nack { .. } | Verdict::Reject) {
@@ -147,27 +154,36 @@ impl Window {
         Some(held.loan)
     }
 
-    /// Lets a lease last `lease_ms` from now, or the usual time. Returns false if the lease is over.
+    /// Lets a lease last `lease_ms` from now, or at least the usual time. Returns false if the lease is over.
     pub fn extend(&mut self, now_ms: u64, lease: LeaseId, lease_ms: Option<u64>) -> bool {
-        self.hear(now_ms);
+        self.hear(now_ms, |_| false);
         let Some(index) = self.index_of(lease) else { return false };
         let Some(usual_ms) = self.credit.lease_ms else { return true };
         let until_ms = now_ms.saturating_add(lease_ms.unwrap_or(usual_ms));
         self.has_skipped = index > 0;
-        if index == 0 {
-            self.deadline_ms = until_ms;
-        } else if let Some(held) = self.held.get_mut(index) {
-            held.extended_ms = until_ms;
-        }
+        let end_ms = match self.held.get_mut(index) {
+            Some(held) if index > 0 => &mut held.extended_ms,
+            _ => &mut self.deadline_ms,
+        };
+        *end_ms = if lease_ms.is_some() { until_ms } else { until_ms.max(*end_ms) };
         true
     }
 
-    /// Notes a sign of life. A message that a silent consumer has got meanwhile has only waited so far.
-    pub fn hear(&mut self, now_ms: u64) {
-        if self.silences > 0 {
-            self.silences = 0;
-            self.pause.take_if(|pause| *pause == Pause::Resting);
+    /// Notes a sign of life. `has_reached` tells whether the consumer is through with the last message that it has lost
+    /// by a silence. Until then the consumer gets no more, because each message would wait behind the lost ones.
+    pub fn hear(&mut self, now_ms: u64, has_reached: impl FnOnce(&Loan) -> bool) {
+        let Some(overdue) = &self.overdue else { return };
+        self.silences = 0;
+        if has_reached(overdue) {
+            self.overdue = None;
+            self.answers_late = false;
             self.start_lease(now_ms);
+            return;
+        }
+        self.answers_late = true;
+        self.start_lease(now_ms);
+        if self.held.is_empty() {
+            self.rest(now_ms, REST_LEASES_MAX);
         }
     }
 
@@ -211,7 +227,7 @@ impl Window {
             return 0;
         }
         // One message is enough to find out whether a silent consumer is back.
-        let size = if self.credit.is_adaptive || self.silences > 0 { self.size } else { u32::MAX };
+        let size = if self.credit.is_adaptive || self.overdue.is_some() { self.size } else { u32::MAX };
         size.min(self.credit.messages).saturating_sub(self.len())
     }
 
@@ -289,7 +305,7 @@ impl Window {
         // A consumer that was silent before may still be busy with an earlier message. Its silence then says nothing
         // against a message that has never failed.
         let attempts = only.loan.attempts;
-        self.silences == 0 || attempts.failed > 0 || attempts.is_out_of_excuses()
+        self.overdue.is_none() || attempts.failed > 0 || attempts.is_out_of_excuses()
     }
 
     /// Takes all messages from a consumer that has not answered for a whole lease.
@@ -299,7 +315,8 @@ impl Window {
     fn on_silence(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
         let lease_ms = self.credit.lease_ms.unwrap_or(0);
         let has_culprit = self.has_culprit();
-        let rest_leases = 2_u64.saturating_pow(self.silences).min(REST_LEASES_MAX);
+        let rest_leases = if self.answers_late { REST_LEASES_MAX } else { 2_u64.saturating_pow(self.silences) };
+        self.overdue = self.held.back().map(|held| held.loan);
         self.silences += 1;
         self.size = 1;
         let gives_up = self.silences >= SILENCES_MAX;
@@ -310,10 +327,17 @@ impl Window {
             self.deadline_ms = NEVER_MS;
             return self.take_all(Verdict::Nack { delay_ms: others.has_messages.then_some(lease_ms) });
         }
-        self.pause = Some(Pause::Resting);
-        self.deadline_ms =
-            if gives_up { NEVER_MS } else { now_ms.saturating_add(lease_ms.saturating_mul(rest_leases)) };
+        self.rest(now_ms, rest_leases.min(REST_LEASES_MAX));
+        if gives_up {
+            self.deadline_ms = NEVER_MS;
+        }
         self.take_all(if has_culprit { Verdict::Nack { delay_ms: None } } else { Verdict::Abandon })
+    }
+
+    /// Gives the consumer nothing for the time of some leases.
+    fn rest(&mut self, now_ms: u64, leases: u64) {
+        self.pause = Some(Pause::Resting);
+        self.deadline_ms = now_ms.saturating_add(self.credit.lease_ms.unwrap_or(0).saturating_mul(leases));
     }
 
     fn take_all(&mut self, verdict: Verdict) -> Vec<(Loan, Verdict)> {

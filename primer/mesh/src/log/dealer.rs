@@ -281,6 +281,12 @@ impl<T: Clone> Dealer<T> {
         (hands, is_beyond || self.progress.is_at_most_once)
     }
 
+    /// Returns true if a record waits for the end of a delay, which the progress does not contain.
+    #[must_use]
+    pub fn has_delayed(&self, now_ms: u64) -> bool {
+        self.window.values().any(|slot| slot.due_ms > now_ms)
+    }
+
     /// Returns the progress to commit.
     pub fn progress(&mut self) -> Progress {
         if self.members.is_empty() {
@@ -346,7 +352,7 @@ impl<T: Clone> Dealer<T> {
     /// Takes a record from the consumer that answers for it. Returns false if the lease is over.
     fn take_back(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict) -> bool {
         let Some(member) = self.members.get_mut(&consumer) else { return false };
-        member.window.hear(now_ms);
+        member.window.hear(now_ms, |overdue| overdue.position == offset);
         let holder =
             self.window.get_mut(&offset).and_then(|slot| slot.holder.take_if(|(holder, _)| *holder == consumer));
         holder.and_then(|(_, lease)| member.window.answer(now_ms, lease, verdict)).is_some()

@@ -37,6 +37,7 @@ use super::{
 use crate::{
     budget::Charge,
     clock::millis,
+    queue::timers::STALL,
     queue::{ConsumeOptions, DeadLetter, record::REASONS},
 };
 
@@ -57,6 +58,8 @@ struct Dealing {
     idle_at_ms: u64,
     /// Time before the last commit. Consumers that wait for a slow commit are not silent.
     listened_ms: u64,
+    /// Time before which no lease ends, after a stall of the process.
+    grace_end_ms: Option<u64>,
     /// Number of records that are gone before the next one.
     skipped: u64,
     /// Trim point at the start of the task.
@@ -98,6 +101,7 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
             bury_at_ms: 0,
             idle_at_ms: 0,
             listened_ms: 0,
+            grace_end_ms: None,
             skipped: 0,
             first,
             waiting: Vec::new(),
@@ -118,7 +122,7 @@ impl Dealing {
         pulls.recv_many(&mut arrived, usize::MAX).await;
         while self.is_in_charge() {
             arrived.drain(..).for_each(|(pull, asker)| self.handle(pull, asker));
-            if !self.deal().await || self.logs.clock.now_ms() >= self.idle_at_ms {
+            if !self.deal().await || self.is_idle() {
                 return;
             }
             fetching = fetching.or_else(|| self.fetch());
@@ -131,6 +135,12 @@ impl Dealing {
                 () = sleep(TICK) => {}
             }
         }
+    }
+
+    /// Returns true if no consumer has come for a while, and no delay of a record would be forgotten.
+    fn is_idle(&self) -> bool {
+        let now_ms = self.logs.clock.now_ms();
+        now_ms >= self.idle_at_ms && !self.dealer.has_delayed(now_ms)
     }
 
     fn is_in_charge(&self) -> bool {
@@ -267,7 +277,15 @@ impl Dealing {
     /// Deals, commits if that is due, and answers. Returns false if the commit has failed.
     async fn deal(&mut self) -> bool {
         let now_ms = self.logs.clock.now_ms();
-        self.dealer.expire(now_ms, self.listened_ms);
+        // After a stall, each lease stays until the answers have been read. Leases still end if each turn is slow.
+        let was_stalled = now_ms > self.listened_ms + millis(TICK + STALL);
+        if was_stalled && self.grace_end_ms.is_none() {
+            self.grace_end_ms = Some(now_ms + millis(STALL));
+        }
+        if self.grace_end_ms.is_none_or(|end_ms| now_ms >= end_ms) {
+            self.grace_end_ms = None;
+            self.dealer.expire(now_ms, self.listened_ms);
+        }
         self.listened_ms = now_ms;
         self.bury().await;
         self.waiting.retain(|one| !one.asker.is_closed());

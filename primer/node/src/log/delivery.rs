@@ -135,6 +135,11 @@ impl std::ops::Deref for LogDelivery {
 }
 
 impl LogLease {
+    /// Returns the random number of the consumer.
+    pub(crate) const fn consumer_key(&self) -> u64 {
+        self.consumer
+    }
+
     /// Settles the record. `why` is the reason of a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<&str>) {
         if self.if_dropped.take().is_some() {

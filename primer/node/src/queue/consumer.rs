@@ -500,6 +500,11 @@ impl QueueLease {
         over
     }
 
+    /// Returns a number that differs between all present consumers.
+    pub(crate) fn consumer_key(&self) -> u64 {
+        Arc::as_ptr(&self.place).addr() as u64
+    }
+
     /// Returns true if failures can make a dead letter of the message.
     pub(crate) fn has_limit(&self) -> bool {
         self.place.deliveries_max() > 0

@@ -22,7 +22,7 @@ pub(crate) mod record;
 mod registry;
 mod restore;
 mod shared_queue;
-mod timers;
+pub(crate) mod timers;
 
 use std::{sync::Arc, time::SystemTime};
 

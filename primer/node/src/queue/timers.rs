@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use primer_core::deadlines::Deadlines;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::shared_queue::QueueKey;
@@ -22,6 +22,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two looks at the wall clock. If the process ends between a change of the wall clock and the next look,
 /// the next process computes a wrong length for the pause.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delay of the task that shows a stall of the process. No lease ends for as long after a stall, because answers that
+/// came in time may still wait in their sockets.
+pub(crate) const STALL: Duration = Duration::from_millis(250);
 
 /// Number of queues processed before the task yields.
 const SLICE: usize = 64;
@@ -68,6 +72,9 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
         tokio::select! {
             () = sleep_until(next) => {}
             () = timers.changed.notified() => {}
+        }
+        if next.elapsed() > STALL {
+            sleep(STALL).await;
         }
         let Some(inner) = node.upgrade().filter(|inner| !inner.is_stopping()) else { return };
         look_at_due(&inner).await;

@@ -264,6 +264,9 @@ impl SessionState {
     /// subscriptions.
     pub(crate) fn consume(&mut self, hub: &Hub, cx: &Context<'_>, now_ms: u64) {
         let count = self.consuming.as_deref().map_or(0, Consuming::len);
+        if let Some(consuming) = self.consuming.as_mut().filter(|_| count > 1) {
+            consuming.leases.renew_waiting(now_ms, self.queue.leased().filter_map(|(_, item)| item.lease.as_deref()));
+        }
         let mut idle = 0;
         let mut withheld = 0;
         while idle < count && withheld < PASSED_OVER_MAX && self.may_consume() {

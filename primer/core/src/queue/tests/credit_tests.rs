@@ -56,7 +56,7 @@ fn credit_that_is_changed_counts_from_now_on() {
 }
 
 #[test]
-fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_speaks() {
+fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_has_caught_up() {
     let (mut queue, group, stuck) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = deal(&mut queue, 0);
@@ -65,8 +65,10 @@ fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_speaks() {
     let again = deal(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![0], other));
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(Stale));
+    assert!(deal(&mut queue, 10).is_empty(), "it still has the second message to work off");
+    assert_eq!(given[1].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(Stale));
     let again = deal(&mut queue, 10);
-    assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "it has spoken");
+    assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "it has caught up");
     assert!(given[0].settle(&mut queue, 10, Verdict::Ack).is_err());
     push_all(&mut queue, 2..9);
     assert_eq!(deal(&mut queue, 10).len(), 1, "its credit is two");

@@ -201,6 +201,21 @@ fn a_single_worker_whose_lease_is_too_short_still_runs_each_job_once() {
     assert_eq!((site.workers[0].begun.get(..10), site.dead), (Some(&(0..10).collect::<Vec<_>>()[..]), vec![]));
 }
 
+/// Regression: the worker got new jobs while it still had old ones to work off. They expired, ran again, and died.
+#[test]
+fn one_slow_job_neither_repeats_nor_spoils_the_others() {
+    let speeds: [fn(u64) -> Option<u64>; 2] =
+        [|job| Some(if job == 20 { 1_500 } else { 20 }), |job| Some(if job == 20 { 10_000 } else { 20 })];
+    for job_ms in speeds {
+        let mut site = Site::with_jobs(60);
+        site.hire(adaptive(Some(1_000)), job_ms);
+        site.run(100_000);
+        let others: Vec<u64> = site.workers[0].begun.iter().copied().filter(|job| *job != 20).collect();
+        assert_eq!(others, (0..60).filter(|job| *job != 20).collect::<Vec<_>>());
+        assert_eq!((site.queue.len(), site.dead), (0, Vec::new()));
+    }
+}
+
 #[test]
 fn a_job_that_is_extended_keeps_its_worker() {
     let (mut queue, _, _) = served(LIMITED, 2);

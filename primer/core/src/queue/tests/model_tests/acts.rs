@@ -304,7 +304,7 @@ impl Pair {
         self.deal();
         let Some(worker) = self.model.workers.get_mut(n) else { return };
         let (group, id, credit) = (worker.group, worker.id, worker.window.credit());
-        worker.window.hear(self.model.now_ms);
+        worker.window.hear(self.model.now_ms, |_| true);
         worker.window.set_credit(Credit { messages: worker.window.len() + messages, is_adaptive: false, ..credit });
         self.queue.pull(self.model.now_ms, group, id, messages);
         self.take(Cause::Deal);
