@@ -31,9 +31,12 @@ impl<T: Content> Queue<T> {
         self.find(position).is_some_and(|(_, entry)| entry.wanted & (1 << slot) != 0)
     }
 
-    /// Returns true if a consumer of any group has the message.
+    /// Returns true if a consumer of any group has the message. A lease can outlast its group's need for the message:
+    /// the consumer has answered an earlier delivery late. Such a lease does not count.
     pub(super) fn is_leased(&self, position: u64) -> bool {
-        self.groups.iter().flatten().any(|group| group.leases.contains_key(&position))
+        self.groups.iter().enumerate().any(|(slot, group)| {
+            group.as_ref().is_some_and(|group| group.leases.contains_key(&position)) && self.wants(slot, position)
+        })
     }
 
     /// Ends a message for one group. Removes the message once no group needs it.

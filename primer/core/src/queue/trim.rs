@@ -46,6 +46,7 @@ impl<T: Content> Queue<T> {
         let mut leased: Vec<u64> = groups.flat_map(|group| group.leases.keys().copied()).collect();
         leased.sort_unstable();
         leased.dedup();
+        leased.retain(|position| self.is_leased(*position));
         let costs = leased.iter().filter_map(|position| Some(self.find(*position)?.1.cost as usize));
         let (messages, bytes) = costs.fold((0, 0), |(messages, bytes), cost| (messages + 1, bytes + cost));
         messages < self.terms.messages_max && bytes + cost <= self.terms.bytes_max

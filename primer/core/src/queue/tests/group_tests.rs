@@ -81,6 +81,18 @@ fn a_later_group_begins_with_what_is_there_or_with_what_comes() {
     assert!(queue.is_empty());
 }
 
+/// Regression: the second delivery of a message that was acknowledged late kept the message from being purged.
+#[test]
+fn a_late_acknowledgement_ends_the_protection_of_a_lease() {
+    let (mut queue, first, _) = served(TERMS, 1);
+    queue.add_group("second", GroupOptions::default(), false).unwrap();
+    push(&mut queue, letter(0));
+    let early = deal(&mut queue, 0)[0];
+    let again = (1..100).find(|step| !tick(&mut queue, step * 10).is_empty()).expect("it is delivered again");
+    early.settle(&mut queue, again * 10, Verdict::Ack).unwrap();
+    assert_eq!((queue.group_figures(first).pending, queue.purge()), (0, 1));
+}
+
 #[test]
 fn a_group_that_ends_takes_what_it_alone_wanted() {
     let (mut queue, first, _) = served(TERMS, 1);
