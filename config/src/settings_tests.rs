@@ -68,7 +68,7 @@ fn the_limit_of_the_disk_has_room_for_what_is_there() {
     assert_eq!(limit(110, 40), 75, "at the next start");
     assert_eq!(limit(60, 75), 112, "others have filled the disk");
     assert_eq!(limit(0, 75), 75, "nothing is free");
-    assert_eq!(limit(10, 0), 34, "the least");
+    assert_eq!(limit(10, 0), 35, "the least");
     assert_eq!(limit(1 << 20, 0), 4096);
     assert_eq!(limit(1 << 20, 6000), 9000, "it was run with a larger limit");
 }

@@ -73,7 +73,7 @@ impl StorageBackend for Counting {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
         self.inner.write(offset, data)?;
-        Stats::add(&self.stats.written_bytes, data.len() as u64);
+        self.stats.count_written(data.len() as u64);
         Ok(())
     }
 

@@ -36,6 +36,8 @@ pub enum Whereabouts {
     },
     /// In the record that the ticket names once the message is written.
     With(Arc<Ticket>),
+    /// With a ticket that was released before the write. Other destinations may still want the message written.
+    Released(Arc<Ticket>),
     /// Nowhere: the message was never submitted or is not written.
     Nowhere,
 }
@@ -54,6 +56,16 @@ pub enum Change {
     Drop(QueueId),
     /// Sets an entry of a queue.
     Put {
+        /// Queue of the entry.
+        queue: QueueId,
+        /// Key of the entry.
+        key: Box<[u8]>,
+        /// Value of the entry.
+        value: Box<[u8]>,
+    },
+    /// Like [`Change::Put`], for an entry that justifies no write of its own. The change waits in memory for the next
+    /// commit that writes something else, so that the end of the process may lose it.
+    PutLater {
         /// Queue of the entry.
         queue: QueueId,
         /// Key of the entry.
@@ -89,6 +101,8 @@ pub enum Change {
         position: u64,
         /// Tag of the lease, chosen by the owner.
         tag: u16,
+        /// Ticket of a message that may not be written yet. The lease of a message that is never written is left out.
+        ticket: Option<Arc<Ticket>>,
     },
 }
 
@@ -140,11 +154,22 @@ impl Move {
 const RESET: u8 = 8;
 
 impl Change {
+    /// Returns false if the change justifies no write of its own, like those about a message that is never written.
+    pub(crate) fn is_wanted(&self) -> bool {
+        match self {
+            Self::Lease { ticket: Some(ticket), .. } | Self::Gone { at: Whereabouts::Released(ticket), .. } => {
+                !ticket.is_unwanted()
+            }
+            Self::PutLater { .. } => false,
+            _ => true,
+        }
+    }
+
     /// Returns the maximum length of the encoded change in bytes.
     pub(crate) fn len(&self) -> usize {
         let own = match self {
             Self::Define { name, .. } => name.len(),
-            Self::Put { key, value, .. } => key.len() + value.len(),
+            Self::Put { key, value, .. } | Self::PutLater { key, value, .. } => key.len() + value.len(),
             Self::Remove { key, .. } => key.len(),
             Self::Drop(_) | Self::Gone { .. } | Self::Release(_) | Self::Lease { .. } => 0,
         };

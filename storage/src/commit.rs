@@ -29,13 +29,18 @@ pub(crate) struct Prepared {
     drafts: Vec<Draft>,
     /// Rows to write, by draft: sequence number, start and end in the draft's memory.
     places: Vec<Vec<(u64, usize, usize)>>,
+    /// Rows after the messages: deltas, and the end of the commit.
     deltas: Vec<(u64, Vec<u8>)>,
     messages: Vec<Placed>,
     released: Vec<Whereabouts>,
     moves: Moves,
     pub(crate) skipped: u64,
+    /// True if a draft has [asked](Draft::sync_soon) for an early sync.
+    pub(crate) syncs_soon: bool,
     /// Bytes of a file that all rows take.
     pub(crate) cost: u64,
+    /// Part of `cost` that the deltas take.
+    pub(crate) deltas_cost: u64,
     /// Bytes of the payloads of all messages.
     pub(crate) payload_bytes: u64,
     /// First sequence number; `next` is one above the last.
@@ -47,6 +52,7 @@ impl Prepared {
     /// Numbers and seals the messages that still have destinations, and applies the changes to the state.
     pub(crate) fn new(mut drafts: Vec<Draft>, first: u64, seal: Seal, state: &mut StoreState) -> Self {
         let mut prepared = Self::empty(first);
+        prepared.syncs_soon = drafts.iter().any(|draft| draft.syncs_soon && draft.is_wanted());
         let (mut changes, mut moves) = (Vec::new(), Gathered::default());
         drafts.iter_mut().for_each(|draft| moves.take(draft));
         moves.release_within(&drafts);
@@ -81,12 +87,20 @@ impl Prepared {
             let mut parts = body.chunks(BODY_BYTES_MAX).peekable();
             while let Some(part) = parts.next() {
                 let kind = if parts.peek().is_some() { Kind::More } else { Kind::Delta };
-                let row = seal.row(kind, self.next, part);
-                self.cost += row_cost(row.len());
-                self.deltas.push((self.next, row));
-                self.next += 1;
+                self.add_row(kind, part, seal);
             }
         }
+    }
+
+    /// Adds a row that is no part of a message.
+    pub(crate) fn add_row(&mut self, kind: Kind, body: &[u8], seal: Seal) {
+        let row = seal.row(kind, self.next, body);
+        self.cost += row_cost(row.len());
+        if kind.is_delta() {
+            self.deltas_cost += row_cost(row.len());
+        }
+        self.deltas.push((self.next, row));
+        self.next += 1;
     }
 
     fn place(&mut self, draft: &mut Draft, seal: Seal) -> Vec<(u64, usize, usize)> {
@@ -126,7 +140,9 @@ impl Prepared {
             let written = match change {
                 Change::Define { queue, name } => Written::Define { queue: *queue, name },
                 Change::Drop(queue) => Written::Drop { queue: *queue },
-                Change::Put { queue, key, value } => Written::Put { queue: *queue, key, value },
+                Change::Put { queue, key, value } | Change::PutLater { queue, key, value } => {
+                    Written::Put { queue: *queue, key, value }
+                }
                 Change::Remove { queue, key } => Written::Remove { queue: *queue, key },
                 Change::Gone { queue, position, floor, .. } => {
                     gone.push((*queue, *position));
@@ -134,7 +150,8 @@ impl Prepared {
                     *known = (*known).max(*floor);
                     continue;
                 }
-                Change::Lease { queue, position, tag } => {
+                Change::Lease { .. } if !change.is_wanted() => continue,
+                Change::Lease { queue, position, tag, .. } => {
                     leases.insert((*queue, *position), *tag);
                     continue;
                 }
@@ -191,7 +208,7 @@ impl Prepared {
         messages.chain(self.deltas.iter().map(|(sequence, row)| (*sequence, row.as_slice())))
     }
 
-    /// Completes a durable commit: updates the tickets, the ledger and the state.
+    /// Completes a written commit: updates the tickets, the ledger and the state.
     pub(crate) fn finish(&self, ledger: &mut Ledger, state: &mut StoreState) {
         for message in &self.messages {
             message.ticket.set_written(message.sequence, message.len);
@@ -221,7 +238,7 @@ fn release_all(settled: &[Whereabouts], ledger: &mut Ledger) {
                 // The message is in a later group and now has one destination less.
                 None => drop(ticket.release_unwritten()),
             },
-            Whereabouts::Nowhere => {}
+            Whereabouts::Released(_) | Whereabouts::Nowhere => {}
         }
     }
 }

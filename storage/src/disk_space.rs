@@ -10,10 +10,12 @@ use crate::{
     clean::{Cleaning, Moving},
     cost::row_cost,
     draft::Draft,
-    limits::{CLEAN_ATTEMPTS, CLEAN_REST, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_REST, SEGMENTS_RESERVED},
+    limits::{
+        CLEAN_ATTEMPTS, CLEAN_REST, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_PATIENCE, ROOM_REST, SEGMENTS_RESERVED,
+    },
     room::Room,
     segment::{Rows, Segment, SegmentError, name_of, none},
-    stats::Stats,
+    stats::{Cause, Stats},
     writer::Writer,
 };
 
@@ -33,7 +35,7 @@ impl Writer {
             return false;
         }
         let is_too_large = cost > self.shared.options.draft_cost_max();
-        let needs_next = self.active_bytes + cost > self.rotate_at();
+        let needs_next = self.stream_bytes() + cost > self.rotate_at();
         if needs_next {
             self.drop_dead();
         }
@@ -117,6 +119,11 @@ impl Writer {
         if numbers.is_empty() || (self.is_ahead && self.active.is_none()) {
             return; // the deltas in these segments may be needed to rebuild the state
         }
+        // A record may be dead only because a commit without a sync has replaced it.
+        if let Err(error) = self.journal.sync() {
+            tracing::warn!(?numbers, %error, "segments that are not wanted stay: the journal cannot be synced");
+            return;
+        }
         // Update the manifest first: a listed segment without a file counts as missing.
         if let Err(error) = self.list(numbers) {
             tracing::warn!(?numbers, %error, "segments that are not wanted stay: the list of them cannot be written");
@@ -136,7 +143,7 @@ impl Writer {
                 Err(error) => tracing::warn!(number, %error, "a segment that is not wanted cannot be removed"),
             }
         }
-        self.reserve.room_was_made();
+        self.reserve.room_was_made(self.now);
         if let Err(error) = self.opener.disk.sync() {
             tracing::warn!(%error, "segments that are not wanted may be there again after a crash");
         }
@@ -155,10 +162,10 @@ impl Writer {
         self.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
         self.shared.stats.live_records.store(live.records, Ordering::Relaxed);
         if !self.is_pressed() || self.shared.has_evicted() {
-            self.shared.end_making_room();
+            self.set_making_room(None);
         }
         // Eviction frees a whole segment without any writes. Cleaning is for space that eviction cannot free.
-        if self.is_pressed() && !self.shared.is_making_room() {
+        if self.is_pressed() && self.making_room_until.is_none() {
             self.evict_oldest();
         }
         if self.cleaning.is_none() {
@@ -181,7 +188,7 @@ impl Writer {
         let room = self.rotate_at().saturating_sub(self.active_bytes) + self.free_slots() * self.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
         let room = if self.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
-        let too_large = self.too_large_to_clean.filter(|(_, until)| Instant::now() < *until);
+        let too_large = self.too_large_to_clean.filter(|(_, until)| self.now < *until);
         let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
         let may_be = |number: &&u64| {
             let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
@@ -193,13 +200,13 @@ impl Writer {
         let segments = self.shared.segments.read();
         let is_oversized = |number: &&u64| segments.get(number).is_some_and(|segment| self.is_oversized(segment));
         if let Some(oversized) = numbers.iter().filter(may_be).find(is_oversized) {
-            return (!self.shared.is_making_room()).then_some(*oversized);
+            return (self.making_room_until.is_none()).then_some(*oversized);
         }
         drop(segments);
         let emptiest = numbers.iter().filter(may_be).min_by_key(|number| self.ledger.cost(**number))?;
         // Cleaning is worthwhile for up to an eighth of a segment at any time, and for up to half a segment when space
         // is needed and no eviction is in progress.
-        let is_needed = self.is_pressed() && !self.shared.is_making_room();
+        let is_needed = self.is_pressed() && self.making_room_until.is_none();
         let worth = if is_needed { self.opener.len_max / 2 } else { self.opener.len_max / 8 };
         // A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste. So
         // one segment may wait for a quiet time.
@@ -223,7 +230,7 @@ impl Writer {
     }
 
     /// Requests the eviction of the messages in the oldest segments.
-    pub(crate) fn evict_oldest(&self) {
+    pub(crate) fn evict_oldest(&mut self) {
         let segments = self.shared.segments.read();
         if segments.len() < self.ledger.segments().count() {
             return; // the oldest segment is known only when all are open
@@ -246,7 +253,7 @@ impl Writer {
     }
 
     /// Requests the eviction of one more segment, if there is one.
-    fn evict_more(&self) {
+    fn evict_more(&mut self) {
         let asked = self.shared.room.lock().below;
         let segments = self.shared.segments.read();
         let next = segments.values().zip(segments.values().skip(1)).find(|(_, next)| next.about.base > asked);
@@ -257,12 +264,12 @@ impl Writer {
 
     /// Requests `wanted` bytes from the owner. Evicting the messages below `below` would free them, but the owner may
     /// choose other messages. The request is repeated if the result was not enough.
-    fn ask_for_room(&self, below: u64, wanted: u64) {
+    fn ask_for_room(&mut self, below: u64, wanted: u64) {
         let is_answered = self.shared.has_evicted();
         let mut asked = self.shared.room.lock();
         // An owner without anything to evict gets no second request for the same messages.
         let is_rested = || {
-            self.shared.has_freed.load(Ordering::Acquire) && asked.asked_at.is_none_or(|at| at.elapsed() >= ROOM_REST)
+            self.shared.has_freed.load(Ordering::Acquire) && asked.asked_at.is_none_or(|at| self.now >= at + ROOM_REST)
         };
         if !self.shared.options.evicts || (below <= asked.below && !(is_answered && is_rested())) {
             return;
@@ -271,7 +278,7 @@ impl Writer {
             number: asked.number + 1,
             below: below.max(asked.below),
             wanted: wanted.max(1),
-            asked_at: Some(Instant::now()),
+            asked_at: Some(self.now),
             ..Room::default()
         };
         // The active segment is left out, because its file stays in any case.
@@ -281,8 +288,14 @@ impl Writer {
         }
         *asked = Arc::new(room);
         drop(asked);
-        self.shared.begin_making_room();
+        self.set_making_room(Some(self.now + ROOM_PATIENCE));
         self.shared.call();
+    }
+
+    /// Makes publishers wait for an eviction until the given time, or ends their wait.
+    pub(crate) fn set_making_room(&mut self, until: Option<Instant>) {
+        self.making_room_until = until;
+        self.shared.is_making_room.store(until.is_some(), Ordering::Release);
     }
 
     /// Performs one step of cleaning.
@@ -318,7 +331,7 @@ impl Writer {
                     // A cleaning that fits into the reserve is cheap to repeat, and may be the only way to make room.
                     let cost = self.ledger.cost(number);
                     let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_REST };
-                    self.too_large_to_clean = Some((cost, Instant::now() + rest));
+                    self.too_large_to_clean = Some((cost, self.now + rest));
                 } else {
                     *self.clean_failures.entry(number).or_default() += 1;
                 }
@@ -334,7 +347,8 @@ impl Writer {
         }
         let rows = || moving.iter().flat_map(|record| record.rows.iter().map(|(key, row)| (*key, row.as_slice())));
         let cost: u64 = rows().map(|(_, row)| row_cost(row.len())).sum();
-        if self.active_bytes + cost > self.rotate_at() {
+        self.shared.stats.set_cause(Cause::Cleaning);
+        if self.stream_bytes() + cost > self.rotate_at() {
             self.begin_next()?;
         }
         match self.active()?.append(Rows { stream: none(), kept: rows() }) {

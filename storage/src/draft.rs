@@ -1,6 +1,6 @@
 //! Drafts: records and changes that a publisher submits in one batch. The publisher's own thread encodes them.
 
-use std::sync::Arc;
+use std::{sync::Arc, task::Waker};
 
 use crate::{
     change::{Change, Move, QueueId},
@@ -22,6 +22,20 @@ pub(crate) struct Entry {
     pub(crate) rows: u32,
     /// Bytes of the payload, the last part of the content.
     pub(crate) payload: u32,
+    /// Number of destinations that the record names.
+    destinations: u32,
+}
+
+/// Whether a later answer would delay a publisher's next message. Only then must the store not gather its messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Patience {
+    /// The publisher waits for the answer before it goes on.
+    Impatient,
+    /// Nothing is known. Such messages wait only for [`Options::gather`](crate::Options::gather).
+    #[default]
+    Unknown,
+    /// The publisher keeps its own pace, like a sensor.
+    Patient,
 }
 
 /// Messages and changes that become durable together, in the order in which they were added.
@@ -35,6 +49,8 @@ pub struct Draft {
     pub(crate) changes_len: usize,
     /// Requested durability, if any.
     pub(crate) sync: Option<Sync>,
+    pub(crate) patience: Patience,
+    pub(crate) syncs_soon: bool,
 }
 
 /// Destinations of a message.
@@ -71,14 +87,40 @@ impl Destinations {
 impl Draft {
     /// Returns true if the draft has anything to write: a change, or a message with remaining destinations.
     pub(crate) fn is_wanted(&self) -> bool {
-        let has_changes = !self.changes.is_empty() || !self.moves.is_empty();
-        has_changes || self.entries.iter().any(|entry| !entry.ticket.is_unwanted())
+        self.has_changes() || self.wanted_entries().next().is_some()
+    }
+
+    /// Returns true if the draft has only messages to write, and all of their destinations are prompt.
+    pub(crate) fn is_fleeting(&self) -> bool {
+        let mut wanted = self.wanted_entries().peekable();
+        wanted.peek().is_some()
+            && wanted.all(|entry| entry.ticket.expected_releases() >= entry.destinations)
+            && !self.has_changes()
+    }
+
+    /// Wakes `waker` when the newest wanted message is released. Returns false if there is none.
+    pub(crate) fn watch(&self, waker: &Waker) -> bool {
+        self.wanted_entries().next_back().is_some_and(|entry| entry.ticket.watch(waker))
+    }
+
+    fn has_changes(&self) -> bool {
+        self.changes.iter().any(Change::is_wanted) || !self.moves.is_empty()
+    }
+
+    fn wanted_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| !entry.ticket.is_unwanted())
     }
 
     /// Returns true if there is nothing to submit.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.changes.is_empty() && self.moves.is_empty()
+    }
+
+    /// Returns true if the draft has nothing but this number of moves.
+    #[must_use]
+    pub const fn has_only_moves(&self, moves: usize) -> bool {
+        self.entries.is_empty() && self.changes.is_empty() && self.moves.len() == moves
     }
 
     /// Returns the length of the encoded messages in bytes.
@@ -143,6 +185,17 @@ impl Draft {
         self.sync = self.sync.max(sync);
     }
 
+    /// Asks for a sync right after the write, although nobody waits for it here. Meant for the copy of something that
+    /// another node has acknowledged.
+    pub const fn sync_soon(&mut self) {
+        self.syncs_soon = true;
+    }
+
+    /// Sets the patience of the publisher who waits for the draft.
+    pub const fn set_patience(&mut self, patience: Patience) {
+        self.patience = patience;
+    }
+
     /// Adds a change that takes effect only if the whole group becomes durable. After a failure, the data to be moved
     /// is still in its old place.
     pub fn when_durable(&mut self, change: Move) {
@@ -174,7 +227,7 @@ impl Draft {
             if body.len() <= PART_BYTES { self.whole(&body) } else { self.split(&body) }
         };
         let payload = content.last().map_or(0, |part| part.len() as u32);
-        self.entries.push(Entry { ticket, end: self.memory.len(), rows, payload });
+        self.entries.push(Entry { ticket, end: self.memory.len(), rows, payload, destinations: destinations.count });
     }
 
     fn whole(&mut self, body: &[u8]) -> u32 {

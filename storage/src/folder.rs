@@ -11,6 +11,7 @@ use std::{
 use redb::{StorageBackend, backends::FileBackend};
 
 use crate::{
+    limits::PAGE_BYTES,
     offline::{Overlay, View},
     segment,
 };
@@ -64,6 +65,40 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
 
     /// Marks the end of a start, after all files were opened and read.
     fn started(&self) {}
+}
+
+/// Creates a durable file of `len` bytes, or leaves none. The content is random, because some file systems store no
+/// blocks for zeros or compress repeated data.
+pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<()> {
+    let file = disk.open(name, true)?;
+    let (mut page, mut word) = ([0; PAGE_BYTES as usize], 0x9E37_79B9_7F4A_7C15_u64);
+    let mut fill = || {
+        file.set_len(0)?;
+        // One page at a time: after a larger write, the kernel would cache the file in larger units.
+        for offset in (0..len).step_by(page.len()) {
+            for bytes in page.chunks_exact_mut(8) {
+                word ^= word << 13;
+                word ^= word >> 7;
+                word ^= word << 17;
+                bytes.copy_from_slice(&word.to_le_bytes());
+            }
+            file.write(offset, &page)?;
+        }
+        file.sync_data()
+    };
+    let filled = fill().and(file.close()).and_then(|()| disk.sync());
+    drop(file);
+    if filled.is_err() {
+        remove(disk, name);
+    }
+    filled
+}
+
+/// Removes a file on which no data depends.
+pub(crate) fn remove(disk: &dyn Disk, name: &str) {
+    if let Err(error) = disk.remove(name).and_then(|()| disk.sync()) {
+        tracing::debug!(%error, name, "a file cannot be removed");
+    }
 }
 
 /// Function that checks a segment file in another process.

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!  0  [8]  "PrimerSt"
-//!  8  u8   format, 1
+//!  8  u8   format, 2
 //!  9  [7]  zero
 //! 16  u64  salt
 //! 24  u32  CRC-32C of bytes 0..24
 //! ```
 //!
-//! A second copy at byte 512 protects against one damaged sector. The file is written once, when the store is
-//! created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost `STORE` is
-//! rebuilt from the segments.
+//! A second copy at byte 512 protects against one damaged sector. The file is written when the store or its
+//! journal is created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost
+//! `STORE` is rebuilt from the segments.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},

@@ -23,6 +23,12 @@ pub(crate) struct Ledger {
     several: HashMap<u64, u32>,
     /// Records that cleaning has moved, and their new segments.
     moved: HashMap<u64, u64>,
+    /// First sequence number that no checkpoint has covered; `None` while all records are in segments.
+    journal_from: Option<u64>,
+    /// Lengths of the live records that only the journal has. They count for the newest segment.
+    journaled: BTreeMap<u64, u32>,
+    /// Bytes of a segment that these records would take.
+    journaled_cost: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -36,13 +42,24 @@ struct Segment {
 }
 
 impl Ledger {
-    /// Adds a segment whose stream begins with this sequence number.
+    /// Adds a segment whose stream begins with this sequence number. The records of the journal now count for it.
     pub(crate) fn add_segment(&mut self, number: u64, first_sequence: u64) {
+        let journaled = std::mem::take(&mut self.journaled);
+        journaled.iter().for_each(|(sequence, len)| self.discount(*sequence, *len));
         if let Some((_, before)) = self.segments.range_mut(..number).next_back() {
             before.end_sequence = before.end_sequence.min(first_sequence);
         }
         let segment = Segment { first_sequence, end_sequence: u64::MAX, live: Live::default(), cost: 0 };
         self.segments.insert(number, segment);
+        journaled.iter().for_each(|(sequence, len)| self.count(*sequence, *len));
+        self.journaled = journaled;
+    }
+
+    /// Records that segments have all live records below `next`. Later records are in the journal.
+    pub(crate) fn checkpointed(&mut self, next: u64) {
+        self.journal_from = Some(next);
+        self.journaled.clear();
+        self.journaled_cost = 0;
     }
 
     pub(crate) fn remove_segment(&mut self, number: u64) {
@@ -54,6 +71,10 @@ impl Ledger {
         assert!(destinations > 0, "the ledger counts only records that a queue holds");
         if destinations > 1 {
             self.several.insert(sequence, destinations);
+        }
+        if self.journal_from.is_some_and(|from| sequence >= from) && !self.moved.contains_key(&sequence) {
+            self.journaled.insert(sequence, len);
+            self.journaled_cost += record_cost(len);
         }
         self.count(sequence, len);
     }
@@ -83,6 +104,19 @@ impl Ledger {
         }
         self.discount(sequence, len);
         self.moved.remove(&sequence);
+        if let Some(len) = self.journaled.remove(&sequence) {
+            self.journaled_cost -= record_cost(len);
+        }
+    }
+
+    /// Returns true for a live record that only the journal has.
+    pub(crate) fn is_journaled(&self, sequence: u64) -> bool {
+        self.journaled.contains_key(&sequence)
+    }
+
+    /// Returns the bytes of a segment that the live records of the journal would take.
+    pub(crate) const fn journaled_cost(&self) -> u64 {
+        self.journaled_cost
     }
 
     /// Returns the numbers of all segments, in ascending order.

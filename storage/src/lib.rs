@@ -1,4 +1,4 @@
-//! Durable store: an ordered stream of records in redb segment files, written by one thread.
+//! Durable store: an ordered stream of records in redb segment files, with a journal in front of them.
 //!
 //! The store keeps messages and state. A **message** is stored once, in commit order, with the list of its destinations
 //! (a queue and a position in the queue). The **state** consists of the queues, their removed and leased positions, and
@@ -6,13 +6,16 @@
 //! Every segment file begins with a complete snapshot of the state.
 //!
 //! A [submitted](Store::submit) draft is durable once its [`CommitId`] is. Drafts that arrive during a commit share the
-//! next commit and its fsync. `docs/format.md` describes the file format and the behavior after a crash.
+//! next commit and its fsync. Drafts that nobody waits for are written without an fsync. Small commits cost one page of
+//! the journal, and reach redb in checkpoints. `docs/format.md` describes the file format and the behavior after a
+//! crash.
 //!
 //! The store does not depend on a protocol. Tests inject disk faults through [`Disk`].
 
 mod apart;
 mod backend;
 mod change;
+mod checkpoint;
 mod clean;
 mod commit;
 mod commit_delay;
@@ -23,6 +26,7 @@ pub mod folder;
 pub mod history;
 mod identity;
 mod intervals;
+mod journal;
 mod ledger;
 pub mod limits;
 mod loader;
@@ -30,11 +34,14 @@ mod manifest;
 mod message;
 mod moves;
 pub mod offline;
+mod pending;
+mod promptness;
 mod rebuild;
 mod record;
 mod recover;
 mod reopen;
 mod reserve;
+mod riders;
 mod room;
 mod salvage;
 mod segment;
@@ -42,21 +49,27 @@ mod show;
 mod sources;
 mod state;
 pub mod stats;
+mod steps;
 mod store;
 mod ticket;
 mod varint;
+mod wear;
 mod writer;
 
 pub use self::{
     change::{Change, Move, QueueId, Whereabouts},
-    draft::Draft,
+    draft::{Draft, Patience},
     folder::{Disk, Folder},
     intervals::Intervals,
-    loader::{Loaded, LoadedMessage, Want},
+    loader::{Loaded, LoadedMessage, Loader, Want},
+    promptness::Promptness,
     recover::{OpenError, Report, Stored},
     room::{Held, Reach, Room},
     state::{QueueState, StoreState},
-    stats::{Figures, Trimmed},
-    store::{CommitId, Options, Refusal, Store, Sync, try_file},
+    stats::{Cause, Figures, Trimmed},
+    steps::Step,
+    store::{CommitId, Opened, Options, Refusal, Store, Sync, try_file},
     ticket::Ticket,
+    wear::Wear,
+    writer::Writer,
 };

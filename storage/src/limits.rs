@@ -10,8 +10,8 @@ pub const BODY_BYTES_MAX: usize = 65_400;
 /// rows take a power of two of pages and leave gaps that no other row fits into.
 pub const PART_BYTES: usize = 4_048;
 
-/// Size of a redb page.
-const PAGE_BYTES: u64 = 4096;
+/// Size of a page, in redb and in the journal.
+pub(crate) const PAGE_BYTES: u64 = 4096;
 
 /// Returns a length that a segment file may have. redb doubles a file as it grows, from 17 pages, plus one page at the
 /// start. A limit between two of these lengths would leave half of the space unused.
@@ -36,15 +36,29 @@ pub const SEGMENTS_PER_BUDGET: u64 = 8;
 /// Segments of the budget that messages may not use. Acknowledgements and cleaning need them to free space.
 pub const SEGMENTS_RESERVED: u64 = 1;
 
-/// Size of the reserve for a full disk: enough for the start of a segment (72 kB) with a small snapshot, and for some
-/// commits (28 kB each, with reused pages).
-pub const RESERVE_BYTES: u64 = 256 << 10;
+/// Length of the journal. One lap has 256 synced commits, so that its checkpoint adds about a twentieth to their bytes.
+pub const JOURNAL_BYTES: u64 = 1 << 20;
+
+/// Bytes of a segment that one commit of the journal may take. A larger commit goes straight to redb: to write it twice
+/// would cost more than the 28 KB that a commit of redb adds.
+pub(crate) const JOURNAL_COMMIT_BYTES_MAX: u64 = 24 << 10;
+
+/// High watermark of the journal: bytes of a segment that its needed rows may take. Bounds the pause for a checkpoint,
+/// and lets the reserve take the checkpoint if the disk is full by then.
+pub(crate) const CHECKPOINT_BYTES: u64 = 192 << 10;
+
+/// Pause between two attempts to make the journal. If the disk has too little space, each attempt fills it.
+pub(crate) const JOURNAL_RETRY_PAUSE: Duration = Duration::from_secs(600);
+
+/// Size of the reserve for a full disk: enough for a checkpoint, for the start of a segment (72 kB) with a small
+/// snapshot, and for some commits (28 kB each, with reused pages).
+pub const RESERVE_BYTES: u64 = 512 << 10;
 
 /// Bytes of the reserve that changes may take in one segment, and also the bytes that cleaning may move there.
-pub(crate) const RESERVE_SHARE_BYTES: u64 = RESERVE_BYTES / 4;
+pub(crate) const RESERVE_SHARE_BYTES: u64 = 64 << 10;
 
-/// Bytes of the budget for other files than segments: the reserve, the manifest, and the store's identity.
-pub const BESIDE_BYTES: u64 = RESERVE_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
+/// Bytes of the budget for other files than segments: the journal, the reserve, the manifest, and the store's identity.
+pub const BESIDE_BYTES: u64 = JOURNAL_BYTES + RESERVE_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
 
 /// Longest pause between two attempts to create the reserve again. If the disk has some free space but not
 /// enough, each attempt fills it.
@@ -74,6 +88,32 @@ pub(crate) const COMPANION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum delay of changes that no caller waits for. Until then they may join another commit.
 pub const LAZY_FLUSH: Duration = Duration::from_millis(50);
+
+/// Time for which the writer waits for prompt destinations, whose release of a message replaces its write. A sync of a
+/// flash card takes about as long.
+pub const DELIVERY_WAIT: Duration = Duration::from_millis(20);
+
+/// Time for which a sync waits for more messages while the store is ahead of its daily write budget. With the sync of a
+/// slow card, a publisher has its answer within 200 ms.
+pub const GATHER_WINDOW: Duration = Duration::from_millis(150);
+
+/// Number of pending messages that ends the wait for [`Options::gather`](crate::Options::gather).
+pub(crate) const GATHER_BELOW: usize = 10;
+
+/// Lead of the writes over the daily write budget from which the store gathers messages.
+pub(crate) const WEAR_AHEAD_GATHER: Duration = Duration::from_secs(2);
+
+/// Largest lead that counts. A burst of writes is forgotten after this time.
+pub(crate) const WEAR_AHEAD_MAX: Duration = Duration::from_secs(60);
+
+/// Time for which the writes must stay far ahead of the budget to raise an alarm. An import or a backlog is shorter.
+pub(crate) const WEAR_ALARM_AFTER: Duration = Duration::from_secs(300);
+
+/// Bytes of changes that may wait in memory for the next commit, because they justify no write of their own.
+pub(crate) const RIDERS_BYTES_MAX: usize = 64 << 10;
+
+/// Time for which a busy writer polls for the next draft: a little more than a round trip on the same machine.
+pub(crate) const WRITER_POLL: Duration = Duration::from_micros(200);
 
 /// Idle time before the empty commit that makes the next open fast.
 pub const IDLE_COMMIT: Duration = Duration::from_secs(1);
@@ -134,8 +174,8 @@ pub const GROUP_BYTES_WORTH: usize = 160 << 10;
 /// Maximum delay of a commit, even on a slow disk.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// Time in milliseconds that publishers wait for an eviction. Later messages are refused.
-pub(crate) const ROOM_PATIENCE_MS: u64 = 1_000;
+/// Time that publishers wait for an eviction. Later messages are refused.
+pub(crate) const ROOM_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Pause before a request that did not free enough space is repeated.
 pub(crate) const ROOM_REST: Duration = Duration::from_secs(1);

@@ -1,16 +1,16 @@
-//! Loader thread: reads messages back, so that an event loop does not wait for the disk.
+//! The loader: a step function that reads messages back, so that an event loop does not wait for the disk.
 
-use std::{collections::VecDeque, sync::Arc, thread::JoinHandle};
-
-use parking_lot::{Condvar, Mutex};
+use std::{collections::VecDeque, sync::Arc, task::Waker, time::Instant};
 
 use crate::{
     change::QueueId,
+    journal::{RowMap, Tail},
     limits::{READ_ROWS_MAX, REREAD_PAUSE, REREADS},
     message::{self, NEVER_UNIX_MS},
-    record::Kind,
+    record::{Kind, Row, Seal},
     segment::{Part, Segment, SegmentError},
     stats::Stats,
+    steps::Step,
     store::{Shared, Store},
 };
 
@@ -60,126 +60,158 @@ impl LoadedMessage<&[u8]> {
 /// Function that gets the index of a request, and its message in the memory of the file's cache.
 type Decode<'d, M> = &'d mut dyn FnMut(usize, LoadedMessage<&[u8]>) -> M;
 
-type Job = Box<dyn FnOnce(&Shared) + Send>;
+/// One attempt at a request. Returns true if the request is answered, as it always is in the last attempt.
+type Job = Box<dyn FnMut(&Loader, bool) -> bool + Send>;
 
+/// Requests that wait for the loader. The owner has at most one request per queue, so their number is bounded.
 #[derive(Default)]
-struct Waiting {
+pub(crate) struct Requests {
     jobs: VecDeque<Job>,
-    is_stopped: bool,
+    /// Waker of the loader, while the loader waits.
+    waker: Option<Waker>,
+    is_closed: bool,
 }
 
-/// Handle of the loader thread.
-pub(crate) struct Loader {
-    waiting: Arc<(Mutex<Waiting>, Condvar)>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl std::fmt::Debug for Loader {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Loader")
+impl Requests {
+    /// Lets the loader stop after the last request. Returns its waker.
+    pub(crate) fn close(&mut self) -> Option<Waker> {
+        self.is_closed = true;
+        self.waker.take()
     }
+}
+
+impl std::fmt::Debug for Requests {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Requests").field("jobs", &self.jobs.len()).finish_non_exhaustive()
+    }
+}
+
+/// The loader of a store. [`Store::open`] runs it on a thread of its own.
+#[derive(Debug)]
+pub struct Loader {
+    shared: Arc<Shared>,
+    seal: Seal,
+    /// Failed attempts at the first request, and the time of the next attempt.
+    rereads: usize,
+    reread_at: Option<Instant>,
 }
 
 impl Loader {
-    pub(crate) fn start(shared: Arc<Shared>) -> std::io::Result<Self> {
-        let waiting = Arc::new((Mutex::new(Waiting::default()), Condvar::new()));
-        let jobs = Arc::clone(&waiting);
-        let run = move || {
-            let (waiting, to_load) = &*jobs;
-            loop {
-                let mut guard = waiting.lock();
-                let job = loop {
-                    if let Some(job) = guard.jobs.pop_front() {
-                        break job;
-                    }
-                    if guard.is_stopped {
-                        return;
-                    }
-                    to_load.wait(&mut guard);
-                };
-                drop(guard);
-                job(&shared);
-            }
+    pub(crate) const fn new(shared: Arc<Shared>, seal: Seal) -> Self {
+        Self { shared, seal, rereads: 0, reread_at: None }
+    }
+
+    /// Answers the next request, which may wait for the disk. `waker` is woken when a request arrives.
+    pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
+        if self.reread_at.is_some_and(|at| now < at) {
+            return Step::Wait(self.reread_at);
+        }
+        let mut requests = self.shared.requests.lock();
+        let Some(mut job) = requests.jobs.pop_front() else {
+            requests.waker = Some(waker.clone());
+            return if requests.is_closed { Step::Stopped } else { Step::Wait(None) };
         };
-        let thread = std::thread::Builder::new().name("primer-load".to_owned()).spawn(run)?;
-        Ok(Self { waiting, thread: Mutex::new(Some(thread)) })
+        drop(requests);
+        if job(self, self.rereads == REREADS) {
+            self.rereads = 0;
+        } else {
+            // A segment has returned errors and is being reopened. Its messages are not lost.
+            self.shared.requests.lock().jobs.push_front(job);
+            self.rereads += 1;
+            self.reread_at = Some(now + REREAD_PAUSE);
+        }
+        Step::Again
     }
 
-    /// Queues a request. The owner has at most one request per queue, so the number of waiting requests is bounded.
-    fn load(&self, job: Job) {
-        let (waiting, to_load) = &*self.waiting;
-        waiting.lock().jobs.push_back(job);
-        to_load.notify_one();
+    /// Reads the messages that are still missing. Returns false if a segment could not be read, and may have some.
+    fn read<M>(&self, tail: &Tail, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
+        let mut is_complete = true;
+        for (some, first) in loaded.chunks_mut(READ_ROWS_MAX).zip((0..).step_by(READ_ROWS_MAX)) {
+            let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
+            let _memory_does_not_fail = read_from(&Source::Tail(&tail.read(), self.seal), some, &missing(some), decode);
+            // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
+            let has_erred = (0..2).any(|_| read_some(&self.shared, some, &missing(some), decode));
+            some.iter_mut().for_each(|one| one.is_unreadable = has_erred && one.message.is_none());
+            is_complete &= !some.iter().any(|one| one.is_unreadable);
+        }
+        is_complete
     }
+}
 
-    pub(crate) fn stop(&self) {
-        let (waiting, to_load) = &*self.waiting;
-        waiting.lock().is_stopped = true;
-        to_load.notify_one();
-        let thread = self.thread.lock().take();
-        if let Some(thread) = thread
-            && thread.thread().id() != std::thread::current().id()
-        {
-            let _it_has_said_why = thread.join();
+/// Place from which rows are read.
+pub(crate) enum Source<'s> {
+    Segment(&'s Segment, Part),
+    /// Rows that only the journal has.
+    Tail(&'s RowMap, Seal),
+}
+
+impl Source<'_> {
+    /// Passes the sound rows under the keys to `take`, each with the index of its key.
+    fn get_each(&self, keys: &[u64], mut take: impl FnMut(usize, Row<'_>)) -> Result<(), SegmentError> {
+        let mut check = |seal: Seal, index: usize, bytes: Option<&[u8]>| {
+            bytes.and_then(|bytes| seal.read(bytes, keys[index])).into_iter().for_each(|row| take(index, row));
+        };
+        match self {
+            Self::Segment(segment, part) => segment.get_each(*part, keys, |at, bytes| check(segment.seal, at, bytes)),
+            Self::Tail(rows, seal) => {
+                (0..keys.len()).for_each(|at| check(*seal, at, rows.get(&keys[at]).map(Vec::as_slice)));
+                Ok(())
+            }
         }
     }
 }
 
 impl Store {
-    /// Reads messages on the store's own thread and passes them to `take`, in the order of `wants`.
+    /// Reads messages in a step of the loader and passes them to `take`, in the order of `wants`.
     pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
         self.load_with(wants, |_, message| message.copy(), take);
     }
 
     /// Like [`load`](Self::load), without copies: `decode` gets the index of each want with its message, in any order.
     /// `decode` runs within a read transaction, and must not wait.
-    pub fn load_with<M>(
+    pub fn load_with<M: Send + 'static>(
         &self,
         wants: Vec<Want>,
         mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
         take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
     ) {
-        self.loader.load(Box::new(move |shared| take(read(shared, wants, &mut decode))));
+        // Taken now, while the owner still wants the messages. A later checkpoint may leave them out.
+        let tail = Arc::clone(&self.shared.tail.lock());
+        let mut loaded: Vec<_> =
+            wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
+        let mut take = Some(take);
+        let job = move |loader: &Loader, is_last_attempt: bool| {
+            if !loader.read(&tail, &mut loaded, &mut decode) && !is_last_attempt {
+                return false;
+            }
+            let damaged = loaded.iter().filter(|one| one.message.is_none() && !one.is_unreadable).count();
+            Stats::add(&loader.shared.stats.damaged, damaged as u64);
+            take.take().into_iter().for_each(|take| take(std::mem::take(&mut loaded)));
+            true
+        };
+        let mut requests = self.shared.requests.lock();
+        requests.jobs.push_back(Box::new(job));
+        let waker = requests.waker.take();
+        drop(requests);
+        waker.into_iter().for_each(Waker::wake);
     }
 }
 
-fn read<M>(shared: &Shared, wants: Vec<Want>, decode: Decode<'_, M>) -> Vec<Loaded<M>> {
-    let mut loaded: Vec<Loaded<M>> =
-        wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
-    for (some, first) in loaded.chunks_mut(READ_ROWS_MAX).zip((0..).step_by(READ_ROWS_MAX)) {
-        let (mut looks, mut rereads) = (0, 0);
-        loop {
-            let missing: Vec<usize> = (0..some.len()).filter(|index| some[*index].message.is_none()).collect();
-            if missing.is_empty() {
-                break;
-            }
-            let has_erred = read_some(shared, some, &missing, &mut |index, one| decode(first + index, one));
-            if has_erred && rereads < REREADS {
-                // A segment has returned errors and is being reopened. Its messages are not lost.
-                rereads += 1;
-                std::thread::park_timeout(REREAD_PAUSE);
-                continue;
-            }
-            // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
-            looks += 1;
-            if looks == 2 || has_erred {
-                some.iter_mut().for_each(|one| one.is_unreadable = has_erred && one.message.is_none());
-                break;
-            }
-        }
-        let damaged = some.iter().filter(|one| one.message.is_none() && !one.is_unreadable).count();
-        Stats::add(&shared.stats.damaged, damaged as u64);
-    }
-    loaded
+/// Returns the indices of the messages that were not found so far.
+fn missing<M>(loaded: &[Loaded<M>]) -> Vec<usize> {
+    (0..loaded.len()).filter(|index| loaded[*index].message.is_none()).collect()
 }
 
 /// Reads each record from its original segment, or from the segment to which cleaning has moved it. Returns true if a
 /// segment could not be read.
 fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], decode: Decode<'_, M>) -> bool {
+    if which.is_empty() {
+        return false;
+    }
     let segments: Vec<Arc<Segment>> = shared.segments.read().values().map(Arc::clone).collect();
     let mut has_erred = shared.is_any_broken();
     let mut look = |segment: &Segment, part, loaded: &mut [Loaded<M>], which: &[usize]| {
-        if let Err(error) = read_from(segment, part, loaded, which, decode) {
+        if let Err(error) = read_from(&Source::Segment(segment, part), loaded, which, decode) {
             tracing::warn!(%error, segment = segment.about.number, "messages could not be read");
             shared.report_broken(segment.about.number);
             has_erred = true;
@@ -207,18 +239,16 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
 }
 
 fn read_from<M>(
-    segment: &Segment,
-    part: Part,
+    source: &Source<'_>,
     loaded: &mut [Loaded<M>],
     which: &[usize],
     decode: Decode<'_, M>,
 ) -> Result<(), SegmentError> {
     let keys: Vec<u64> = which.iter().map(|index| loaded[*index].want.sequence).collect();
     let mut heads: Vec<(usize, Vec<u8>)> = Vec::new();
-    segment.get_each(part, &keys, |at, bytes| {
+    source.get_each(&keys, |at, row| {
         let index = which[at];
         let want = loaded[index].want;
-        let Some(row) = bytes.and_then(|bytes| segment.seal.read(bytes, want.sequence)) else { return };
         match row.kind {
             Kind::Message => loaded[index].message = message_of(row.body, &want).map(|one| decode(index, one)),
             Kind::Head => heads.push((index, row.body.to_vec())),
@@ -227,7 +257,7 @@ fn read_from<M>(
     })?;
     for (index, head) in heads {
         let want = loaded[index].want;
-        if let Some(body) = assemble(segment, part, want.sequence, &head)? {
+        if let Some(body) = assemble(source, want.sequence, &head)? {
             loaded[index].message = message_of(&body, &want).map(|one| decode(index, one));
         }
     }
@@ -235,24 +265,19 @@ fn read_from<M>(
 }
 
 /// Returns the whole body of a record with several rows, or `None` if a part is damaged.
-pub(crate) fn assemble(
-    segment: &Segment,
-    part: Part,
-    sequence: u64,
-    head: &[u8],
-) -> Result<Option<Vec<u8>>, SegmentError> {
+pub(crate) fn assemble(source: &Source<'_>, sequence: u64, head: &[u8]) -> Result<Option<Vec<u8>>, SegmentError> {
     let Some((count, first)) = head.split_first_chunk::<2>() else { return Ok(None) };
     let count = u64::from(u16::from_le_bytes(*count));
     let mut body = first.to_vec();
     let keys: Vec<u64> = (sequence + 1..=sequence + count).collect();
-    let mut is_whole = true;
-    segment.get_each(part, &keys, |index, bytes| {
-        match bytes.and_then(|bytes| segment.seal.read(bytes, keys[index])).filter(|row| row.kind == Kind::Chunk) {
-            Some(row) => body.extend_from_slice(row.body),
-            None => is_whole = false,
+    let mut chunks = 0;
+    source.get_each(&keys, |_, row| {
+        if row.kind == Kind::Chunk {
+            body.extend_from_slice(row.body);
+            chunks += 1;
         }
     })?;
-    Ok(is_whole.then_some(body))
+    Ok((chunks == count).then_some(body))
 }
 
 fn message_of<'b>(body: &'b [u8], want: &Want) -> Option<LoadedMessage<&'b [u8]>> {

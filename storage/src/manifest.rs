@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  0  [8]  "PrimerSg"
-//!  8  u8   format, 1
+//!  8  u8   format, 2
 //!  9  [7]  zero
 //! 16  u64  turn
 //! 24  u64  next sequence number at the time of writing
@@ -150,7 +150,7 @@ fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<Listed> {
     let end = HEAD_BYTES + usize::from(u16::from_le_bytes([bytes[32], bytes[33]]));
     let crc = bytes.get(end..end + 4)?;
     // A list in a newer format is ignored. The segments of the newer version prevent the start anyway.
-    if !bytes.starts_with(MAGIC) || bytes[8] != FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
+    if !bytes.starts_with(MAGIC) || bytes[8] > FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
         return None;
     }
     let (mut numbers, mut next) = (Vec::new(), 0_u64);

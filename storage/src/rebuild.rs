@@ -1,13 +1,13 @@
-//! Rebuilds the state from files: the newest complete snapshot, and all later deltas.
+//! Rebuilds the state from files: the newest complete snapshot, and all later deltas in segments and journal.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    limits::READ_ROWS_MAX,
+    journal::RowMap,
     record::{Kind, Row, Seal},
     recover::Report,
-    segment::{Part, Segment},
-    show::scan_all,
+    segment::Segment,
+    show::scan_stream,
     sources::Refused,
     state::StoreState,
 };
@@ -15,6 +15,7 @@ use crate::{
 pub(crate) fn rebuild(
     opened: &BTreeMap<u64, Arc<Segment>>,
     refused: &[Refused],
+    tail: &RowMap,
     seal: Seal,
     report: &mut Report,
 ) -> StoreState {
@@ -29,7 +30,7 @@ pub(crate) fn rebuild(
     let mut salvaged = salvaged.into_iter().peekable();
     let is_wanted = |segment: &&Arc<Segment>| matches!(segment.last(), Ok(Some((last, _))) if last >= base);
     for segment in opened.values().filter(is_wanted) {
-        let scanned = scan_all(segment, Part::Stream, base, 16 * READ_ROWS_MAX, &mut |sequence, bytes| {
+        let scanned = scan_stream(opened, segment, base, &mut |sequence, bytes| {
             while let Some((before, row)) = salvaged.next_if(|(key, _)| *key < sequence) {
                 replay.take(seal.read(row, before));
             }
@@ -42,7 +43,7 @@ pub(crate) fn rebuild(
             report.damaged += 1;
         }
     }
-    for (sequence, row) in salvaged {
+    for (sequence, row) in salvaged.chain(tail.iter().map(|(sequence, row)| (*sequence, row.as_slice()))) {
         replay.take(seal.read(row, sequence));
     }
     report.damaged += replay.undecoded;

@@ -49,9 +49,23 @@ pub(crate) enum Kind {
     Clean = 7,
     /// Part of a delta that continues in the next row, because one change alone is longer than a row.
     More = 8,
+    /// End of a commit in the journal (see `journal`), or in a segment of a store without a journal.
+    Commit = 9,
+    /// End of a commit in a segment, after which the journal continues the stream.
+    Checkpoint = 10,
 }
 
 impl Kind {
+    /// Returns the kind of a row that is known to be sound.
+    pub(crate) fn of(row: &[u8]) -> Option<Self> {
+        parse(row).map(|(kind, _)| kind)
+    }
+
+    /// Returns true for a row with changes of state.
+    pub(crate) const fn is_delta(self) -> bool {
+        matches!(self, Self::Delta | Self::More)
+    }
+
     const fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Message,
@@ -62,6 +76,8 @@ impl Kind {
             6 => Self::About,
             7 => Self::Clean,
             8 => Self::More,
+            9 => Self::Commit,
+            10 => Self::Checkpoint,
             _ => return None,
         })
     }

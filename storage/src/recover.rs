@@ -2,7 +2,8 @@
 //!
 //! 1. Unfinished segments are removed. No data depends on them.
 //! 2. Every segment is opened and verified; see `sources`.
-//! 3. The state is rebuilt from the newest complete snapshot and all later deltas; see `rebuild`.
+//! 3. The state is rebuilt from the newest complete snapshot and all later deltas, of which the journal has the last;
+//!    see `rebuild` and `journal`.
 //! 4. Salvaged records are written to a fresh segment. Only then are files that did not open renamed: if a crash comes
 //!    first, the next recovery still finds them in place.
 //! 5. The owner visits every message that a queue still holds; see `show`.
@@ -15,8 +16,9 @@ use crate::{
     cost::row_cost,
     folder::Disk,
     identity::{self, Identity},
+    journal::{self, Replayed, RowMap},
     ledger::Ledger,
-    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, SEQUENCE_GAP},
+    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, JOURNAL_BYTES, SEQUENCE_GAP},
     manifest::{self, Manifest},
     rebuild::rebuild,
     record::{HEADER_BYTES, Kind},
@@ -92,7 +94,7 @@ pub struct Report {
     pub set_aside: Vec<SetAside>,
     /// Number of remaining files that earlier starts have set aside.
     pub left_aside: u64,
-    /// Names of missing segments that the store did not remove.
+    /// Names of missing files that the store did not remove.
     pub missing: Vec<String>,
     /// True if the store was not closed before.
     pub was_unclean: bool,
@@ -131,6 +133,8 @@ pub struct Stored<'a> {
 pub(crate) struct Recovered {
     pub(crate) opener: Opener,
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
+    /// Rows that only the journal has. They continue the newest segment.
+    pub(crate) tail: RowMap,
     pub(crate) state: StoreState,
     pub(crate) ledger: Ledger,
     pub(crate) next_sequence: u64,
@@ -184,7 +188,7 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
         Ok(Identity::Newer(found)) => return Err(sources::newer(identity::NAME, found)),
         Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
     };
-    let Sources { opened, refused } = sources::open_all(&mut opener, known, &numbers)?;
+    let Sources { opened, mut refused } = sources::open_all(&mut opener, known, &numbers)?;
     if known.is_none() {
         identity::write(&**disk, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
@@ -193,10 +197,12 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
         listed.map_err(|source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source })?;
     let left_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
     let mut report = Report { missing: missing(&listed.numbers, &names), left_aside, ..Report::default() };
-    let state = rebuild(&opened, &refused, opener.seal(), &mut report);
     let last = last_of(&opened, &refused);
+    let tail = read_journal(&opener, last, &mut refused, &mut report)?;
+    let state = rebuild(&opened, &refused, &tail, opener.seal(), &mut report);
     let abouts = || opened.values().map(|segment| &segment.about).chain(refused.iter().filter_map(Refused::about));
-    report.was_unclean = last.is_some_and(|(_, is_clean)| !is_clean);
+    report.was_unclean = last.is_some_and(|(_, kind)| kind != Some(Kind::Clean));
+    let last = tail.keys().next_back().copied().or(last.map(|(last, _)| last));
     let needs_fresh = opened.is_empty() || !refused.is_empty() || !report.missing.is_empty();
     let has_lost = !refused.is_empty() || !report.missing.is_empty();
     report.incarnation = abouts().map(|about| about.incarnation).max().unwrap_or(0) + u64::from(has_lost);
@@ -207,9 +213,10 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     let mut recovered = Recovered {
         opener,
         segments: opened,
+        tail,
         state,
         ledger: Ledger::default(),
-        next_sequence: last.map_or(1, |(last, _)| (last + 1).max(used) + SEQUENCE_GAP),
+        next_sequence: last.map_or(1, |last| (last + 1).max(used) + SEQUENCE_GAP),
         next_queue,
         report,
         manifest,
@@ -223,6 +230,34 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     recovered.set_aside(refused)?;
     recovered.report.segments = recovered.segments.len() as u64;
     Ok(Gathered { recovered, is_fresh: needs_fresh, known_damaged })
+}
+
+/// Returns the rows of the journal that follow the `last` row of the segments, and reports its losses. Older rows join
+/// those that were salvaged from a damaged segment.
+pub(crate) fn read_journal(
+    opener: &Opener,
+    last: Option<LastRow>,
+    refused: &mut [Refused],
+    report: &mut Report,
+) -> Result<RowMap, OpenError> {
+    let (covered, kind) = last.unwrap_or((0, None));
+    let replayed = journal::replay(&*opener.disk, opener.salt, covered);
+    let Replayed { tail, older, damaged, len } =
+        replayed.map_err(|source| OpenError::Unreadable { file: journal::NAME.to_owned(), source })?;
+    if let Some(newest) = refused.last_mut() {
+        newest.found.rows.extend(older);
+    }
+    let was_in_use = kind == Some(Kind::Checkpoint);
+    if was_in_use && len.is_none() {
+        report.missing.push(journal::NAME.to_owned());
+    }
+    let is_cut_off = was_in_use && len.is_some_and(|len| len < JOURNAL_BYTES);
+    let places = damaged + u64::from(is_cut_off);
+    if places > 0 {
+        tracing::error!(places, "the journal is damaged: acknowledged messages may be lost. Replace the disk");
+        report.damaged += places;
+    }
+    Ok(tail)
 }
 
 /// Removes unfinished segments. Returns the names of all files, and the segment numbers in ascending order.
@@ -250,17 +285,23 @@ fn is_whole_or_aside(suffix: &str) -> bool {
     suffix.is_empty() || suffix.starts_with(ASIDE)
 }
 
-/// Returns the last sequence number in all files, and true if the row marks a clean shutdown.
-fn last_of(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> Option<(u64, bool)> {
-    let of_opened = opened.values().map(|segment| {
-        let last = segment.last().ok().flatten();
-        last.unwrap_or((segment.about.base.saturating_sub(1), false))
-    });
+/// Sequence number and kind of the last row in the segments. The kind is `None` if it is not known.
+pub(crate) type LastRow = (u64, Option<Kind>);
+
+/// Returns the last row of a segment.
+pub(crate) fn last_row(segment: &Segment) -> LastRow {
+    let last = segment.last().ok().flatten();
+    last.map_or((segment.about.base.saturating_sub(1), None), |(last, kind)| (last, Some(kind)))
+}
+
+/// Returns the last row of all segments.
+fn last_of(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> Option<LastRow> {
+    let of_opened = opened.values().map(|segment| last_row(segment));
     let of_refused = refused.iter().map(|file| {
         let base = file.about().map_or(0, |about| about.base.saturating_sub(1));
-        (file.found.rows.last_key_value().map_or(0, |(sequence, _)| *sequence).max(base), false)
+        (file.found.rows.last_key_value().map_or(0, |(sequence, _)| *sequence).max(base), None)
     });
-    of_opened.chain(of_refused).max()
+    of_opened.chain(of_refused).max_by_key(|(last, _)| *last)
 }
 
 /// Bytes that a segment has beside its rows.
@@ -277,6 +318,11 @@ fn next_records(records: &[Record<'_>]) -> (usize, u64) {
 }
 
 impl Recovered {
+    /// Returns the first sequence number that no segment has.
+    fn journal_from(&self) -> u64 {
+        self.tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first)
+    }
+
     fn begin_fresh(&mut self, number: u64, refused: &[Refused]) -> Result<(), OpenError> {
         let mut records = self.wanted_of(refused);
         let mut number = number;
@@ -296,7 +342,7 @@ impl Recovered {
         let about = About {
             salt: self.opener.salt,
             number,
-            base: self.next_sequence,
+            base: self.journal_from(),
             parts: snapshot.len() as u32,
             incarnation: self.report.incarnation,
             next_queue: self.next_queue,
@@ -398,8 +444,9 @@ impl Recovered {
         for (number, segment) in &self.segments {
             self.ledger.add_segment(*number, segment.about.base);
         }
+        self.ledger.checkpointed(self.journal_from());
         let mut show = Show::new(&self.state, &mut self.ledger, &mut self.report, visit);
-        show.all(&self.segments)?;
+        show.all(&self.segments, &self.tail)?;
         (self.active_bytes, self.suspects) = show.end();
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
@@ -23,10 +23,10 @@ impl Writer {
         self.look_at_syncs();
         let was_given_up = self.reserve.lacks_room();
         if matches!(error, SegmentError::DiskFull) {
-            self.reserve.give_up(&*self.opener.disk);
+            self.reserve.give_up(&*self.opener.disk, self.now);
             self.cleaning = None; // the rest of the segment may not fit into the reserve
         }
-        self.retry_at = Some(Instant::now() + RETRY_PAUSE);
+        self.retry_at = Some(self.now + RETRY_PAUSE);
         self.shared.set_health(match error {
             SegmentError::DiskFull if was_given_up => Health::ReserveUsedUp,
             SegmentError::DiskFull => Health::DiskFull,
@@ -48,10 +48,13 @@ impl Writer {
     /// Updates the health of the store, which decides whether messages are accepted. Tries to create a missing reserve
     /// first, because the store accepts no messages while the disk has no room for it.
     pub(crate) fn look_at_health(&mut self) {
-        self.reserve.refill(&*self.opener.disk);
+        self.reserve.refill(&*self.opener.disk, self.now);
+        if !self.reserve.lacks_room() {
+            self.journal.make(&self.opener, self.now);
+        }
         let is_used_up = self.free_slots() <= SEGMENTS_RESERVED
-            && self.active_bytes > self.rotate_at() / 6 * 5
-            && !self.shared.is_making_room();
+            && self.stream_bytes() > self.rotate_at() / 6 * 5
+            && self.making_room_until.is_none();
         self.shared.set_health(match (self.reserve.lacks_room(), is_used_up) {
             (true, _) => Health::DiskFull,
             (false, true) => Health::BudgetUsedUp,
@@ -103,13 +106,13 @@ impl Writer {
         if let Ok(segment) = self.opener.open_to_read(number) {
             self.shared.segments.write().insert(number, Arc::new(segment));
         }
-        self.reopen_at = Some(Instant::now() + RETRY_PAUSE);
+        self.reopen_at = Some(self.now + RETRY_PAUSE);
         result
     }
 
     /// Reopens the segments that returned errors.
     pub(crate) fn reopen_broken(&mut self) {
-        self.reopen_at = Some(Instant::now() + RETRY_PAUSE);
+        self.reopen_at = Some(self.now + RETRY_PAUSE);
         let numbers: Vec<u64> = self.shared.broken.lock().iter().copied().collect();
         for number in numbers {
             if number == self.active_number {
@@ -129,10 +132,7 @@ impl Writer {
         if let Err(error) = self.reopen() {
             tracing::debug!(%error, "the segment that was written does not open yet");
         }
-        let mut nothing = Prepared::empty(self.next_sequence);
-        let written = self.write(&mut nothing);
-        self.next_sequence = nothing.next;
-        match written {
+        match self.checkpoint(&mut Prepared::empty(self.next_sequence)) {
             Ok(()) => {
                 self.recover();
                 self.tend();

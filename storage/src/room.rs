@@ -7,7 +7,6 @@ use std::{
 
 use crate::{
     cost::record_cost,
-    limits::ROOM_PATIENCE_MS,
     store::{Shared, Store},
 };
 
@@ -118,20 +117,6 @@ impl Held<'_> {
 }
 
 impl Shared {
-    /// Starts a wait for an eviction. Publishers may wait for a limited time.
-    pub(crate) fn begin_making_room(&self) {
-        self.making_room_until_ms.store(self.now_ms() + ROOM_PATIENCE_MS, Ordering::Release);
-    }
-
-    pub(crate) fn end_making_room(&self) {
-        self.making_room_until_ms.store(0, Ordering::Release);
-    }
-
-    pub(crate) fn is_making_room(&self) -> bool {
-        let until_ms = self.making_room_until_ms.load(Ordering::Acquire);
-        until_ms > 0 && self.now_ms() < until_ms
-    }
-
     /// Returns true if the owner has answered the last request and the evictions are committed.
     pub(crate) fn has_evicted(&self) -> bool {
         self.evicted_number.load(Ordering::Acquire) >= self.room.lock().number

@@ -28,6 +28,8 @@ pub(crate) struct Salvaged {
     snapshots: BTreeMap<(u64, u32), Vec<u8>>,
     /// Format of the file, if a newer version has written it.
     pub(crate) newer: Option<u8>,
+    /// Number of pages that could not be read.
+    pub(crate) unreadable_pages: u64,
     /// Total length of all sound rows in bytes.
     bytes: u64,
 }
@@ -51,7 +53,7 @@ impl Salvaged {
                     self.snapshots.insert((row.sequence, part), changes.to_vec());
                 }
             }
-            Kind::Message | Kind::Delta | Kind::More | Kind::Head | Kind::Chunk | Kind::Clean => {
+            _ => {
                 self.rows.insert(row.sequence, bytes.to_vec());
             }
         }
@@ -62,7 +64,7 @@ impl Salvaged {
 pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvaged> {
     let seal = Seal::new(salt);
     let mut found = Salvaged::default();
-    walk(file, |bytes| {
+    let unreadable_pages = walk(file, |bytes| {
         if let Some(row) = seal.read_prefix(bytes) {
             let taken = HEADER_BYTES + row.body.len();
             found.take(&row, &bytes[..taken]);
@@ -73,7 +75,7 @@ pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvag
         found.newer = found.newer.or(About::decode(body).err());
         Some(HEADER_BYTES + body.len())
     })?;
-    Ok(found)
+    Ok(Salvaged { unreadable_pages, ..found })
 }
 
 /// Guesses the salt of a file if no other file tells it: the salt that seals the most bytes. A payload may imitate the
@@ -99,15 +101,16 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
     Ok(best)
 }
 
-/// Calls `try_row` at every place where a row may begin. `try_row` returns the length of the row, or `None`.
-fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<()> {
+/// Calls `try_row` at every place where a row may begin. `try_row` returns the length of the row, or `None`. Returns
+/// the number of pages that could not be read.
+fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<u64> {
     let longest = HEADER_BYTES + BODY_BYTES_MAX;
     let len = file.len()?;
-    let mut at = 0;
+    let (mut at, mut unreadable_pages) = (0, 0);
     while at < len {
         let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(WINDOW + longest);
         let mut window = vec![0; size];
-        read_what_can_be(file, at, &mut window);
+        unreadable_pages += read_what_can_be(file, at, &mut window);
         // A row that begins in the overlap is read with the next window, where it is complete. If a row reaches into
         // the overlap, the next window begins after the row, and the body is not scanned.
         let begins = size.min(WINDOW);
@@ -122,15 +125,15 @@ fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usiz
         }
         at += offset as u64;
     }
-    Ok(())
+    Ok(unreadable_pages)
 }
 
-/// Reads a window of the file. Unreadable pages are filled with zeros.
-fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8]) {
+/// Reads a window of the file. Fills unreadable pages with zeros, and returns their number.
+fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8]) -> u64 {
     if file.read(at, window).is_ok() {
-        return;
+        return 0;
     }
-    let mut from = 0;
+    let (mut from, mut unreadable) = (0, 0);
     while from < window.len() {
         // Pages are aligned to the file, not to the window, which may begin anywhere.
         let inside = ((at + from as u64) % PAGE as u64) as usize;
@@ -138,7 +141,9 @@ fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8]) {
         let page = &mut window[from..to];
         if file.read(at + from as u64, page).is_err() {
             page.fill(0);
+            unreadable += 1;
         }
         from = to;
     }
+    unreadable
 }

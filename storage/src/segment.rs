@@ -439,15 +439,15 @@ impl Segment {
         })
     }
 
-    /// Returns the sequence number of the last sound row in the stream, and true if this row marks a clean shutdown.
-    pub(crate) fn last(&self) -> Result<Option<(u64, bool)>, SegmentError> {
+    /// Returns the sequence number of the last sound row in the stream, and the kind of this row.
+    pub(crate) fn last(&self) -> Result<Option<(u64, Kind)>, SegmentError> {
         guarded(|| {
             let transaction = self.database()?.begin_read()?;
             let table = transaction.open_table(STREAM)?;
             for entry in table.iter()?.rev() {
                 let (key, row) = entry?;
                 if let Some(row) = self.seal.read(row.value(), key.value()) {
-                    return Ok(Some((key.value(), row.kind == Kind::Clean)));
+                    return Ok(Some((key.value(), row.kind)));
                 }
             }
             Ok(None)

@@ -6,9 +6,10 @@ use std::{collections::BTreeMap, io, iter::Peekable, ops::ControlFlow, sync::Arc
 
 use crate::{
     cost::row_cost,
+    journal::RowMap,
     ledger::Ledger,
     limits::READ_ROWS_MAX,
-    loader::assemble,
+    loader::{Source, assemble},
     message::{Body, NEVER_UNIX_MS},
     record::{Kind, Row},
     recover::{OpenError, Report, Stored, record_len},
@@ -35,6 +36,22 @@ pub(crate) fn scan_all(
         })?;
     }
     Ok(())
+}
+
+/// Scans the stream of a segment from a key on. Leaves out rows from the base of the next segment on: they are of a
+/// commit that had failed, and the next segment has those of them that count.
+pub(crate) fn scan_stream(
+    segments: &BTreeMap<u64, Arc<Segment>>,
+    segment: &Segment,
+    from: u64,
+    take: &mut dyn FnMut(u64, &[u8]),
+) -> Result<(), SegmentError> {
+    let end = segments.range(segment.about.number + 1..).next().map_or(u64::MAX, |(_, next)| next.about.base);
+    scan_all(segment, Part::Stream, from, 16 * READ_ROWS_MAX, &mut |sequence, bytes| {
+        if sequence < end {
+            take(sequence, bytes);
+        }
+    })
 }
 
 /// Returns all records that cleaning has moved. Passes every row to `see`, including damaged ones.
@@ -70,6 +87,8 @@ pub(crate) struct Show<'s> {
     report: &'s mut Report,
     visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
     counts: Counts,
+    /// Record whose chunks are being read.
+    partial: Option<Partial>,
 }
 
 /// Bytes and damaged rows, by segment.
@@ -103,19 +122,28 @@ impl<'s> Show<'s> {
         report: &'s mut Report,
         visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
     ) -> Self {
-        Self { state, ledger, report, visit, counts: Counts::default() }
+        Self { state, ledger, report, visit, counts: Counts::default(), partial: None }
     }
 
-    /// Shows all messages in commit order.
-    pub(crate) fn all(&mut self, segments: &BTreeMap<u64, Arc<Segment>>) -> Result<(), OpenError> {
+    /// Shows all messages in commit order. The rows of the journal continue the newest segment.
+    pub(crate) fn all(&mut self, segments: &BTreeMap<u64, Arc<Segment>>, tail: &RowMap) -> Result<(), OpenError> {
         let kept = kept_records(segments, |seen| self.counts.see(seen));
         let mut kept = kept.into_iter().peekable();
         for (number, segment) in segments {
-            let scanned = self.stream(*number, segment, &mut kept);
+            self.counts.bytes.entry(*number).or_default();
+            let scanned = scan_stream(segments, segment, 0, &mut |sequence, bytes| {
+                let is_damaged = !self.row(segment, sequence, bytes, &mut kept);
+                self.counts.see(Seen { number: *number, bytes, is_damaged });
+            });
             scanned.map_err(|error| OpenError::Unreadable {
                 file: name_of(*number),
                 source: io::Error::other(error.to_string()),
             })?;
+        }
+        if let Some(newest) = segments.values().next_back() {
+            for (sequence, bytes) in tail {
+                self.row(newest, *sequence, bytes, &mut kept);
+            }
         }
         for (sequence, segment) in kept {
             self.kept(sequence, &segment);
@@ -129,30 +157,26 @@ impl<'s> Show<'s> {
         (self.counts.bytes.last_key_value().map_or(0, |(_, bytes)| *bytes), self.counts.damaged)
     }
 
-    fn stream(
+    /// Takes a row of a stream, after the moved records before it. Returns false if the row is lost to damage.
+    fn row(
         &mut self,
-        number: u64,
         segment: &Segment,
+        sequence: u64,
+        bytes: &[u8],
         kept: &mut Peekable<impl Iterator<Item = (u64, Arc<Segment>)>>,
-    ) -> Result<(), SegmentError> {
-        let mut partial: Option<Partial> = None;
-        self.counts.bytes.entry(number).or_default();
-        scan_all(segment, Part::Stream, 0, 16 * READ_ROWS_MAX, &mut |sequence, bytes| {
-            while let Some((before, segment)) = kept.next_if(|(key, _)| *key < sequence) {
-                self.kept(before, &segment);
-            }
-            let has_moved = kept.next_if(|(key, _)| *key == sequence);
-            if let Some((sequence, segment)) = &has_moved {
-                self.kept(*sequence, segment);
-            }
-            let row = segment.seal.read(bytes, sequence);
-            self.counts.see(Seen { number, bytes, is_damaged: row.is_none() && has_moved.is_none() });
-            match row {
-                Some(row) if row.kind == Kind::Chunk => self.chunk(number, &row, &mut partial),
-                Some(row) if has_moved.is_none() => partial = self.begin(number, &row),
-                _ => partial = None,
-            }
-        })
+    ) -> bool {
+        let mut has_moved = false;
+        while let Some((moved, segment)) = kept.next_if(|(key, _)| *key <= sequence) {
+            self.kept(moved, &segment);
+            has_moved = moved == sequence;
+        }
+        let (row, number) = (segment.seal.read(bytes, sequence), segment.about.number);
+        match row {
+            Some(row) if row.kind == Kind::Chunk => self.chunk(number, &row),
+            Some(row) if !has_moved => self.partial = self.begin(number, &row),
+            _ => self.partial = None,
+        }
+        row.is_some() || has_moved
     }
 
     /// Shows a record with one row. Returns a record with several rows, which is shown after its last chunk.
@@ -169,8 +193,8 @@ impl<'s> Show<'s> {
         None
     }
 
-    fn chunk(&mut self, number: u64, row: &Row<'_>, partial: &mut Option<Partial>) {
-        let Some(mut part) = partial.take() else { return };
+    fn chunk(&mut self, number: u64, row: &Row<'_>) {
+        let Some(mut part) = self.partial.take() else { return };
         if row.sequence != part.sequence + u64::from(part.rows - part.missing) {
             return;
         }
@@ -179,7 +203,7 @@ impl<'s> Show<'s> {
         if part.missing == 0 {
             self.record(part.sequence, &part.body, part.rows, number);
         } else {
-            *partial = Some(part);
+            self.partial = Some(part);
         }
     }
 
@@ -195,7 +219,7 @@ impl<'s> Show<'s> {
             (Ok(()), Some((Kind::Head, head))) => {
                 let rows = 1 + head.first_chunk::<2>().map_or(0, |count| u32::from(u16::from_le_bytes(*count)));
                 // A damaged part was already counted by `kept_records`.
-                if let Ok(Some(body)) = assemble(segment, Part::Kept, sequence, &head) {
+                if let Ok(Some(body)) = assemble(&Source::Segment(segment, Part::Kept), sequence, &head) {
                     self.record(sequence, &body, rows, number);
                 }
             }

@@ -1,11 +1,50 @@
 //! Counters and figures of the store.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+
+use crate::wear::Wear;
+
+/// Reason why bytes were written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A publisher waited for the proof that its messages are durable.
+    Messages,
+    /// A caller waited for changes of state: a session, a subscription, a step of QoS 2, a definition.
+    State,
+    /// Nobody waited: messages at QoS 0, acknowledgements of consumers, the presence of devices, copies
+    /// for other nodes.
+    Unawaited,
+    /// Checkpoints of the journal, and the start of segments.
+    Checkpoints,
+    /// Live records that moved out of an old segment.
+    Cleaning,
+    /// Files of the store's owner, which are those of logs.
+    Logs,
+}
+
+impl Cause {
+    /// All causes, in the order of [`Figures::written_by_cause`].
+    pub const ALL: [Self; 6] =
+        [Self::Messages, Self::State, Self::Unawaited, Self::Checkpoints, Self::Cleaning, Self::Logs];
+
+    /// Returns the name of the cause in topics and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Messages => "messages",
+            Self::State => "state",
+            Self::Unawaited => "unawaited",
+            Self::Checkpoints => "checkpoints",
+            Self::Cleaning => "cleaning",
+            Self::Logs => "logs",
+        }
+    }
+}
 
 /// Reason why a message has ended without a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +61,10 @@ const BUCKETS: usize = 26;
 /// Counters of the store. The store's threads update them.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
-    pub(crate) written_bytes: AtomicU64,
+    written_by_cause: [AtomicU64; Cause::ALL.len()],
+    /// Index of the cause of the writer's present work.
+    cause: AtomicUsize,
+    pub(crate) wear: Mutex<Wear>,
     pub(crate) read_bytes: AtomicU64,
     pub(crate) syncs: AtomicU64,
     pub(crate) payload_bytes: AtomicU64,
@@ -32,7 +74,6 @@ pub(crate) struct Stats {
     pub(crate) commits: AtomicU64,
     pub(crate) failed_commits: AtomicU64,
     pub(crate) failed_syncs: AtomicU64,
-    pub(crate) group_messages: AtomicU64,
     pub(crate) cleaned_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
     /// Maximum bytes of file space for messages.
@@ -42,9 +83,6 @@ pub(crate) struct Stats {
     pub(crate) live_records: AtomicU64,
     latency: [AtomicU64; BUCKETS],
     commit_us: AtomicU64,
-    busy_seconds: AtomicU64,
-    /// End of the second that began with a commit, in the milliseconds of the store.
-    busy_until_ms: AtomicU64,
     today: Mutex<Today>,
 }
 
@@ -60,13 +98,27 @@ impl Stats {
         counter.fetch_add(number, Relaxed);
     }
 
-    pub(crate) fn commit(&self, now_ms: u64, messages: u64, took: Duration) {
-        if now_ms >= self.busy_until_ms.load(Relaxed) {
-            self.busy_until_ms.store(now_ms + 1_000, Relaxed);
-            Self::add(&self.busy_seconds, 1);
-        }
-        Self::add(&self.commits, 1);
-        Self::add(&self.group_messages, messages);
+    /// Names the cause of the writer's next writes.
+    pub(crate) fn set_cause(&self, cause: Cause) {
+        self.cause.store(cause as usize, Relaxed);
+    }
+
+    /// Counts bytes that the writer has written.
+    pub(crate) fn count_written(&self, bytes: u64) {
+        Self::add(&self.written_by_cause[self.cause.load(Relaxed)], bytes);
+    }
+
+    /// Counts bytes that another thread than the writer has written.
+    pub(crate) fn count_written_for(&self, cause: Cause, bytes: u64) {
+        Self::add(&self.written_by_cause[cause as usize], bytes);
+    }
+
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_by_cause.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// Records the duration of a commit.
+    pub(crate) fn time_commit(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         Self::add(&self.commit_us, micros);
         let bucket = (64 - micros.leading_zeros()) as usize;
@@ -91,7 +143,7 @@ impl Stats {
     }
 
     fn written_today(&self, day: u64) -> u64 {
-        let written = self.written_bytes.load(Relaxed);
+        let written = self.written_bytes();
         let mut today = self.today.lock();
         if today.day != day {
             *today = Today { day, written_at_midnight: if today.day == 0 { 0 } else { written } };
@@ -102,7 +154,9 @@ impl Stats {
     pub(crate) fn figures(&self, unix_day: u64) -> Figures {
         let get = |counter: &AtomicU64| counter.load(Relaxed);
         Figures {
-            written_bytes: get(&self.written_bytes),
+            written_bytes: self.written_bytes(),
+            written_by_cause: self.written_by_cause.each_ref().map(get),
+            wear: *self.wear.lock(),
             written_today_bytes: self.written_today(unix_day),
             read_bytes: get(&self.read_bytes),
             payload_bytes: get(&self.payload_bytes),
@@ -112,10 +166,8 @@ impl Stats {
             syncs: get(&self.syncs),
             commits: get(&self.commits),
             failed_commits: get(&self.failed_commits),
-            group_messages: get(&self.group_messages),
             commit_buckets: self.latency.each_ref().map(get),
             commit_us: get(&self.commit_us),
-            busy_seconds: get(&self.busy_seconds),
             commit_p50_us: self.latency_us(0.5),
             commit_p99_us: self.latency_us(0.99),
             cleaned_bytes: get(&self.cleaned_bytes),
@@ -131,8 +183,12 @@ impl Stats {
 /// Figures of the store at one moment. Counters start at zero with the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Figures {
-    /// Bytes written to files, as counted between redb and the files.
+    /// Bytes written to files, with whole pages for the journal. The file system adds writes of its own.
     pub written_bytes: u64,
+    /// The same bytes by their cause, in the order of [`Cause::ALL`].
+    pub written_by_cause: [u64; Cause::ALL.len()],
+    /// Pace of the writes, compared with the daily write budget.
+    pub wear: Wear,
     /// Bytes written since midnight UTC, or since the start of the process.
     pub written_today_bytes: u64,
     /// Bytes read from files.
@@ -147,13 +203,11 @@ pub struct Figures {
     pub damaged: u64,
     /// Calls of fsync.
     pub syncs: u64,
-    /// Group commits.
+    /// Commits that wrote something, with or without a sync.
     pub commits: u64,
     /// Failed commits.
     pub failed_commits: u64,
-    /// Messages in all groups. Divided by `commits`, the average size of a group.
-    pub group_messages: u64,
-    /// Median duration of a commit in microseconds, rounded up to a power of two.
+    /// Median duration of a synced commit in microseconds, rounded up to a power of two.
     pub commit_p50_us: u64,
     /// 99th percentile of the duration of a commit in microseconds, rounded up to a power of two.
     pub commit_p99_us: u64,
@@ -161,15 +215,13 @@ pub struct Figures {
     pub commit_buckets: [u64; BUCKETS],
     /// Duration of all commits in microseconds.
     pub commit_us: u64,
-    /// Number of seconds with a commit.
-    pub busy_seconds: u64,
     /// Bytes that cleaning has moved.
     pub cleaned_bytes: u64,
     /// Bytes of live records, which at least one queue still holds.
     pub live_bytes: u64,
     /// Number of live records.
     pub live_records: u64,
-    /// Total length of all segment files in bytes.
+    /// Total length of all segment files, in bytes.
     pub file_bytes: u64,
     /// Maximum length of all files together, in bytes.
     pub budget_bytes: u64,

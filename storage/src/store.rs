@@ -1,8 +1,8 @@
 //! Public interface of the store: submit drafts, wait for commits, load messages, close.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    panic::{AssertUnwindSafe, catch_unwind},
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
@@ -12,30 +12,34 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
     change::{Change, QueueId, Whereabouts},
-    draft::Draft,
+    draft::{Draft, Patience},
     folder::Disk,
     intervals::Intervals,
+    journal::Tail,
     limits::{
-        BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, GROUP_BYTES_MAX, GROUP_MESSAGES_MAX,
-        PENDING_BYTES_HARD, PENDING_BYTES_SOFT, SEGMENTS_PER_BUDGET, segment_bytes,
+        BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD,
+        PENDING_BYTES_SOFT, SEGMENTS_PER_BUDGET, WRITER_POLL, segment_bytes,
     },
-    loader::Loader,
+    loader::{Loader, Requests},
+    pending::{Pending, Urgency},
     recover::{self, OpenError, Report, Stored},
     room::Room,
     segment::{Segment, try_file as try_segment},
     state::StoreState,
-    stats::{Figures, Stats},
+    stats::{Cause, Figures, Stats},
+    steps,
+    wear::Wear,
     writer::Writer,
 };
 
 /// Point at which a submitted draft counts as durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sync {
-    /// Immediately. The draft is written with the next commit, and no acknowledgement waits for the commit.
+    /// Immediately. The draft is written with the next commit, and synced within [`Options::sync_interval`].
     Never,
     /// After the group commit with the draft is on disk.
     #[default]
@@ -51,10 +55,14 @@ pub struct Options {
     pub sync: Sync,
     /// Maximum length of all files together, in bytes.
     pub budget_bytes: u64,
-    /// Time that the writer waits for more messages while fewer than ten are pending. Makes commits fewer and larger,
-    /// and acknowledgements later. Zero disables the wait.
+    /// Longest time from the write of a draft that nobody waits for to its sync. A power cut loses that much of such
+    /// drafts.
+    pub sync_interval: Duration,
+    /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is
+    /// [impatient](Patience::Impatient). Makes syncs fewer, and acknowledgements later. Zero disables the wait.
     pub gather: Duration,
-    /// Bytes written per day above which an alarm is raised; 0 disables the alarm.
+    /// Bytes that the store should write per day at most; 0 for no budget. While the store writes faster, a sync waits
+    /// 150 ms for more messages if all publishers are [patient](Patience::Patient). See [`Figures::wear`].
     pub daily_write_budget_bytes: u64,
     /// True if old messages may be evicted when the budget is used up. Otherwise new messages are refused.
     pub evicts: bool,
@@ -65,8 +73,9 @@ impl Default for Options {
         Self {
             sync: Sync::Group,
             budget_bytes: 4 << 30,
+            sync_interval: Duration::from_secs(5),
             gather: Duration::ZERO,
-            daily_write_budget_bytes: 0,
+            daily_write_budget_bytes: 3 << 30,
             evicts: true,
         }
     }
@@ -92,7 +101,7 @@ impl Options {
     }
 }
 
-/// Identifier of a group commit. Commits become durable in ascending order of their identifiers.
+/// Identifier of the commit of one draft. Commits end in ascending order of their identifiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommitId(pub(crate) u64);
 
@@ -142,72 +151,17 @@ impl Health {
     }
 }
 
-/// Drafts that wait for the writer.
-#[derive(Debug, Default)]
-pub(crate) struct Pending {
-    pub(crate) drafts: VecDeque<(u64, Draft)>,
-    /// Number of the group that the next draft joins.
-    pub(crate) group: u64,
-    /// Bytes and messages in this group.
-    group_bytes: usize,
-    group_messages: usize,
-    pub(crate) bytes: usize,
-    pub(crate) messages: usize,
-    /// True if a caller waits for a pending draft.
-    pub(crate) is_urgent: bool,
-    /// Number of messages that wakes the waiting writer; 0 while the writer does not wait for messages.
-    pub(crate) wake_at: usize,
-    pub(crate) is_closed: bool,
-    /// True once the writer has stopped.
-    is_stopped: bool,
-}
-
-impl Pending {
-    /// Closes a group. Later drafts join the next one.
-    pub(crate) fn close_group(&mut self, group: u64) {
-        if self.group == group {
-            self.group += 1;
-            (self.group_bytes, self.group_messages) = (0, 0);
-        }
-    }
-
-    /// Returns the group after which all submitted drafts have ended.
-    fn last_group(&self) -> u64 {
-        self.drafts.back().map_or(self.group - 1, |(group, _)| *group)
-    }
-
-    /// Adds a draft and returns its group. A large draft has a group of its own, so that its delay or
-    /// failure affects no other draft.
-    fn add(&mut self, draft: Draft, is_alone: bool) -> u64 {
-        let weight = draft.weight();
-        let is_full = self.group_bytes + weight > GROUP_BYTES_MAX || self.group_messages >= GROUP_MESSAGES_MAX;
-        if (is_full || is_alone) && (self.group_bytes > 0 || self.group_messages > 0) {
-            self.close_group(self.group);
-        }
-        let group = self.group;
-        assert!(self.drafts.back().is_none_or(|(last, _)| *last <= group), "groups of pending drafts ascend");
-        self.group_bytes += weight;
-        self.group_messages += draft.entries.len();
-        self.bytes += weight;
-        self.messages += draft.entries.len();
-        self.drafts.push_back((group, draft));
-        let is_part = self.group_bytes <= self.bytes && self.group_messages <= self.messages;
-        assert!(is_part, "the open group is a part of the pending drafts");
-        if is_alone {
-            self.close_group(group);
-        }
-        group
-    }
-}
-
 /// State shared by the callers of the store and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) pending: Mutex<Pending>,
-    pub(crate) to_write: Condvar,
-    /// Last group that has ended. All groups up to this number were committed or have failed.
+    pub(crate) requests: Mutex<Requests>,
+    /// Last draft that has ended. All drafts up to this number were written or have failed.
     pub(crate) done: AtomicU64,
+    /// Last draft up to which the disk has everything that was written.
+    pub(crate) synced: AtomicU64,
+    pub(crate) tail: Mutex<Tail>,
     pub(crate) failed: Mutex<Intervals>,
     pub(crate) has_failed: AtomicBool,
     pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
@@ -217,14 +171,13 @@ pub(crate) struct Shared {
     pub(crate) health: AtomicU8,
     /// Latest eviction request to the owner.
     pub(crate) room: Mutex<Arc<Room>>,
-    /// Time until which publishers wait for an eviction, in milliseconds since `began`; 0 without an eviction.
-    pub(crate) making_room_until_ms: AtomicU64,
+    /// True while publishers wait for an eviction.
+    pub(crate) is_making_room: AtomicBool,
     /// Last eviction request that the owner has answered, and the commit of these evictions.
     pub(crate) evicted_number: AtomicU64,
     pub(crate) evicted_with: AtomicU64,
     /// False if the last eviction found no messages to evict.
     pub(crate) has_freed: AtomicBool,
-    began: Instant,
     /// Waker of the owner, for eviction requests, failed commits and changes of health.
     pub(crate) alarm: Mutex<Option<Waker>>,
     pub(crate) pending_bytes: AtomicU64,
@@ -251,8 +204,10 @@ impl Shared {
     pub(crate) fn new(options: Options, stats: Arc<Stats>, next_queue: u32) -> Self {
         Self {
             options,
-            pending: Mutex::new(Pending { group: 1, ..Pending::default() }),
-            to_write: Condvar::new(),
+            pending: Mutex::default(),
+            requests: Mutex::default(),
+            tail: Mutex::default(),
+            synced: AtomicU64::new(0),
             done: AtomicU64::new(0),
             failed: Mutex::default(),
             has_failed: AtomicBool::new(false),
@@ -262,11 +217,10 @@ impl Shared {
             health: AtomicU8::new(Health::Well as u8),
             companion: OnceLock::new(),
             room: Mutex::default(),
-            making_room_until_ms: AtomicU64::new(0),
+            is_making_room: AtomicBool::new(false),
             evicted_number: AtomicU64::new(0),
             evicted_with: AtomicU64::new(0),
             has_freed: AtomicBool::new(true),
-            began: Instant::now(),
             alarm: Mutex::new(None),
             pending_bytes: AtomicU64::new(0),
             stats,
@@ -274,8 +228,21 @@ impl Shared {
         }
     }
 
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    /// Returns the time for which the sync of so many messages may wait for more.
+    pub(crate) fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
+        let is_asked_for = patience >= Patience::Unknown && messages < GATHER_BELOW;
+        let asked = if is_asked_for { self.options.gather } else { Duration::ZERO };
+        let spares_budget = patience == Patience::Patient && *self.stats.wear.lock() >= Wear::Gathering;
+        if spares_budget { asked.max(GATHER_WINDOW) } else { asked }
+    }
+
+    /// Changes the pending drafts, and makes the writer plan anew.
+    fn tell_writer(&self, change: impl FnOnce(&mut Pending)) {
+        let mut pending = self.pending.lock();
+        change(&mut pending);
+        let waker = pending.waker.take();
+        drop(pending);
+        waker.into_iter().for_each(Waker::wake);
     }
 
     pub(crate) fn next_queue(&self) -> u32 {
@@ -296,13 +263,14 @@ impl Shared {
         }
     }
 
-    /// Marks a group as ended and wakes the tasks that wait for it.
-    pub(crate) fn end(&self, group: u64, is_durable: bool) {
+    /// Marks drafts as ended, and wakes the tasks that wait for them.
+    pub(crate) fn end(&self, drafts: RangeInclusive<u64>, is_durable: bool) {
+        let (first, last) = drafts.into_inner();
         if !is_durable {
-            self.mark_failed(group, group);
+            self.mark_failed(first, last);
         }
-        self.done.fetch_max(group, Ordering::AcqRel);
-        let ready: Vec<_> = self.waiters.lock().extract_if(.., |(waits_for, _)| *waits_for <= group).collect();
+        self.done.fetch_max(last, Ordering::AcqRel);
+        let ready: Vec<_> = self.waiters.lock().extract_if(.., |(waits_for, _)| *waits_for <= last).collect();
         ready.into_iter().for_each(|(_, waker)| waker.wake());
         if !is_durable {
             self.call(); // the owner must undo its moves
@@ -320,39 +288,53 @@ impl Shared {
 
     /// Schedules a segment to be reopened. After one error, redb returns only errors until the file is reopened.
     pub(crate) fn report_broken(&self, number: u64) {
-        if self.broken.lock().insert(number) {
-            self.to_write.notify_one();
+        let is_new = self.broken.lock().insert(number);
+        if is_new {
+            self.tell_writer(|_| {});
         }
     }
 
     /// Refuses all pending drafts and wakes all waiting tasks, because the writer has ended.
-    fn stop(&self) {
-        for group in self.refuse_pending() {
-            self.end(group, false);
-        }
+    pub(crate) fn stop(&self) {
+        self.end(self.refuse_pending(), false);
     }
 
-    /// Refuses all pending drafts, and returns their groups. The groups are marked as failed while the drafts are
-    /// locked. From then on, another thread can end a later group at any moment, and all earlier groups without a mark
-    /// count as durable.
-    fn refuse_pending(&self) -> std::ops::RangeInclusive<u64> {
+    /// Refuses all pending drafts, and returns their numbers. The drafts are marked as failed while they are locked.
+    /// From then on, another thread can end a later draft at any moment, and all earlier drafts without a mark count as
+    /// durable.
+    fn refuse_pending(&self) -> RangeInclusive<u64> {
         let mut pending = self.pending.lock();
         pending.is_stopped = true;
-        let (first, last) = (self.done.load(Ordering::Acquire) + 1, pending.group);
-        for (_, mut draft) in std::mem::take(&mut pending.drafts) {
-            draft.refuse();
-        }
-        self.mark_failed(first, last);
-        first..=last
+        let count = pending.len();
+        pending.take(count).0.iter_mut().for_each(Draft::refuse);
+        pending.last += 1; // a caller may wait for the next commit
+        let first = self.done.load(Ordering::Acquire) + 1;
+        self.mark_failed(first, pending.last);
+        first..=pending.last
     }
+}
+
+/// A store that was just opened, with the parts that do its work.
+#[derive(Debug)]
+pub struct Opened {
+    /// The store, which does nothing unless the caller runs the steps of the writer and the loader.
+    pub store: Store,
+    /// The writer.
+    pub writer: Writer,
+    /// The loader.
+    pub loader: Loader,
+    /// State of all queues.
+    pub state: StoreState,
+    /// Result of the recovery.
+    pub report: Report,
 }
 
 /// A running store. Dropping the store [closes](Self::close) it.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) loader: Loader,
     writer: Mutex<Option<JoinHandle<()>>>,
+    loader: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Store {
@@ -362,32 +344,44 @@ impl Store {
     /// # Errors
     /// Returns an error if nothing can be read or written, or if the files have a newer format. Damage is not
     /// an error: see [`Report`].
-    #[expect(clippy::needless_pass_by_value, reason = "the store keeps it")]
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
         visit: &mut dyn FnMut(&StoreState, Stored<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
+        let Opened { store, mut writer, mut loader, state, report } =
+            Self::open_without_threads(disk, options, Instant::now(), visit)?;
+        let writing = steps::spawn("primer-store", WRITER_POLL, move |now, waker| writer.step(now, waker));
+        *store.writer.lock() = Some(writing.map_err(OpenError::Thread)?);
+        let loading = steps::spawn("primer-load", Duration::ZERO, move |now, waker| loader.step(now, waker));
+        *store.loader.lock() = Some(loading.map_err(OpenError::Thread)?);
+        Ok((store, state, report))
+    }
+
+    /// Like [`open`](Self::open), for a caller that runs the steps of the writer and the loader with its own clock,
+    /// such as a simulator. `now` is the time of that clock.
+    ///
+    /// # Errors
+    /// The same as for [`open`](Self::open).
+    #[expect(clippy::needless_pass_by_value, reason = "the store keeps it")]
+    pub fn open_without_threads(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        now: Instant,
+        visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+    ) -> Result<Opened, OpenError> {
         let stats = Arc::new(Stats::default());
+        stats.set_cause(Cause::Checkpoints);
         let recovered = recover::recover(&disk, &options, &stats, visit);
         disk.started(); // the process has survived the start, whatever the result
         let recovered = recovered?;
         let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
-        let writer = Writer::new(Arc::clone(&shared), recovered);
-        let loader = Loader::start(Arc::clone(&shared)).map_err(OpenError::Thread)?;
-        let stopped = Arc::clone(&shared);
-        let run = move || {
-            if catch_unwind(AssertUnwindSafe(|| writer.run())).is_err() {
-                tracing::error!("the store's writer has panicked: nothing is written any more");
-                stopped.set_health(Health::DiskFailed);
-            }
-            stopped.stop();
-        };
-        let thread = std::thread::Builder::new().name("primer-store".to_owned()).spawn(run);
-        let thread = thread.map_err(OpenError::Thread)?;
-        Ok((Self { shared, loader, writer: Mutex::new(Some(thread)) }, state, report))
+        let loader = Loader::new(Arc::clone(&shared), recovered.opener.seal());
+        let writer = Writer::new(Arc::clone(&shared), recovered, now);
+        let store = Self { shared, writer: Mutex::default(), loader: Mutex::default() };
+        Ok(Opened { store, writer, loader, state, report })
     }
 
     /// Returns a queue number that was never used before.
@@ -420,7 +414,7 @@ impl Store {
     #[must_use]
     pub fn is_congested(&self) -> bool {
         let soft = (PENDING_BYTES_SOFT as u64).min(self.shared.options.segment_bytes() / 2);
-        self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_making_room()
+        self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_making_room.load(Ordering::Acquire)
     }
 
     /// Returns the maximum bytes for the messages of one draft. The same limit applies to its changes. A longer draft
@@ -437,47 +431,74 @@ impl Store {
         let _there_is_one = self.shared.companion.set(Companion(Box::new(change)));
     }
 
-    /// Submits a draft and returns its commit. The draft is durable once the commit is. With [`Sync::Never`], the
-    /// returned commit counts as durable immediately.
+    /// Submits a draft and returns its commit. Once the commit has ended, the draft and all earlier ones are durable.
+    /// With [`Sync::Never`], the returned commit counts as durable immediately.
     pub fn submit(&self, draft: Draft) -> CommitId {
-        self.hand_over(draft, true)
+        if draft.is_empty() { self.flush() } else { self.hand_over(draft, Urgency::Everything) }
     }
 
-    /// Submits changes that no caller waits for. The changes join the next commit, or are written alone soon after.
+    /// Like [`submit`](Self::submit), for a publisher who needs a proof for the messages of this draft alone. If all
+    /// destinations release the messages first, the commit ends without a write. The writer waits for that if the
+    /// destinations are [prompt](crate::Promptness).
+    pub fn submit_messages(&self, draft: Draft) -> CommitId {
+        if draft.entries.is_empty() { self.submit(draft) } else { self.hand_over(draft, Urgency::Messages) }
+    }
+
+    /// Submits a draft that nobody waits for, such as messages at QoS 0. The commit ends when the draft is written and
+    /// survives the end of the process. It survives a power cut after the next sync.
+    pub fn write(&self, draft: Draft) -> CommitId {
+        if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Written) }
+    }
+
+    /// Like [`write`](Self::write), but the draft may wait 50 ms for others.
     pub fn note(&self, draft: Draft) -> CommitId {
-        self.hand_over(draft, false)
+        if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Soon) }
     }
 
-    fn hand_over(&self, draft: Draft, is_urgent: bool) -> CommitId {
-        let mut pending = self.shared.pending.lock();
-        if draft.is_empty() {
-            // An empty draft is durable as soon as all earlier drafts are.
-            return CommitId(pending.last_group());
+    /// Returns a commit with which all drafts so far are durable, whatever the option [`Sync`] is.
+    pub fn flush(&self) -> CommitId {
+        let pending = self.shared.pending.lock();
+        if pending.ends_with_sync() || self.shared.synced.load(Ordering::Acquire) == pending.last {
+            return CommitId(pending.last);
         }
-        if pending.is_stopped {
-            pending.group += 1;
-            let group = pending.group;
-            self.shared.mark_failed(group, group);
-            drop(pending);
-            let mut draft = draft;
-            draft.refuse();
-            self.shared.end(group, false);
-            return CommitId(group);
-        }
-        let was_empty = pending.drafts.is_empty();
-        // Commits of other drafts must not decide whether the moves of this draft are made.
-        let sync = self.shared.sync_of(&draft);
-        let is_alone = sync == Sync::Each && !draft.moves.is_empty();
-        let group = pending.add(draft, is_alone);
-        let is_enough = pending.wake_at > 0 && pending.messages >= pending.wake_at;
-        let must_wake = was_empty || (is_urgent && !pending.is_urgent) || is_enough;
-        self.shared.pending_bytes.store(pending.bytes as u64, Ordering::Relaxed);
-        pending.is_urgent |= is_urgent;
         drop(pending);
-        if must_wake {
-            self.shared.to_write.notify_one();
+        self.hand_over(Draft { sync: Some(Sync::Group), ..Draft::default() }, Urgency::Everything)
+    }
+
+    /// Returns true if a commit that has not failed is durable.
+    #[must_use]
+    pub fn is_synced(&self, commit: CommitId) -> bool {
+        commit.0 <= self.shared.synced.load(Ordering::Acquire)
+    }
+
+    fn hand_over(&self, mut draft: Draft, urgency: Urgency) -> CommitId {
+        let mut pending = self.shared.pending.lock();
+        if pending.is_stopped {
+            pending.last += 1;
+            let number = pending.last;
+            self.shared.mark_failed(number, number);
+            drop(pending);
+            draft.refuse();
+            self.shared.end(number..=number, false);
+            return CommitId(number);
         }
-        if sync == Sync::Never { CommitId::NOW } else { CommitId(group) }
+        let sync = self.shared.sync_of(&draft);
+        let urgency = if sync == Sync::Never { urgency.min(Urgency::Written) } else { urgency };
+        // Commits of other drafts must not decide whether the moves of this draft are made.
+        let is_alone = sync == Sync::Each && !draft.moves.is_empty();
+        let waker = pending.add(draft, urgency, is_alone);
+        let number = pending.last;
+        self.shared.pending_bytes.store(pending.bytes as u64, Ordering::Relaxed);
+        drop(pending);
+        waker.into_iter().for_each(Waker::wake);
+        if sync == Sync::Never { CommitId::NOW } else { CommitId(number) }
+    }
+
+    /// Returns the time for which so many messages may wait for more. Meant for an owner that has one commit under way
+    /// at a time: it gathers by itself, and then submits a draft that is [impatient](Patience::Impatient).
+    #[must_use]
+    pub fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
+        self.shared.gather_time(patience, messages)
     }
 
     /// Returns the next commit to end. A caller that waits for another publisher's message checks again after each
@@ -488,19 +509,15 @@ impl Store {
     }
 
     /// Returns the commit of the last submitted draft. Once this commit has ended, all earlier drafts have ended too.
+    /// They need not be synced: see [`flush`](Self::flush).
     #[must_use]
     pub fn last(&self) -> CommitId {
-        CommitId(self.shared.pending.lock().last_group())
+        CommitId(self.shared.pending.lock().last)
     }
 
-    /// Makes the writer commit without delay, because a caller now waits for drafts that were only [noted](Self::note).
+    /// Ends the waits of all drafts so far, for other drafts and for deliveries, because a caller needs them written.
     pub fn hurry(&self) {
-        let mut pending = self.shared.pending.lock();
-        if !pending.is_urgent && !pending.drafts.is_empty() {
-            pending.is_urgent = true;
-            drop(pending);
-            self.shared.to_write.notify_one();
-        }
+        self.shared.tell_writer(|pending| pending.hurried = pending.last);
     }
 
     /// Returns the outcome of a commit: `None` while the commit is pending, `Some(false)` if it has failed.
@@ -546,7 +563,11 @@ impl Store {
     /// [`Change::Gone`] or [`Change::Release`].
     #[must_use]
     pub fn release(ticket: &Arc<crate::Ticket>) -> Whereabouts {
-        if ticket.release_unwritten() { Whereabouts::Nowhere } else { Whereabouts::With(Arc::clone(ticket)) }
+        if ticket.release_unwritten() {
+            Whereabouts::Released(Arc::clone(ticket))
+        } else {
+            Whereabouts::With(Arc::clone(ticket))
+        }
     }
 
     /// Sets the waker for eviction requests, failed commits and changes of the store's health.
@@ -556,7 +577,7 @@ impl Store {
 
     /// Counts bytes that the owner has written to other files of the disk, so that the write budget covers them.
     pub fn count_written(&self, bytes: u64) {
-        self.shared.stats.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.stats.count_written_for(Cause::Logs, bytes);
     }
 
     /// Returns the current figures.
@@ -572,15 +593,22 @@ impl Store {
         }
     }
 
-    /// Writes all submitted drafts and stops the store. The next open is fast.
+    /// Writes all submitted drafts and stops the store. The next open is fast. Without threads, the caller has to run
+    /// the steps until both have stopped.
     pub fn close(&self) {
-        self.shared.pending.lock().is_closed = true;
-        self.shared.to_write.notify_one();
-        let thread = self.writer.lock().take();
-        if let Some(thread) = thread {
-            let _it_has_said_why = thread.join();
-        }
-        self.loader.stop();
+        self.shared.tell_writer(|pending| pending.is_closed = true);
+        join(&self.writer);
+        let waker = self.shared.requests.lock().close();
+        waker.into_iter().for_each(Waker::wake);
+        join(&self.loader);
+    }
+}
+
+/// Waits for the end of a thread, unless the caller is this thread.
+fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
+    let thread = thread.lock().take();
+    if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
+        let _it_has_said_why = thread.join();
     }
 }
 
@@ -609,11 +637,11 @@ mod tests {
         let shared = Shared::new(Options::default(), Arc::default(), 0);
         let mut draft = Draft::default();
         draft.change(Change::Drop(QueueId(1)));
-        let group = shared.pending.lock().add(draft, false);
+        shared.pending.lock().add(draft, Urgency::Everything, false);
         let refused = shared.refuse_pending();
-        assert!(refused.contains(&group));
-        shared.end(refused.end() + 1, false); // the other thread is faster
-        assert!(shared.done.load(Ordering::Acquire) > group);
+        assert!(refused.contains(&1));
+        shared.end(refused.end() + 1..=refused.end() + 1, false); // the other thread is faster
+        assert!(shared.done.load(Ordering::Acquire) > 1);
         assert!(refused.clone().all(|group| shared.failed.lock().contains(group)), "{refused:?}");
     }
 }

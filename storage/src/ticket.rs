@@ -1,6 +1,12 @@
 //! Tickets of messages on their way to the disk: the number of remaining destinations, then the place in the store.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    task::Waker,
+};
 
 /// Mask for the phase in the two highest bits. The phase determines the meaning of the other bits.
 const PHASE: u64 = 0b11 << 62;
@@ -17,7 +23,11 @@ const WITHDRAWN: u64 = 3 << 62;
 #[derive(Debug, Default)]
 pub struct Ticket {
     word: AtomicU64,
-    len: AtomicU64,
+    len: AtomicU32,
+    /// Number of destinations that will probably release the message within moments.
+    expected_releases: AtomicU32,
+    /// Waker of a writer that waits for the last release.
+    watcher: OnceLock<Waker>,
 }
 
 impl Ticket {
@@ -32,11 +42,12 @@ impl Ticket {
         self.word.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns the sequence number and the length of the record in bytes, once the message is durable.
+    /// Returns the sequence number and the length of the record in bytes, once the message is written. The
+    /// record is synced by then if its submitter waits for that.
     #[must_use]
     pub fn written(&self) -> Option<(u64, u32)> {
         let word = self.word.load(Ordering::Acquire);
-        (word & PHASE == WRITTEN).then(|| (word & !PHASE, self.len.load(Ordering::Relaxed) as u32))
+        (word & PHASE == WRITTEN).then(|| (word & !PHASE, self.len.load(Ordering::Relaxed)))
     }
 
     /// Returns true if the store has refused the message after it was queued.
@@ -56,7 +67,27 @@ impl Ticket {
     /// message; the release must then be submitted.
     pub(crate) fn release_unwritten(&self) -> bool {
         let settle = |word: u64| (word & PHASE == WAITING && word > 0).then(|| word - 1);
-        self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, settle).is_ok()
+        let before = self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, settle);
+        if before == Ok(1) {
+            self.watcher.get().into_iter().for_each(Waker::wake_by_ref);
+        }
+        before.is_ok()
+    }
+
+    /// Records that one destination will probably release the message within moments.
+    pub(crate) fn expect_release(&self) {
+        self.expected_releases.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn expected_releases(&self) -> u32 {
+        self.expected_releases.load(Ordering::Relaxed)
+    }
+
+    /// Wakes `waker` at the last release. Returns false if that has already happened.
+    pub(crate) fn watch(&self, waker: &Waker) -> bool {
+        self.watcher.get_or_init(|| waker.clone());
+        // A write, so that a later release sees the watcher.
+        self.word.fetch_add(0, Ordering::AcqRel) != 0
     }
 
     /// Takes the message for the writer and returns the number of remaining destinations. A message without
@@ -68,7 +99,7 @@ impl Ticket {
 
     pub(crate) fn set_written(&self, sequence: u64, len: u32) {
         assert!(self.word.load(Ordering::Relaxed) & PHASE != WRITTEN, "a message is written once");
-        self.len.store(u64::from(len), Ordering::Relaxed);
+        self.len.store(len, Ordering::Relaxed);
         self.word.store(WRITTEN | sequence, Ordering::Release);
     }
 

@@ -276,7 +276,7 @@ fn files_of_a_newer_version_are_left_alone() {
     let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
     let database = redb::Database::builder().create_with_backend(Dynamic(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
-    transaction.open_table(STATE).expect("it is there").insert(0, &*about_of_format(salt, 2)).expect("a row");
+    transaction.open_table(STATE).expect("it is there").insert(0, &*about_of_format(salt, 3)).expect("a row");
     transaction.commit().expect("a commit");
     drop(database);
     let newer = disk.snapshot();
@@ -284,14 +284,14 @@ fn files_of_a_newer_version_are_left_alone() {
     broken.file(&name).write(0, &[0; 64]);
     let mut identity = newer.clone();
     let mut bytes = identity.file("STORE").bytes();
-    bytes[8] = 2;
+    bytes[8] = 3;
     let crc = crc32c::crc32c(&bytes[..24]);
     bytes[24..28].copy_from_slice(&crc.to_le_bytes());
     identity.put("STORE", &bytes);
     for (folder, file) in [(newer, name.as_str()), (broken, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::Newer { file: told, found: 2, reads: 1 }) => assert_eq!(told, file),
+            Err(OpenError::Newer { file: told, found: 3, reads: 2 }) => assert_eq!(told, file),
             other => panic!("{file}: {other:?}"),
         }
         assert_eq!(disk.snapshot().names, folder.names, "files were renamed");

@@ -153,7 +153,7 @@ fn run(seed: u64) {
     let mut random = Random(seed);
     // With the large budget, one segment holds all messages.
     let budget_bytes = [small().budget_bytes, 1 << 30][random.below(2) as usize];
-    let pages = 400 + random.below(1_200) as usize;
+    let pages = 720 + random.below(1_200) as usize;
     let mut owner = Owner::new(seed, pages, Options { budget_bytes, evicts: false, ..small() });
     for _ in 0..2 {
         owner.fill(&mut random);

@@ -1,22 +1,22 @@
-//! Compatibility with format 1: an old store still opens, with all of its content.
+//! Compatibility with all formats: an old store still opens, with all of its content, and goes on.
 //!
-//! `golden/v1` contains the files of the store, each as its length and its pages that are not zero. These files never
-//! change. A new format gets a new folder, which this test writes if `PRIMER_WRITE_GOLDEN=1` is set.
+//! `golden/vN` contains the files of a store of format N, each as its length and its pages that are not zero. These
+//! files never change. A new format gets a new folder, which this test writes if `PRIMER_WRITE_GOLDEN=1` is set.
 
 mod sim;
 
 use std::{fs, path::PathBuf};
 
-use primer_storage::QueueId;
+use primer_storage::{Change, Draft, QueueId, offline::Reading};
 use sim::{
     Error, Fault, Folder, SimDisk, What,
-    drive::{Driver, open, small},
+    drive::{Driver, Found, open, small, wait},
 };
 
 const PAGE: usize = 4096;
 
-fn golden() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v1")
+fn golden(format: u8) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{format}"))
 }
 
 /// Encodes a file as its length (u64), then the number (u32) and the bytes of each page that is not zero.
@@ -40,9 +40,9 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-fn read() -> Folder {
+fn read(format: u8) -> Folder {
     let mut folder = Folder::default();
-    for entry in fs::read_dir(golden()).expect("the golden files") {
+    for entry in fs::read_dir(golden(format)).expect("the golden files") {
         let entry = entry.expect("a file");
         let name = entry.file_name().into_string().expect("a name");
         folder.put(&name, &inflate(&fs::read(entry.path()).expect("a golden file")));
@@ -71,29 +71,48 @@ fn write() {
     while driver.store.admits().is_err() || disk.snapshot().segments().len() != 1 {
         std::thread::yield_now();
     }
+    driver.message(&[b], 70_000);
+    assert!(driver.submit());
+    // From format 2 on, the store is killed while only its journal has the last commit.
     driver.gone(a, 3);
     driver.gone(b, 0);
     driver.remove(a, b"removed");
     driver.drop_queue(dropped);
-    driver.message(&[b], 70_000);
     driver.message(&[b], 100);
     assert!(driver.submit());
-    driver.store.close();
-    fs::create_dir_all(golden()).expect("a folder");
+    fs::create_dir_all(golden(Reading::FORMAT)).expect("a folder");
     let mut folder = disk.snapshot();
+    folder.lose("RESERVE");
+    // The journal's unused pages mean nothing, and would not compress.
+    folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 252 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
-        fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
+        fs::write(golden(Reading::FORMAT).join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
     }
 }
 
 #[test]
-fn a_store_of_format_1_opens() {
+fn stores_of_all_formats_open_and_go_on() {
     if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
         write();
     }
-    let disk = SimDisk::of(read());
-    let (_store, found) = open(&disk, &small()).expect("it opens");
-    assert!(!found.report.was_unclean && found.report.files_damaged() == 0 && found.report.damaged == 0);
+    for format in 1..=Reading::FORMAT {
+        let disk = SimDisk::of(read(format));
+        let (store, found) = open(&disk, &small()).expect("it opens");
+        assert_eq!(found.report.was_unclean, format > 1);
+        assert_content(&found);
+        for tag in [70, 1] {
+            let mut draft = Draft::default();
+            draft.change(Change::Lease { queue: QueueId(0), position: 1, tag, ticket: None });
+            assert!(wait(&store, store.submit(draft)));
+        }
+        let mut killed = disk.snapshot();
+        assert_eq!(killed.file("STORE").bytes()[8], Reading::FORMAT, "older versions would overlook the journal");
+        assert_content(&open(&SimDisk::of(killed), &small()).expect("it opens again").1);
+    }
+}
+
+fn assert_content(found: &Found) {
+    assert!(found.report.files_damaged() == 0 && found.report.damaged == 0);
     let queues: Vec<(u32, &[u8])> = found.state.queues().map(|(id, queue)| (id.0, &*queue.name)).collect();
     assert_eq!(queues, [(0, &b"queue 0"[..]), (1, &b"queue 1"[..])]);
     let (a, b) = (found.state.queue(QueueId(0)).expect("a"), found.state.queue(QueueId(1)).expect("b"));

@@ -98,7 +98,7 @@ fn fill(path: &Path, messages: u64) -> Found {
             wait(&store, store.next());
         }
     }
-    draft.change(Change::Lease { queue: a, position: 30, tag: 77 });
+    draft.change(Change::Lease { queue: a, position: 30, tag: 77, ticket: None });
     wait(&store, store.submit(draft));
     store.close();
     kept

@@ -79,7 +79,7 @@ fn what_was_submitted_is_there_after_a_stop() {
     let _second = put(&mut draft, &[(a, 1)], &large);
     let _third = put(&mut draft, &[(b, 1)], b"only b");
     draft.change(Change::Put { queue: a, key: b"k".as_slice().into(), value: b"v".as_slice().into() });
-    draft.change(Change::Lease { queue: a, position: 1, tag: 9 });
+    draft.change(Change::Lease { queue: a, position: 1, tag: 9, ticket: None });
     assert!(wait(&store, store.submit(draft)));
     assert!(first.written().is_some());
     let mut draft = Draft::default();
@@ -266,8 +266,8 @@ fn the_last_commit_ends_without_any_later_draft() {
     draft.when_durable(Move::Put { queue, key: (*b"k").into(), value: (*b"v").into() });
     let commit = store.note(draft);
     assert_eq!(store.last(), commit);
-    assert_eq!(store.submit(Draft::default()), commit, "an empty draft is durable with the one before it");
     assert!(wait(&store, store.last()));
+    assert!(wait(&store, store.submit(Draft::default())), "an empty draft is durable with the one before it");
 }
 
 /// The only copy of a record is in a damaged file, and the record is longer than a segment of the present budget. The

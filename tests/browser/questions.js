@@ -70,7 +70,7 @@ play({
   },
   async 'What wears my card?'() {
     await tab.go('store');
-    await tab.shows(/written today, of a budget of 2 GiB.*gather = "1s" would have written.*A day plant\/\+\/temp/);
+    await tab.shows(/written today, of a budget of 2 GiB.*What causes the writes.*Messages that a publisher waited for.*A day plant\/\+\/temp/);
     await tab.picture('wear', 748);
     await broker.says('top --once store', /TODAY[^]*plc-\* \(4\)/);
   },

@@ -74,8 +74,7 @@ impl Wire {
                 self.writing.shrink_to(4 * READ_BYTES);
                 std::mem::swap(&mut self.writing, &mut self.output);
                 self.done = 0;
-                self.gate =
-                    store.filter(|_| std::mem::take(is_dirty)).inspect(|store| store.hurry()).map(|store| store.last());
+                self.gate = store.filter(|_| std::mem::take(is_dirty)).map(|store| store.flush());
             }
             if let Some((commit, store)) = self.gate.zip(store) {
                 if store.wake_when(commit, cx.waker()) {

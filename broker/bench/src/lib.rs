@@ -29,6 +29,7 @@ mod stamp;
 mod stop;
 mod tally;
 mod track;
+pub mod wear;
 mod worker;
 
 pub use self::{

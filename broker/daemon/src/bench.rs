@@ -2,6 +2,7 @@
 
 mod bridge;
 mod crash;
+mod wear;
 
 use std::{fmt::Display, path::Path, process::ExitCode, time::Duration};
 
@@ -57,6 +58,8 @@ enum Kind {
     Crash(crash::CrashArguments),
     /// Forward messages over the bridges of several brokers, and report rates, costs and lost messages.
     Bridge(bridge::BridgeArguments),
+    /// Publish like a few sensors, and report what several brokers write to a flash card.
+    Wear(wear::WearArguments),
 }
 
 /// Options of a load. The exit code is 1 if a message was lost, duplicated, reordered, refused or not sent.
@@ -251,6 +254,7 @@ pub(crate) fn run(bench: Bench) -> anyhow::Result<ExitCode> {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),
         Kind::Bridge(arguments) => return bridge::run(arguments),
+        Kind::Wear(arguments) => return wear::run(arguments),
         Kind::Conn(arguments) => (Scenario::Conn, arguments),
         Kind::Pub(arguments) => (Scenario::Pub, arguments),
         Kind::Sub(arguments) => (Scenario::Sub, arguments),

@@ -184,7 +184,7 @@ impl Inward {
         for one in &message.to {
             let (queue, position, note) = self.destination(one, &mut changes)?;
             if let Destination::Session { packet_id: Some(id), .. } = one {
-                changes.push(Change::Lease { queue, position, tag: packet_id(*id)?.get() });
+                changes.push(Change::Lease { queue, position, tag: packet_id(*id)?.get(), ticket: None });
             }
             if let (Destination::Retained { .. }, Some(topics)) = (one, &mut self.topics) {
                 topics.insert((*topic).into());

@@ -154,7 +154,7 @@ impl Inward {
             let value = queues::options(options(group), group.from);
             self.change(Change::Put { queue: id, key: queues::OPTIONS.into(), value });
             for (position, tag) in &group.deliveries {
-                self.change(Change::Lease { queue: id, position: *position, tag: *tag });
+                self.change(Change::Lease { queue: id, position: *position, tag: *tag, ticket: None });
                 self.write()?;
             }
             groups.insert(group.name.clone(), id);

@@ -6,7 +6,7 @@ use primer::face::{KeyedTable, Saving};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
-    limits::{SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
+    limits::{ALIVE_INTERVAL_MS, SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
     presences::count_refusal,
     registry::check_disk,
     saver::Continuation,
@@ -31,7 +31,8 @@ impl Pace {
         if now_ms >= self.credited_ms + interval_ms {
             (self.credit, self.credited_ms) = ((self.credit + 1).min(SAVE_BURST), now_ms);
         }
-        let is_due = self.credit > 0 && (has_changes || has_devices && now_ms >= self.saved_ms + interval_ms);
+        let is_due = self.credit > 0
+            && (has_changes || has_devices && now_ms >= self.saved_ms + interval_ms.max(ALIVE_INTERVAL_MS));
         if is_due {
             (self.credit, self.saved_ms) = (self.credit - 1, now_ms);
         }
@@ -73,8 +74,9 @@ pub(crate) async fn run(service: Arc<Service>) {
         if is_tick || has_doubts_due && !presences.has_events() {
             has_doubts_due = !presences.decide_doubts();
         }
-        if let Some(waiting) = service.saver.take().or_else(|| (is_due || presences.has_events()).then(Vec::new)) {
-            save(&service, waiting).await;
+        let requested = service.saver.take();
+        if requested.is_some() || is_due || presences.has_events() {
+            save(&service, requested).await;
         }
     }
 }
@@ -104,8 +106,9 @@ fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
     }
 }
 
-/// Writes all changes so far, and then carries out the work that has waited for them.
-async fn save(service: &Service, waiting: Vec<Continuation>) {
+/// Writes all changes so far. If somebody has `requested` the save, syncs them and then carries out the work that has
+/// waited for them.
+async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
     /// Maximum number of commits for presence rows that keep changing meanwhile.
     const COMMITS_MAX: usize = 100;
     let node = service.host.node();
@@ -117,7 +120,8 @@ async fn save(service: &Service, waiting: Vec<Continuation>) {
         let (events, has_all_rows) =
             service.presences.fill(&mut step, (is_durable && node.journal().is_some()).then_some(&mut saving));
         left.retain(|table| !is_durable || !saving.add(table, [], &mut step.along().draft));
-        is_durable &= step.commit().await.is_ok();
+        let committed = if requested.is_some() { step.commit().await } else { step.commit_lazily().await };
+        is_durable &= committed.is_ok();
         service.presences.stored(events);
         if is_durable {
             saving.durable();
@@ -126,6 +130,7 @@ async fn save(service: &Service, waiting: Vec<Continuation>) {
             break;
         }
     }
+    let waiting = requested.unwrap_or_default();
     if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.subscribe([].into_iter())) {
         let _rows_are_not_refused = known.wait().await;
     }
@@ -158,9 +163,9 @@ mod tests {
 
     #[test]
     fn clients_that_come_and_go_cannot_wear_out_the_flash() {
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB, at 49 KB each");
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB");
         assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, true), 1_440, "one sign of life a minute");
+        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, true), 144, "one sign of life in ten minutes");
         assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, false), 0);
     }
 }

@@ -315,18 +315,27 @@ const STORAGE: &[Key] = &[
     .flag("disk-limit", "BYTES")
     .variable("PRIMER_DISK_LIMIT"),
     Key::new(
+        "sync_interval",
+        Time(10, 3_600_000, 1),
+        Value("5s"),
+        "Longest time until data that nobody waits for is synced, and so the most that a power cut loses of it: \
+         messages at QoS 0 and the acknowledgements of consumers.",
+    )
+    .flag("sync-interval", "TIME"),
+    Key::new(
         "gather",
         Time(0, 10_000, 1),
         Value("0s"),
         "Delay of a commit with fewer than ten messages, to collect more; reduces the wear of flash cards, but delays \
-         acknowledgements.",
+         acknowledgements. Does not apply to publishers that it would slow down.",
     )
     .milliseconds("gather"),
     Key::new(
         "daily_write_budget",
         Size(0, u64::MAX),
-        Value("0"),
-        "Number of bytes written per day that raises an alarm; 0 for no alarm.",
+        Value("3G"),
+        "Bytes that the store should write per day. While it writes faster, it gathers the messages of sensors for 150 \
+         ms, and raises an alarm if that is not enough; 0 for no budget.",
     )
     .flag("daily-write-budget", "BYTES"),
     Key::new(

@@ -132,7 +132,7 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
             tracing::error!(rule = &*member.id, key, %error, "an entry of the rule's state is not kept");
         }
     }
-    match transaction.commit().await {
+    match transaction.commit_lazily().await {
         Ok(()) => Stats::add(&member.stats.outputs, outputs as u64),
         Err(failed) => {
             Stats::add(&member.stats.commits_failed, 1);

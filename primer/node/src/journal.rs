@@ -13,8 +13,8 @@ use primer_core::commit::{Durable, Refused};
 pub use primer_storage::Disk;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Change, CommitId, Draft, Figures, Folder, Intervals, Loaded, Move, OpenError, Options, QueueId, QueueState, Report,
-    Room, Store, StoreState, Stored, Sync, Ticket, Want, Whereabouts,
+    Cause, Change, CommitId, Draft, Figures, Folder, Intervals, Loaded, Move, OpenError, Options, Patience, Promptness,
+    QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
     draft::Destinations,
     folder::{FolderError, Probe},
     limits::BUDGET_BYTES_MIN,

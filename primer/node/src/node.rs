@@ -265,9 +265,7 @@ impl Node {
     /// node in memory.
     pub async fn sync(&self) -> bool {
         let Some(journal) = self.inner.journal() else { return true };
-        let last = journal.store().last();
-        journal.store().hurry();
-        journal.store().ended(last).await
+        journal.store().ended(journal.store().flush()).await
     }
 
     /// Returns true once the node is stopping or has stopped.

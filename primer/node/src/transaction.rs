@@ -20,7 +20,7 @@ use crate::{
     cluster::Confirmation,
     drops::{Reason, reason_of},
     ingress::Product,
-    journal::{CommitId, Draft, Move, Ticket, Whereabouts},
+    journal::{CommitId, Draft, Journal, Move, Store, Ticket, Whereabouts},
     log_port::PreparedRecord,
     message::Message,
     node::Node,
@@ -256,7 +256,31 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the store cannot write the changes.
-    pub async fn commit(mut self) -> Result<(), NotCommitted> {
+    pub async fn commit(self) -> Result<(), NotCommitted> {
+        self.commit_with(Store::submit).await
+    }
+
+    /// Like [`commit`](Self::commit), but spares the disk a sync where that loses nothing. A power cut may undo the
+    /// whole transaction, so that its acknowledged messages come again. Acknowledgements alone cost no write if their
+    /// messages are not written yet.
+    ///
+    /// # Errors
+    /// Fails if the store cannot write the changes.
+    pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
+        let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.along.records.is_empty();
+        let stored_sources = self.acked.iter().filter(|source| source.in_store().is_some()).count();
+        if !has_outputs && self.entries.is_empty() && self.along.draft.has_only_moves(stored_sources) {
+            Delivery::ack_all(std::mem::take(&mut self.acked));
+            self.node.inner.drops.add(Reason::RejectedByConsumer, self.ended);
+            return Ok(());
+        }
+        // In a cluster, the other nodes learn that the sources are done, and would not deliver them again.
+        let unsynced_qos_max = u8::from(!self.node.inner.replicator.is_on());
+        let must_sync = has_outputs && self.acked.iter().any(|source| source.sent().qos > unsynced_qos_max);
+        self.commit_with(if must_sync { Store::submit } else { Store::write }).await
+    }
+
+    async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
         let node = self.node.clone();
         if !await_sources(&node, &self.acked).await || append(std::mem::take(&mut self.along.records)).await.is_err() {
             // Dropping the transaction removes the pushed messages.
@@ -267,7 +291,7 @@ impl Transaction {
         }
         let commit = match node.inner.journal() {
             Some(journal) if !self.along.draft.is_empty() => {
-                let commit = journal.store().submit(std::mem::take(&mut self.along.draft));
+                let commit = submit(journal.store(), std::mem::take(&mut self.along.draft));
                 self.along.told.drain(..).for_each(|tell| tell(commit));
                 Some(commit)
             }
@@ -314,12 +338,10 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
     deliveries
 }
 
-/// Waits until the consumed messages are durable. Otherwise their results could be durable without them, and the
+/// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
 /// messages would be published again. Returns false if the store could not write one of the messages.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
-    if node.inner.journal().is_none() {
-        return true;
-    }
+    let Some(store) = node.inner.journal().map(Journal::store) else { return true };
     // At-most-once messages have left the store before their delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
     let mut underway: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
@@ -331,7 +353,9 @@ async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
         if underway.is_empty() {
             return true;
         }
-        node.sync().await;
+        let last = store.last();
+        store.hurry();
+        store.ended(last).await;
         // The publisher may not have submitted the message yet, which takes microseconds.
         if round > 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;

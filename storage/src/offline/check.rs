@@ -1,17 +1,18 @@
-//! Check of a store: reads every row of every segment, verifies every page of redb, and reports the problems by file.
-//! Does not change any file.
+//! Check of a store: reads every row of the segments and the journal, verifies every page of redb, and reports the
+//! problems by file. Does not change any file.
 
 use std::sync::Arc;
 
 use crate::{
     folder::Disk,
     identity::{self, Identity},
+    journal,
     limits::{READ_CACHE_BYTES, READ_ROWS_MAX},
     manifest::{self, Manifest},
     message::Body,
     offline::View,
     record::{Kind, Row},
-    recover::{OpenError, missing},
+    recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
     segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     show::scan_all,
     sources::newer,
@@ -43,11 +44,11 @@ pub struct FileCheck {
 /// Result of the check for a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Segments in ascending order of their numbers.
+    /// Segments in ascending order of their numbers, and the journal if it has rows or problems.
     pub files: Vec<FileCheck>,
     /// Files that were set aside because a broker could not open them.
     pub set_aside: Vec<String>,
-    /// Names of missing segments that no broker has removed.
+    /// Names of missing files that no broker has removed.
     pub missing: Vec<String>,
     /// Segments whose creation was interrupted. No data depends on them.
     pub unfinished: Vec<String>,
@@ -92,18 +93,23 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
     let is_aside = |name: &&String| name.split_once(".damaged-").is_some_and(|(name, _)| number_of(name).is_some());
     checked.set_aside = names.iter().filter(is_aside).cloned().collect();
     let (mut last_base, mut salts) = (None, salt.into_iter().collect::<Vec<_>>());
+    let mut last = None;
     for number in numbers {
         let mut file = FileCheck { name: name_of(number), ..FileCheck::default() };
         match check_file(&opener, number, last_base, &mut file) {
-            Ok((base, of)) => {
-                last_base = Some(base);
+            Ok(segment) => {
+                let of = segment.about.salt;
+                (last_base, last) = (Some(segment.about.base), Some(last_row(&segment)));
                 salts.push(of);
                 if salt.is_some_and(|salt| salt != of) {
                     file.problem("it belongs to another store");
                 }
             }
             Err(SegmentError::Newer { found }) => return Err(newer(&file.name, found)),
-            Err(error) => file.problem(format!("it does not open: {error}")),
+            Err(error) => {
+                file.problem(format!("it does not open: {error}"));
+                last = None; // the journal may continue this segment
+            }
         }
         checked.files.push(file);
     }
@@ -111,22 +117,43 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
         let unreadable = |source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source };
         let (_, listed) = Manifest::read(&*view, *salt).map_err(unreadable)?;
         checked.missing = missing(&listed.numbers, &names);
+        if last.is_some() {
+            check_journal(&Opener { salt: *salt, ..opener }, last, &mut checked)?;
+        }
     }
     view.started(); // the process has survived the check
     Ok(checked)
 }
 
-/// Checks a segment file. Returns its lowest sequence number and its salt.
+/// Checks the rows of the journal that follow the `last` row of the segments.
+fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) -> Result<(), OpenError> {
+    let mut report = Report::default();
+    let tail = read_journal(opener, last, &mut [], &mut report)?;
+    let mut file = FileCheck { name: journal::NAME.to_owned(), rows: tail.len() as u64, ..FileCheck::default() };
+    file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
+    if report.damaged > 0 {
+        file.problem(format!("rows that were durable are missing at {} places", report.damaged));
+    }
+    let mut open = Open::default();
+    for row in tail.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
+        check_row(&row, &mut open, &mut file);
+    }
+    checked.missing.append(&mut report.missing);
+    checked.files.extend(Some(file).filter(|file| file.rows + file.problems > 0));
+    Ok(())
+}
+
+/// Checks a segment file, and returns the segment.
 fn check_file(
     opener: &Opener,
     number: u64,
     last_base: Option<u64>,
     file: &mut FileCheck,
-) -> Result<(u64, u64), SegmentError> {
+) -> Result<Segment, SegmentError> {
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
     opener.disk.probe(&file.name).map_err(SegmentError::Failed)?;
     let mut segment = opener.open(number, READ_CACHE_BYTES)?;
-    let (says, base, salt) = (segment.about.number, segment.about.base, segment.about.salt);
+    let (says, base) = (segment.about.number, segment.about.base);
     if says != number {
         file.problem(format!("it says that it is segment {says}"));
     }
@@ -144,7 +171,7 @@ fn check_file(
         Ok(false) => file.problem("pages of redb do not have their checksums"),
         Err(error) => file.problem(format!("redb finds it damaged: {error}")),
     }
-    Ok((base, salt))
+    Ok(segment)
 }
 
 const fn name(part: Part) -> &'static str {
@@ -239,7 +266,7 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
             delta.extend_from_slice(row.body);
             StoreState::default().apply_all(&delta)
         }
-        Kind::Clean => true,
+        Kind::Clean | Kind::Commit | Kind::Checkpoint => true,
         Kind::Snapshot | Kind::About => false,
     };
     if !makes_sense {

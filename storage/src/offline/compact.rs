@@ -5,6 +5,7 @@
 use std::{collections::HashMap, io, path::Path, sync::Arc};
 
 use crate::{
+    checkpoint::needed,
     clean::is_wanted,
     cost::row_cost,
     folder::{Folder, FolderError, Probe},
@@ -155,6 +156,7 @@ fn places(recovered: &Recovered) -> Result<Vec<RecordPlace>, CompactError> {
         }
     }
     places.sort_unstable_by_key(|place| place.sequence);
+    places.dedup_by_key(|place| place.sequence); // a commit that had failed may be in two segments
     Ok(places)
 }
 
@@ -184,7 +186,9 @@ type Batch = Vec<(u64, Vec<u8>)>;
 impl Copy<'_> {
     fn all(&mut self, places: &[RecordPlace]) -> Result<(), CompactError> {
         let end = self.recovered.next_sequence;
-        self.begin(places.first().map_or(end, |place| place.sequence))?;
+        let Recovered { tail, ledger, .. } = self.recovered;
+        let first = places.first().map(|place| &place.sequence).or(tail.keys().next());
+        self.begin(first.copied().unwrap_or(end))?;
         let mut batch = Batch::new();
         let mut bytes = 0;
         for run in places.chunk_by(|a, b| (a.segment, a.part) == (b.segment, b.part)) {
@@ -199,6 +203,11 @@ impl Copy<'_> {
                 }
                 rest = after;
             }
+        }
+        for (sequence, row) in needed(tail, ledger, false) {
+            self.records += u64::from(Kind::of(row) != Some(Kind::Chunk));
+            self.live_bytes += row.len() as u64;
+            batch.push((sequence, row.to_vec()));
         }
         batch.push((end, self.recovered.opener.seal().row(Kind::Clean, end, &[])));
         self.write(&batch)?;

@@ -17,7 +17,7 @@ use std::{
 
 use crate::{
     folder::{Disk, Folder},
-    identity,
+    identity, journal,
     limits::ACTIVE_CACHE_BYTES,
     manifest,
     recover::OpenError,
@@ -143,7 +143,7 @@ fn each_file(directory: &Path, mut act: impl FnMut(&str, &Path) -> io::Result<()
         let is_ours = |name: &&str| {
             number_of(name).is_some()
                 || is_unfinished(name)
-                || [identity::NAME, manifest::NAME, reserve::NAME].contains(name)
+                || [identity::NAME, journal::NAME, manifest::NAME, reserve::NAME].contains(name)
         };
         if let Some(name) = name.to_str().filter(is_ours) {
             act(name, &entry.path())?;

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// Format that this build writes, and the newest format that it reads.
-pub(crate) const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 2;
 
 /// Error of an operation on a segment.
 #[derive(Debug, thiserror::Error)]

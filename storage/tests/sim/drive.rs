@@ -8,8 +8,8 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Draft, Move, OpenError, Options, QueueId, Report, Store, StoreState, Stored, Ticket, Whereabouts,
-    draft::Destinations,
+    Change, CommitId, Draft, Move, OpenError, Opened, Options, QueueId, Report, Step, Store, StoreState, Stored,
+    Ticket, Whereabouts, Writer, draft::Destinations,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -190,15 +190,30 @@ pub struct Driver {
     moved: Vec<Moved>,
     next_position: BTreeMap<u32, u64>,
     next_identity: u64,
-    draft: Draft,
+    pub draft: Draft,
     model: Model,
+    /// Writer that the driver runs itself, and its simulated time. `None` if the store has threads.
+    stepped: Option<(Writer, Instant)>,
 }
 
 impl Driver {
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
         let (store, found) = open(disk, options).expect("an empty disk");
         assert_eq!(found.messages.len(), 0);
+        Self::of(disk, store, None)
+    }
+
+    /// Creates a driver whose store has no threads and no clock, and cannot load messages.
+    pub fn without_threads(disk: &SimDisk, options: &Options) -> Self {
+        let now = Instant::now();
+        let opened = Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, &mut |_, _| {});
+        let Opened { store, writer, .. } = opened.expect("an empty disk");
+        Self::of(disk, store, Some((writer, now)))
+    }
+
+    fn of(disk: &SimDisk, store: Store, stepped: Option<(Writer, Instant)>) -> Self {
         Self {
+            stepped,
             disk: disk.clone(),
             store,
             models: vec![Model::default()],
@@ -280,7 +295,7 @@ impl Driver {
 
     pub fn lease(&mut self, id: u32, position: u64, tag: u16) {
         self.model.queues.get_mut(&id).expect("it is there").leases.insert(position, tag);
-        self.draft.change(Change::Lease { queue: QueueId(id), position, tag });
+        self.draft.change(Change::Lease { queue: QueueId(id), position, tag, ticket: None });
     }
 
     pub fn put(&mut self, id: u32, key: &[u8], value: &[u8]) {
@@ -295,17 +310,56 @@ impl Driver {
 
     /// Submits the current draft, and returns true if it is durable.
     pub fn submit(&mut self) -> bool {
-        self.models.push(self.model.clone());
-        let drafts = self.models.len() - 1;
-        self.disk.say(Op::Submitted(drafts));
-        let is_durable = wait(&self.store, self.store.submit(std::mem::take(&mut self.draft)));
+        let is_durable = self.commit(Store::submit);
         if is_durable {
-            self.disk.say(Op::Durable(drafts));
+            self.disk.say(Op::Durable(self.models.len() - 1));
+        }
+        is_durable
+    }
+
+    /// Hands the current draft over in the given way, and returns true if its commit has succeeded.
+    pub fn commit(&mut self, how: fn(&Store, Draft) -> CommitId) -> bool {
+        let commit = self.hand_over(how);
+        if self.stepped.is_some() {
+            self.time_until(commit);
+        }
+        let has_succeeded = wait(&self.store, commit);
+        if has_succeeded {
             self.moved.clear();
         } else {
             self.take_back();
         }
-        is_durable
+        has_succeeded
+    }
+
+    /// Hands the current draft over in the given way, and does not wait.
+    pub fn hand_over(&mut self, how: fn(&Store, Draft) -> CommitId) -> CommitId {
+        self.models.push(self.model.clone());
+        self.disk.say(Op::Submitted(self.models.len() - 1));
+        how(&self.store, std::mem::take(&mut self.draft))
+    }
+
+    /// Runs the writer until a commit has ended. Returns the simulated milliseconds that this took.
+    pub fn time_until(&mut self, commit: CommitId) -> u64 {
+        let has_ended = |waited: &u64| {
+            self.pass_ms(u64::from(*waited > 0));
+            self.store.outcome(commit).is_some()
+        };
+        (0..100_000).find(has_ended).expect("the commit ends")
+    }
+
+    /// Runs the writer for so many simulated milliseconds, and then until it has to wait.
+    pub fn pass_ms(&mut self, milliseconds: u64) {
+        let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
+        let end = *now + Duration::from_millis(milliseconds);
+        for _ in 0..1_000_000 {
+            match writer.step(*now, Waker::noop()) {
+                Step::Again => {}
+                Step::Wait(Some(at)) if at <= end => *now = at.max(*now),
+                Step::Wait(_) | Step::Stopped => return *now = end,
+            }
+        }
+        panic!("the writer never waits");
     }
 
     /// Adapts the model to a refused draft: new messages are gone, and moved messages are back. Changes stay.

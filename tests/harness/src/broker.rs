@@ -253,11 +253,12 @@ impl Broker {
     #[track_caller]
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
-        // The signal takes a moment, in which the process would still answer.
+        // The signal takes a moment, in which the process would still answer. A thread first ends its sync.
         let is_running = || {
-            read_lossy(Path::new(&format!("/proc/{}/status", self.pid())))
-                .lines()
-                .any(|line| line.starts_with("State:") && !line.contains("stopped"))
+            let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).into_iter().flatten().flatten();
+            threads
+                .map(|thread| read_lossy(&thread.path().join("status")))
+                .any(|status| status.lines().any(|line| line.starts_with("State:") && !line.contains("stopped")))
         };
         let deadline = Instant::now() + TIMEOUT;
         while is_running() && Instant::now() < deadline {

@@ -34,16 +34,35 @@ impl Mount {
 
     /// Mounts an image file with ext4, like a storage card. The file system becomes read-only at the first error.
     pub(crate) fn card() -> Option<Self> {
+        Self::card_from(|image| {
+            let file = std::fs::File::create(image).and_then(|file| file.set_len(100 << 20));
+            file.expect("the image of a card");
+            let mut format = Command::new("mkfs.ext4");
+            format.args(["-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(image);
+            format.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
+            format
+        })
+    }
+
+    /// Mounts a copy of a card's image, which lacks all that the kernel has not written to the card yet.
+    #[track_caller]
+    pub(crate) fn copy_of_card(&self) -> Self {
+        let copy = Self::card_from(|image| {
+            let mut copy = Command::new("cp");
+            copy.arg(self.path.with_file_name("image")).arg(image);
+            copy
+        });
+        copy.expect("a second card")
+    }
+
+    /// Mounts the image that the command returned by `make` writes.
+    fn card_from(make: impl FnOnce(&Path) -> Command) -> Option<Self> {
         let mount = Self::tmpfs("size=128m")?;
         let (image, path) = (mount.path.join("image"), mount.path.join("card"));
         std::fs::create_dir_all(&path).expect("a place to mount on");
-        let file = std::fs::File::create(&image).and_then(|file| file.set_len(100 << 20));
-        file.expect("the image of a card");
-        let mut format = Command::new("mkfs.ext4");
         let mut loop_mount = Command::new("mount");
-        format.args(["-q", "-F"]).arg(&image).env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
         loop_mount.args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path);
-        for command in [&mut format, &mut loop_mount] {
+        for command in [&mut make(&image), &mut loop_mount] {
             match command.stdin(Stdio::null()).output() {
                 Ok(output) if output.status.success() => {}
                 refused => {

@@ -1,7 +1,7 @@
 //! Answers of `primer top` and `primer why`, incidents, and the store.
 
 use axum::{Extension, Json, extract::Query};
-use primer::journal::Figures;
+use primer::journal::{Cause, Figures, Wear};
 use primer_broker::inspect::model::{Flow, Incident, Kind, Overview, Sort, Why};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -107,8 +107,13 @@ async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose
     Ok(Json(paging.of(all.incidents, |one| one)))
 }
 
-/// Approximate size of a record beside its payload.
-const RECORD_BYTES: u64 = 32;
+/// Bytes that were written for one cause.
+#[derive(Serialize, ToSchema)]
+struct WriteCause {
+    /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
+    cause: &'static str,
+    written_bytes: u64,
+}
 
 /// Figures since the start.
 #[derive(Serialize, ToSchema)]
@@ -125,8 +130,9 @@ struct Store {
     file_bytes: u64,
     limit_bytes: u64,
     gather_ms: u64,
-    /// Estimate of `written_bytes` with `gather = "1s"`.
-    gathered_bytes: u64,
+    /// True while the store writes faster than its daily budget allows, and gathers messages.
+    is_gathering: bool,
+    causes: Vec<WriteCause>,
     /// Used life of the machine's eMMC, rounded up to tens.
     flash_wear_percent: Option<u32>,
 }
@@ -152,8 +158,7 @@ async fn get_store(app: AppState) -> Answer<Store> {
         file_bytes,
         ..
     } = all;
-    let records = (payload_bytes + all.cleaned_bytes + all.messages * RECORD_BYTES).min(written_bytes);
-    let gathered_bytes = records + (written_bytes - records) / commits.max(1) * all.busy_seconds.max(1);
+    let of_cause = |(cause, written_bytes): (Cause, u64)| WriteCause { cause: cause.name(), written_bytes };
     Ok(Json(Store {
         directory: data.directory.display().to_string(),
         written_bytes,
@@ -167,7 +172,8 @@ async fn get_store(app: AppState) -> Answer<Store> {
         file_bytes,
         limit_bytes: all.budget_bytes,
         gather_ms: data.store.gather.as_millis() as u64,
-        gathered_bytes,
+        is_gathering: all.wear >= Wear::Gathering,
+        causes: Cause::ALL.into_iter().zip(all.written_by_cause).map(of_cause).collect(),
         flash_wear_percent: app.walk(|_| flash_wear()).await?,
     }))
 }

@@ -1,4 +1,4 @@
-// Wear of the disk: how much is written, for whose messages, and what `gather` would spare.
+// Wear of the disk: how much is written, why, and for whose messages.
 
 import { url, useGet } from '../api.js';
 import { about, bytes, count, span, sum } from '../format.js';
@@ -20,8 +20,24 @@ function shares(frames) {
   return [...all.values()].filter(({ rate }) => rate > 0).sort((a, b) => b.rate - a.rate).slice(0, 20);
 }
 
-const isWorthGathering = ({ gather_ms, commits, gathered_bytes, written_bytes }) =>
-  gather_ms < 1_000 && commits > 20 && gathered_bytes < 0.8 * written_bytes;
+/** Name of each cause of writes, and what an operator can do about it. */
+const CAUSES = {
+  messages: [
+    'Messages that a publisher waited for',
+    'One page for each sync. Spared by QoS 0, and by subscribers that are online and answer within 20 ms.',
+  ],
+  state: ['Sessions, subscriptions and QoS 2', 'Spared by clients that stay connected, and by QoS 1.'],
+  unawaited: [
+    'QoS 0, acknowledgements, presence, and copies for other nodes',
+    'Copies are synced at once, and the rest every storage.sync_interval.',
+  ],
+  checkpoints: ['Checkpoints', 'Messages that are still needed move from the journal to the files.'],
+  cleaning: ['Cleaning', 'Old messages move out of files that are nearly empty.'],
+  logs: ['Files of logs', 'Records are compressed into the files of their log.'],
+};
+
+const byBytes = (causes) =>
+  causes.filter((one) => one.written_bytes > 0).sort((a, b) => b.written_bytes - a.written_bytes);
 
 export function Store() {
   const [{ store: now, alarms, uptime_ms }, frames] = [frame(), past()];
@@ -44,12 +60,17 @@ export function Store() {
       ['Files', bytes(now.file_bytes), `of ${bytes(now.limit_bytes)}`],
       ...(store?.flash_wear_percent ? [['Life of the eMMC', `${store.flash_wear_percent} %`, 'used, at most']] : []),
     ])}
-    ${store && isWorthGathering(store) && html`
+    ${store?.is_gathering && html`
       <p>
-        ${code('gather = "1s"')} would have
-        written about ${bytes(store.gathered_bytes)} of ${bytes(store.written_bytes)}.
-        <small>Publishers would then wait up to a second for each acknowledgement.</small>
+        The store writes faster than its budget allows, and gathers messages.
+        <small>Sensors wait up to 150 ms longer for an acknowledgement. Publishers that wait for it do not.</small>
       </p>`}
+    <h2>What causes the writes</h2>
+    ${table(byBytes(store?.causes ?? []), [
+      ['Cause', ({ cause }) => html`${CAUSES[cause][0]}<small>${CAUSES[cause][1]}</small>`],
+      ['Share', (one) => `${count((100 * one.written_bytes) / (store?.written_bytes ?? 1))} %`, 'right'],
+      ['Since the start', (one) => bytes(one.written_bytes), 'right'],
+    ], { empty: 'Nothing was written.' })}
     <h2>For whose messages</h2>
     <small>Estimated from the ${span(uptime_ms - frames[0].uptime_ms + 1e3)} that this tab has watched.</small>
     ${table(shares(frames), [

@@ -97,11 +97,30 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
+    /// Returns this program with the log and the rule of [`Wearing`](crate::wear::Wearing). The rule is the README's.
+    #[must_use]
+    pub fn wearing_primer(program: &Path) -> Self {
+        let Self { name, command } = Self::durable_primer(program);
+        let body = r#"if msg.json.celsius > 80.0 { enqueue("alarms", msg); } ok"#;
+        let rule = format!(r#"rule("overheat", "sensors/+/temp", |msg| {{ {body} }});"#);
+        let command = format!(
+            "mkdir {{dir}}/rules; printf '{rule}' > {{dir}}/rules/heat.rhai; \
+             printf '[logs.wear]' > {{dir}}/primer.toml; {command} --rules {{dir}}/rules --config {{dir}}/primer.toml"
+        );
+        Self { name, command }
+    }
+
     /// Starts the broker and waits until it accepts connections.
     pub(crate) fn start(&self, stop: &Stop) -> Result<Running, BenchError> {
+        self.start_below(&std::env::temp_dir(), stop)
+    }
+
+    /// Like [`start`](Self::start), with the broker's folder in `parent`.
+    pub(crate) fn start_below(&self, parent: &Path, stop: &Stop) -> Result<Running, BenchError> {
         let failed = |source| self.failed(source);
         let port = free_port().map_err(failed)?;
-        let folder = std::env::temp_dir().join(format!("primer-bench-{}-{port}", std::process::id()));
+        let folder =
+            std::path::absolute(parent).map_err(failed)?.join(format!("primer-bench-{}-{port}", std::process::id()));
         let _ = fs::remove_dir_all(&folder); // left by a killed process with the same identifier
         fs::create_dir(&folder).map_err(failed)?;
         self.start_in(folder, port, stop)

@@ -56,7 +56,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     }
     let mut commit = None;
     if waiting.iter().any(|(_, taken)| taken.awaits_store) {
-        commit = batch.submit_all(hub);
+        commit = batch.submit_awaited(hub);
     } else if let Some(journal) = hub.plane.journal().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
         // A copy that is done before the next commit never touches the flash.
         journal.store().note(std::mem::take(&mut batch.draft));

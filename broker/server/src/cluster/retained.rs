@@ -119,9 +119,7 @@ pub(crate) fn tidy(hub: &Hub) {
             again.extend(std::iter::from_fn(|| notes.refused.pop_first()).take(AGAIN_MAX));
         }
     }
-    if !draft.is_empty() {
-        let _nobody_waits = journal.store().submit(draft);
-    }
+    journal.store().note(draft);
     take_over(hub, &again);
 }
 

@@ -34,7 +34,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let hub = std::sync::Arc::clone(&self.hub);
         let Some(journal) = hub.plane.journal() else { return Ok(()) };
         let has_acks = self.count_durable(journal);
-        if !has_acks && self.queue.is_none() {
+        if has_acks {
+            self.note_answer();
+        } else if self.queue.is_none() {
             return Ok(());
         }
         let mut guard = self.session.lock();
@@ -55,6 +57,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         drop(guard);
         settled.map_err(|violation| self.violated(&violation))?;
         released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))
+    }
+
+    /// Records that the client gets answers for which it has had to wait.
+    pub(super) fn note_answer(&mut self) {
+        if let Some(pace) = &mut self.pace {
+            pace.on_answer(self.hub.plane.clock.now_ms());
+        }
     }
 
     /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.

@@ -7,6 +7,7 @@
 mod durable;
 pub(crate) mod finish;
 mod limiter;
+mod pace;
 mod unconfirmed;
 mod work;
 
@@ -105,6 +106,8 @@ pub(crate) struct Connection<S> {
     acks: Acks,
     /// Acknowledgements that wait for the store, by the commit of their publishes.
     awaiting: Pending<CommitId, Vec<PendingAck>>,
+    /// Pace of the client's publishes; `None` until one of them needs an answer in a broker with a store.
+    pace: Option<Box<pace::Pace>>,
     /// Publishes and subscriptions that wait for other nodes; `None` if there are none.
     unconfirmed: Option<Box<Unconfirmed>>,
     /// Queue of the session in the store; `None` unless the session is persistent.
@@ -165,6 +168,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             limiter,
             acks: Acks::default(),
             awaiting: Pending::default(),
+            pace: None,
             unconfirmed: None,
             queue,
             exchange: None,

@@ -84,6 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         state.ensure_buffer();
         let written = pipeline::write_acks(&hub, &mut self.acks, state);
         drop(guard);
+        self.note_answer();
         written.map_err(|violation| self.violated(&violation))
     }
 

@@ -87,7 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         batch.by = Some(Arc::clone(&self.identity));
         self.session.set_heard(batch.now_ms);
         self.has_heard = true;
-        let mut used = 0;
+        let (mut used, mut paced) = (0, 0);
         let mut tally = Tally::default();
         let result = loop {
             let mut steps = recycle(STEPS.take());
@@ -102,6 +102,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             used += parsed.used;
+            let answerable = tally.publishes[1] + tally.publishes[2];
+            if answerable > paced && hub.plane.journal().is_some() {
+                let new = (answerable - std::mem::replace(&mut paced, answerable)) as usize;
+                batch.patience = self.pace.get_or_insert_default().on_publishes(batch.now_ms, self.acks.len(), new);
+            }
             let mut result = self.carry_out(&mut batch, &steps);
             STEPS.set(recycle(steps));
             if result.is_ok()

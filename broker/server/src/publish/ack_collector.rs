@@ -29,6 +29,8 @@ pub(crate) struct AckCollector<'v> {
     /// Indices of the publications that wait for the store whatever the durability of the topic, because a queue
     /// requires it.
     of_queues: Vec<usize>,
+    /// True if a publication is a duplicate, whose original may be on its way to the disk.
+    has_duplicate: bool,
     /// Publications that wait for other nodes, each with the number of its confirmation.
     nodes: Vec<(u32, PendingAck)>,
     /// Number of refusals.
@@ -51,6 +53,7 @@ impl<'v> AckCollector<'v> {
             base: 0,
             stored: Vec::new(),
             of_queues: Vec::new(),
+            has_duplicate: false,
             nodes: Vec::new(),
             refused: 0,
             why: None,
@@ -89,6 +92,7 @@ impl<'v> AckCollector<'v> {
             Delivered::Duplicate(accepted) => {
                 self.acks.reach(ack);
                 self.acks.mark_duplicate(ack);
+                self.has_duplicate = true;
                 self.stored.extend(accepted.is_none().then_some(index));
             }
         }
@@ -139,6 +143,7 @@ impl<'v> AckCollector<'v> {
     /// does not wait for the store.
     pub(crate) fn close(&mut self, hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
         let Some(first) = self.first else { return };
+        batch.awaits_earlier |= self.has_duplicate;
         if !self.nodes.is_empty() {
             self.nodes.iter().for_each(|(_, ack)| self.acks.expect(*ack));
             batch.awaits_nodes(std::mem::take(&mut self.nodes));

@@ -71,7 +71,8 @@ fn append(
     (parts, origin): (&Parts<'_>, Origin<'_>),
     qos: QoS,
 ) -> Delivered {
-    match appender.append(&hub.plane.node, parts, origin) {
+    let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);
+    match appender.append(&hub.plane.node, parts, origin, patience) {
         Err(why) => Delivered::Queued(Err(why)),
         Ok(appending) => {
             if appending.is_congested {

@@ -16,7 +16,7 @@ use primer::{
         replica::{Dot, wire::Addressee},
     },
     face::{Along, SubscriberKey},
-    journal::{CommitId, Destinations, Draft, QueueId, Store, Ticket},
+    journal::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
 };
 use primer_core::{
     commit::PendingAck,
@@ -249,6 +249,10 @@ pub(crate) struct Batch<'b> {
     pub(crate) draft: Draft,
     /// Acknowledgements that wait until the draft is durable.
     awaiting: Vec<PendingAck>,
+    /// True if an answer also depends on earlier drafts, like that for a duplicate whose original is on its way.
+    pub(crate) awaits_earlier: bool,
+    /// Patience of the publisher.
+    pub(crate) patience: Patience,
     /// Messages for other nodes; `None` if there are none, which is the usual case.
     elsewhere: Option<Box<Elsewhere>>,
     /// Numbers of the moves to revert if the draft does not become durable.
@@ -327,6 +331,8 @@ impl<'b> Batch<'b> {
             note: Vec::new(),
             draft: Draft::default(),
             awaiting: Vec::new(),
+            awaits_earlier: false,
+            patience: Patience::Unknown,
             elsewhere: None,
             moved: Vec::new(),
             is_foreign: false,
@@ -432,6 +438,10 @@ impl<'b> Batch<'b> {
         for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
                 let _the_batch_is_none_of_them = Store::release(&ticket);
+                // Another node has acknowledged the message, or its publisher is gone.
+                if self.by.is_none() && one.qos != QoS::AtMostOnce {
+                    self.draft.sync_soon();
+                }
                 let head = schema::content_head(one.topic, one.forward);
                 let content = [&head[..], one.topic.as_bytes(), one.forward, one.payload];
                 let expires_unix_ms = journal.to_steady_ms(one.expires_at_ms);
@@ -496,25 +506,34 @@ impl<'b> Batch<'b> {
         Some((all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))), pause))
     }
 
-    /// Submits the draft. Returns its commit and the acknowledgements that wait for the commit.
+    /// Submits the draft. Returns its commit and the acknowledgements that wait for the commit. Without any, the draft
+    /// is not synced.
     pub(crate) fn submit(&mut self, hub: &Hub) -> Option<(CommitId, Vec<PendingAck>)> {
-        let journal = hub.plane.journal()?;
         let awaiting = std::mem::take(&mut self.awaiting);
         if self.draft.is_empty() && awaiting.is_empty() {
             return None;
         }
-        let commit = journal.store().submit(std::mem::take(&mut self.draft));
+        Some((self.hand_over(hub, !awaiting.is_empty())?, awaiting))
+    }
+
+    /// Submits the draft for a caller that waits for it. Returns its commit; `None` without a store.
+    pub(crate) fn submit_awaited(&mut self, hub: &Hub) -> Option<CommitId> {
+        self.patience = Patience::Impatient;
+        self.hand_over(hub, true)
+    }
+
+    fn hand_over(&mut self, hub: &Hub, is_awaited: bool) -> Option<CommitId> {
+        let journal = hub.plane.journal()?;
+        let mut draft = std::mem::take(&mut self.draft);
+        draft.set_patience(self.patience);
+        let commit = match (is_awaited, std::mem::take(&mut self.awaits_earlier)) {
+            (false, _) => journal.store().write(draft),
+            (true, false) => journal.store().submit_messages(draft),
+            (true, true) => journal.store().submit(draft),
+        };
         if !self.moved.is_empty() {
             hub.uncommitted.handed_over(hub, journal, std::mem::take(&mut self.moved), commit);
         }
-        Some((commit, awaiting))
-    }
-
-    /// Submits the draft. Returns a commit that also covers all earlier drafts; `None` without a store.
-    pub(crate) fn submit_all(&mut self, hub: &Hub) -> Option<CommitId> {
-        let store = hub.plane.journal()?.store();
-        let commit = self.submit(hub).map_or_else(|| store.last(), |(commit, _)| commit);
-        store.hurry();
         Some(commit)
     }
 

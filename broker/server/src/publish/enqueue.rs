@@ -28,9 +28,6 @@ use crate::{
     session::delivery::Delivered,
 };
 
-/// Maximum number of look-ups of a queue that is being deleted.
-const TRIES_MAX: usize = 1_000;
-
 /// User property with the topic that consumers see for a message published to `$queue/NAME`.
 const TOPIC: &str = "primer-topic";
 
@@ -75,7 +72,7 @@ pub(crate) fn enqueue(
             if let Err(Refused::Deleted) = delivered {
                 // Deleted after the look-up: a bound queue is no destination any more, a queue that the topic names is
                 // created again.
-                let Some(next) = anew(hub, topic) else { break };
+                let Some(next) = is_queue(topic).then(|| queue.successor()).flatten() else { break };
                 queue = next;
                 delivered = offer(hub, batch, burst, index, &queue, delay_ms);
             }
@@ -178,19 +175,6 @@ fn may_begin(hub: &Hub, publication: &Publication<'_>, queue: &Queue) -> bool {
     }
     let publisher = publication.publisher.and_then(|client_id| hub.registry.get(client_id));
     publisher.is_none_or(|session| session.lock().membership.begins(&hub.plane.node, &hub.plane.budget, queue))
-}
-
-/// Looks up the queue that a topic names again, after the queue was deleted.
-fn anew(hub: &Hub, topic: &str) -> Option<Queue> {
-    let mut last = None;
-    for _ in 0..TRIES_MAX {
-        last = hub.plane.node.queues_of(topic).ok().filter(|_| is_queue(topic)).and_then(|mut queues| queues.pop());
-        if last.as_ref().is_none_or(|queue| !queue.is_deleted()) {
-            break;
-        }
-        std::thread::yield_now(); // the deletion is about to free the name
-    }
-    last
 }
 
 /// Returns the topic that consumers are to see for a message, if the publisher has set a valid topic.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::journal::Whereabouts;
+use primer::journal::{Ticket, Whereabouts};
 use primer_core::{
     backlog::Item,
     commit::{Accepted, Refused},
@@ -107,9 +107,14 @@ impl Queued {
 
     /// Returns true if the message is on the disk, or does not have to be.
     pub(crate) fn is_settled(&self) -> bool {
+        self.unwritten().is_none()
+    }
+
+    /// Returns the ticket of a message that is on its way to the disk.
+    pub(crate) fn unwritten(&self) -> Option<&Arc<Ticket>> {
         match &self.at {
-            Whereabouts::With(ticket) => ticket.written().is_some(),
-            Whereabouts::At { .. } | Whereabouts::Nowhere => true,
+            Whereabouts::With(ticket) if ticket.written().is_none() => Some(ticket),
+            _ => None,
         }
     }
 
@@ -150,7 +155,7 @@ impl Item for Queued {
         match &self.at {
             Whereabouts::At { sequence, len } => Some((*sequence, *len)),
             Whereabouts::With(ticket) => ticket.written(),
-            Whereabouts::Nowhere => None,
+            Whereabouts::Released(_) | Whereabouts::Nowhere => None,
         }
     }
 }

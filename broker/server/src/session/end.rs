@@ -125,12 +125,13 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
     }
     handover::hand_on_from_memory(hub, &mut batch, left);
     rows.into_iter().for_each(|rows| rows.end(session));
-    let commit = batch.submit(hub).map(|(commit, _nobody_waits)| commit);
+    // The end of a persistent session is synced, because a client may be told of it.
+    let commit = if queue.is_some() && !batch.draft.is_empty() { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if let Some(rest) = rest {
         rest.go_on(hub, false);
     }
-    commit.filter(|_| queue.is_some())
+    commit
 }
 
 /// Drops the replica of a session that another node has ended. Returns false if a connection has the session.

@@ -76,7 +76,7 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
             Some(value) => durable.put(schema::filter_key(whole), value.into()),
             None => durable.remove(schema::filter_key(whole)),
         }
-        durable.note(journal);
+        durable.note_copy(journal);
     }
     state.announce(hub, whole);
     state.account(hub);

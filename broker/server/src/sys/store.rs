@@ -1,6 +1,9 @@
 //! Figures of the store in `$SYS/broker/store/...`: written data, cost for the disk, and alarms.
 
-use primer::{drops::Reason, journal::Figures};
+use primer::{
+    drops::Reason,
+    journal::{Cause, Figures, Wear},
+};
 use primer_core::commit::Refused;
 
 use super::snapshot::Snapshot;
@@ -9,7 +12,7 @@ use crate::hub::Hub;
 /// Returns the values by topic below `$SYS/`; none for a broker in memory.
 pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
     let Some(figures) = snapshot.store else { return Vec::new() };
-    let Figures { written_bytes, payload_bytes, commits, group_messages, .. } = figures;
+    let Figures { written_bytes, payload_bytes, commits, messages, .. } = figures;
     let drops = |reason| snapshot.dropped_for(reason).to_string();
     let values = [
         ("bytes/written", written_bytes.to_string()),
@@ -20,11 +23,12 @@ pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
         ("write_ratio", ratio(written_bytes, payload_bytes)),
         ("write_budget/daily", daily_budget(hub).to_string()),
         ("write_budget/exceeded", u8::from(is_over_budget(hub, &figures)).to_string()),
+        ("write_budget/gathering", u8::from(figures.wear >= Wear::Gathering).to_string()),
         ("commits", commits.to_string()),
         ("commits/failed", figures.failed_commits.to_string()),
         ("commits/latency_p50_us", figures.commit_p50_us.to_string()),
         ("commits/latency_p99_us", figures.commit_p99_us.to_string()),
-        ("commits/group_size", ratio(group_messages, commits)),
+        ("commits/group_size", ratio(messages, commits)),
         ("syncs", figures.syncs.to_string()),
         ("messages/written", figures.messages.to_string()),
         ("trimmed/acknowledged", figures.skipped.to_string()),
@@ -40,7 +44,9 @@ pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
         ("incarnation", hub.report().map_or(0, |report| report.incarnation).to_string()),
         ("alarm", snapshot.alarm.clone().unwrap_or_else(|| "none".to_owned())),
     ];
-    values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value)).collect()
+    let values = values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value));
+    let of_cause = |(cause, bytes): (Cause, u64)| (format!("broker/store/causes/{}", cause.name()), bytes.to_string());
+    values.chain(Cause::ALL.into_iter().zip(figures.written_by_cause).map(of_cause)).collect()
 }
 
 /// Returns a description of the store's problems; `None` if there are none.
@@ -69,9 +75,15 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     if damaged > 0 {
         alarms.push(format!("{damaged} records are damaged"));
     }
-    if is_over_budget(hub, &journal.store().figures()) {
-        // No growing figure in the text: the log gets a line for each alarm that differs from the last alarm.
-        alarms.push(format!("more was written today than the daily write budget of {} bytes", daily_budget(hub)));
+    // No growing figure in the texts: the log gets a line for each alarm that differs from the last alarm.
+    let (figures, budget) = (journal.store().figures(), daily_budget(hub));
+    if is_over_budget(hub, &figures) {
+        alarms.push(format!("more was written today than the daily write budget of {budget} bytes"));
+    } else if figures.wear == Wear::Excessive {
+        alarms.push(format!(
+            "the store writes faster than the daily write budget of {budget} bytes allows: the dashboard's page Store \
+             shows the causes; on a disk that lasts longer than a flash card, raise storage.daily_write_budget"
+        ));
     }
     (!alarms.is_empty()).then(|| alarms.join("; "))
 }

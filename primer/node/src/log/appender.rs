@@ -1,7 +1,8 @@
 //! Way of records from this node to the head of a log.
 //!
 //! An appender numbers its records and has one request under way, so that the head can recognise a repeated request.
-//! Records that arrive meanwhile form the next request.
+//! Records that arrive meanwhile form the next request. Records are also gathered here to spare the disks, once for
+//! the whole chain.
 
 use std::{
     collections::VecDeque,
@@ -14,6 +15,10 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::{address::Address, commit::Refused, message::Parts};
 use primer_mesh::log::wire::{Append, Receipt, Submission};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 use super::{
     error::LogError,
@@ -26,7 +31,7 @@ use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
     drops::{Reason, reason_of},
-    journal::Draft,
+    journal::{Draft, Patience},
     log_port::Origin,
     node::Node,
 };
@@ -39,6 +44,8 @@ pub struct Appender {
     has_outbox: bool,
     record_bytes_max: Arc<AtomicUsize>,
     state: Mutex<AppenderState>,
+    /// Notified for each record that arrives while records are gathered.
+    has_record: Notify,
     /// Earliest time of the next warning about duplicates.
     warn_at_ms: AtomicU64,
     /// Locked by the task that empties the outbox.
@@ -51,6 +58,7 @@ struct AppenderState {
     bytes: usize,
     number: u64,
     is_running: bool,
+    is_gathering: bool,
     is_closed: bool,
 }
 
@@ -62,6 +70,8 @@ struct Chunk {
     confirmations: Vec<Arc<Confirmation>>,
     receipt: Arc<OnceLock<Receipt>>,
     result: Result<(), Refused>,
+    /// Least patience of the publishers; `None` if none of them waits for an answer.
+    patience: Option<Patience>,
 }
 
 /// Record on its way into a log.
@@ -135,6 +145,7 @@ impl Appender {
             has_outbox,
             record_bytes_max,
             state: Mutex::default(),
+            has_record: Notify::new(),
             warn_at_ms: AtomicU64::new(0),
             draining: Default::default(),
         })
@@ -146,7 +157,8 @@ impl Appender {
         &self.log
     }
 
-    /// Begins to append a message. Records are appended in the order of the calls.
+    /// Begins to append a message. Records are appended in the order of the calls. `patience` is `None` if the
+    /// publisher waits for no answer: the confirmation is then no proof.
     ///
     /// # Errors
     /// Fails if the record is invalid, or if memory or disk have no room. The refusal is counted.
@@ -155,9 +167,10 @@ impl Appender {
         node: &Node,
         message: &Parts<'_>,
         origin: Origin<'_>,
+        patience: Option<Patience>,
     ) -> Result<Appending, Refused> {
         self.prepare(message, origin)
-            .and_then(|one| self.submit(node, one))
+            .and_then(|one| self.submit(node, one, patience))
             .inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
     }
 
@@ -184,7 +197,12 @@ impl Appender {
             .ok_or(Refused::RecordTooLarge)
     }
 
-    pub(crate) fn submit(self: &Arc<Self>, node: &Node, submission: Submission) -> Result<Appending, Refused> {
+    pub(crate) fn submit(
+        self: &Arc<Self>,
+        node: &Node,
+        submission: Submission,
+        patience: Option<Patience>,
+    ) -> Result<Appending, Refused> {
         let (logs, bytes) = (node.logs(), submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES);
         node.journal().map_or(Ok(()), |journal| journal.admits())?;
         let mut state = self.state.lock();
@@ -201,7 +219,9 @@ impl Appender {
             confirmations: Vec::new(),
             receipt: Arc::default(),
             result: Err(Refused::Stopping),
+            patience,
         });
+        chunk.patience = chunk.patience.into_iter().chain(patience).min();
         let appending = Appending {
             confirmation: Confirmation::of(1),
             is_congested: state.chunks.len() >= CONGESTED_REQUESTS,
@@ -213,6 +233,9 @@ impl Appender {
         chunk.request.records.push(submission);
         state.chunks.push_back(chunk);
         (state.number, state.bytes) = (state.number + 1, state.bytes + bytes);
+        if state.is_gathering {
+            self.has_record.notify_one();
+        }
         if !std::mem::replace(&mut state.is_running, true) {
             logs.spawn(Arc::clone(self).run(node.clone(), Arc::clone(&logs.unfinished)));
         }
@@ -232,8 +255,11 @@ impl Appender {
 
     /// Returns once all replicas have the records of a request.
     pub(super) async fn send(&self, logs: &Arc<Logs>, request: Append) -> Result<Receipt, LogError> {
+        self.ask(logs, Query { append: Some(request), ..Query::default() }).await
+    }
+
+    async fn ask(&self, logs: &Arc<Logs>, query: Query) -> Result<Receipt, LogError> {
         let log = logs.find(&self.log).await?;
-        let query = Query { append: Some(request), ..Query::default() };
         let receipt = logs.ask_head(&log, &query).await?.receipt.ok_or(LogError::Blocked)?;
         if let Some((first, request)) = receipt.duplicates.first().zip(query.append) {
             self.count_duplicates(logs, receipt.duplicates.len(), request.records.get(first.place as usize));
@@ -256,10 +282,11 @@ impl Appender {
     }
 
     async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {
-        while let Some(mut chunk) = self.next_chunk() {
+        while let Some(mut chunk) = self.gather(&node).await {
             let is_behind = self.has_outbox && !outbox::catch_up(&node, &self).await;
-            let sent =
-                if is_behind { Err(LogError::Blocked) } else { self.send(node.logs(), chunk.request.clone()).await };
+            let (append, is_unawaited) = (Some(chunk.request.clone()), chunk.patience.is_none());
+            let query = Query { append, is_unawaited, ..Query::default() };
+            let sent = if is_behind { Err(LogError::Blocked) } else { self.ask(node.logs(), query).await };
             chunk.result = match sent {
                 Ok(receipt) => chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked),
                 Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(()), // deleted
@@ -273,10 +300,30 @@ impl Appender {
         }
     }
 
-    fn next_chunk(&self) -> Option<Chunk> {
-        let mut state = self.state.lock();
-        let chunk = state.chunks.pop_front();
-        state.is_running = chunk.is_some();
-        chunk.inspect(|chunk| state.bytes -= chunk.charge.1.bytes())
+    /// Returns the records of the next request, after they have waited for more as long as the store asks for that.
+    async fn gather(&self, node: &Node) -> Option<Chunk> {
+        let began = Instant::now();
+        loop {
+            let until = {
+                let mut state = self.state.lock();
+                let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !node.is_stopping());
+                let wait = node.journal().zip(open).map(|(journal, chunk)| {
+                    journal.store().gather_time(chunk.patience.unwrap_or(Patience::Patient), chunk.confirmations.len())
+                });
+                let until = wait.map(|wait| began + wait).filter(|until| Instant::now() < *until);
+                state.is_gathering = until.is_some();
+                let Some(until) = until else { return state.next_chunk() };
+                until
+            };
+            let _either_is_a_reason_to_look = timeout_at(until, self.has_record.notified()).await;
+        }
+    }
+}
+
+impl AppenderState {
+    fn next_chunk(&mut self) -> Option<Chunk> {
+        let chunk = self.chunks.pop_front();
+        self.is_running = chunk.is_some();
+        chunk.inspect(|chunk| self.bytes -= chunk.charge.1.bytes())
     }
 }

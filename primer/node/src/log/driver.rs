@@ -30,7 +30,7 @@ use super::{
 use crate::{
     clock::millis,
     definition::Keeping,
-    journal::{Disk, Journal, Sync},
+    journal::{Disk, Journal, Store, Sync},
     node::Node,
 };
 
@@ -127,10 +127,17 @@ impl Driver {
         if is_tick {
             self.tick(node, now_ms);
         }
+        // In a chain, a replica that lost records with its power would count as a new disk.
+        let is_unawaited = |input: &Input| matches!(input, Input::Request(query, _) if query.is_unawaited);
+        let may_skip_sync = node.cluster().is_none() && !inputs.is_empty() && inputs.iter().all(is_unawaited);
+        let is_awaited = inputs.iter().any(|input| matches!(input, Input::Request(..)) && !is_unawaited(input));
         inputs.into_iter().for_each(|input| self.handle(now_ms, input));
         if is_tick || must_write {
             self.machine.decide(now_ms);
-            self.write(node).await;
+            self.write(node, may_skip_sync).await;
+            if is_awaited {
+                self.logs.sync().await; // the answer for a duplicate writes nothing
+            }
         } else {
             self.deferred_bytes += deferred.unwrap_or(0);
         }
@@ -247,7 +254,7 @@ impl Driver {
         }
     }
 
-    async fn write(&mut self, node: &Node) {
+    async fn write(&mut self, node: &Node, may_skip_sync: bool) {
         let mut writes = self.machine.take_writes();
         let has_left = self.abandoned.is_some();
         if let Some(abandoned) = self.abandoned.take() {
@@ -259,8 +266,9 @@ impl Driver {
             // A node without logs writes nothing, and has a new life at each start.
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
             let identity = (has_logs && std::mem::take(&mut self.lives.has_changed)).then_some(&self.lives.identity);
+            let has_only_records = identity.is_none() && writes.standing.is_none() && writes.deleted.is_empty();
             for commit in self.places.plan(journal.store(), identity, &writes) {
-                self.commit(node, journal, commit).await;
+                self.commit(node, journal, commit, may_skip_sync && has_only_records).await;
             }
         }
         self.deferred_bytes = 0;
@@ -280,11 +288,13 @@ impl Driver {
     }
 
     /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
-    async fn commit(&mut self, node: &Node, journal: &Journal, mut commit: Commit) {
+    async fn commit(&mut self, node: &Node, journal: &Journal, mut commit: Commit, skips_sync: bool) {
         let (store, began_ms) = (journal.store(), self.logs.clock.now_ms());
-        let mut id = store.submit(self.places.draft(&mut commit));
+        let submit = if skips_sync { Store::write } else { Store::submit };
+        let mut id = submit(store, self.places.draft(&mut commit));
         loop {
             match timeout(TICK, store.ended(id)).await {
+                Ok(true) if skips_sync => return *self.logs.unsynced.lock() = id,
                 Ok(true) => return,
                 Ok(false) => {
                     self.note_stuck(node, 0);

@@ -20,7 +20,7 @@ use super::{
     record::Record,
     upkeep,
 };
-use crate::{definition::DefinitionError, message::Message, node::Node};
+use crate::{definition::DefinitionError, journal::Patience, message::Message, node::Node};
 
 /// A log: records in one order, which any number of readers can replay. Cheap to clone.
 ///
@@ -248,6 +248,11 @@ impl Log {
 
     pub(super) fn begin(&self, message: &Message) -> Result<Appending, LogError> {
         let built = message.build(0, &format!("{LOG}{}", self.name))?;
-        Ok(self.logs().appender(&self.name, false).append(&self.node, &built.parts(), message.origin())?)
+        Ok(self.logs().appender(&self.name, false).append(
+            &self.node,
+            &built.parts(),
+            message.origin(),
+            Some(Patience::Unknown),
+        )?)
     }
 }

@@ -36,6 +36,7 @@ use crate::{
     clock::Clock,
     cluster::NodeId,
     inner::Inner,
+    journal::{CommitId, Patience},
     log_port::{LogPort, Origin, PreparedRecord},
     node::Node,
 };
@@ -61,6 +62,8 @@ pub(crate) struct Logs {
     pub(super) common_record_bytes_max: Arc<AtomicUsize>,
     /// Queries that wait for another node.
     pub(super) asked: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
+    /// Last commit of records that nobody has waited for, which may not be synced yet.
+    pub(super) unsynced: Mutex<CommitId>,
     /// Each piece of work that a stop waits for holds a clone.
     pub(super) unfinished: Arc<()>,
     /// True once the node is about to stop, so that nothing is put off.
@@ -162,6 +165,7 @@ impl Logs {
             bindings: RwLock::new(Trie::new()),
 
             asked: Mutex::default(),
+            unsynced: Mutex::new(CommitId::NOW),
             common_record_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
             unfinished: Arc::default(),
             is_flushing: AtomicBool::new(false),
@@ -292,7 +296,7 @@ impl LogPort for Arc<Logs> {
         let node = self.node().ok_or(Refused::Stopping)?;
         let prepare = |appender: Arc<Appender>| -> Result<PreparedRecord, Refused> {
             let (record, node) = (appender.prepare(message, origin)?, node.clone());
-            Ok(Box::new(move || Ok(appender.submit(&node, record)?.confirmation)))
+            Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
         };
         node.appenders_of(address)?.into_iter().map(prepare).collect()
     }

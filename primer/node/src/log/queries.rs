@@ -157,6 +157,15 @@ impl Logs {
         all
     }
 
+    /// Syncs the records that nobody has waited for, before anybody learns their offsets. A power cut would give these
+    /// offsets to other records. A failed disk takes no other records, so that readers need not wait for it.
+    pub(super) async fn sync(&self) {
+        let (node, unsynced) = (self.node(), *self.unsynced.lock());
+        if let Some(node) = node.filter(|node| node.journal().is_some_and(|one| !one.store().is_synced(unsynced))) {
+            node.sync().await;
+        }
+    }
+
     async fn until_blocked(&self, log: &SharedLog) -> LogError {
         loop {
             match &*log.state.lock() {
@@ -179,7 +188,13 @@ impl Logs {
             (None, _) => drop(asker),
             (Some(log), Some(pull)) => dealing::pass_on(self, &log, pull, asker),
             _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
-            (Some(log), None) => return look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW)),
+            (Some(log), None) => {
+                let answer = look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
+                if answer.page.is_some() || answer.found.is_some() || query.waits {
+                    self.sync().await;
+                }
+                return answer;
+            }
         }
         timeout(PATIENCE, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
     }

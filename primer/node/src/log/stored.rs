@@ -15,7 +15,7 @@ use primer_mesh::log::{
     wire::{Batch, Bytes, Entry, LogId, Message, Standing},
 };
 use primer_storage::{
-    Change, Draft, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
+    Change, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
 };
 
 use super::wire::Identity;
@@ -210,6 +210,7 @@ impl Places {
     pub(super) fn draft(&mut self, commit: &mut Commit) -> Draft {
         let mut draft = Draft::default();
         draft.asks_for(Some(Sync::Group));
+        draft.set_patience(Patience::Impatient); // records are gathered once, by their appender
         for change in &mut commit.changes {
             draft.change(change.clone());
             if let Change::Gone { at, .. } | Change::Release(at) = change {

@@ -85,6 +85,9 @@ pub(crate) struct Query {
     pub(crate) seek: Option<u64>,
     #[prost(message, optional, tag = "7")]
     pub(crate) pull: Option<Pull>,
+    /// True if no publisher waits for the records of the append.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_unawaited: bool,
 }
 
 /// Request of a consumer.

@@ -20,12 +20,7 @@ use super::{
     record::RULE,
     shared_queue::{QueueState, SharedQueue},
 };
-use crate::{
-    clock::millis,
-    drops::Reason,
-    journal::{CommitId, QueueId},
-    node::Node,
-};
+use crate::{clock::millis, drops::Reason, journal::QueueId, node::Node};
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
@@ -288,20 +283,17 @@ pub(crate) struct QueueLease {
 /// ```
 #[derive(Debug)]
 pub struct Settled {
-    node: Node,
-    commit: Option<CommitId>,
+    /// Node whose store has the result; `None` if there is nothing to store.
+    node: Option<Node>,
 }
 
 impl Settled {
     /// Waits until the result is durable. Returns `false` if the disk did not take it; the message may then be
     /// delivered again after a restart. Returns at once for a queue in memory.
     pub async fn durable(self) -> bool {
-        match (self.commit, self.node.inner.journal()) {
-            (Some(commit), Some(journal)) => {
-                journal.store().hurry();
-                journal.store().ended(commit).await
-            }
-            _ => true,
+        match self.node {
+            Some(node) => node.sync().await,
+            None => true,
         }
     }
 }
@@ -475,12 +467,9 @@ impl std::ops::Deref for Delivery {
 impl QueueLease {
     /// Settles the message. `why` is the reason of a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
-        let node = self.place.node.clone();
-        let Some(id) = self.id.take() else { return Ok(Settled { node, commit: None }) };
+        let Some(id) = self.id.take() else { return Ok(Settled { node: None }) };
         self.answer(id, Answer::End(verdict), why)?;
-        // The change is in the next commit or in an earlier one.
-        let commit = node.inner.journal().map(|journal| journal.store().last());
-        Ok(Settled { node, commit })
+        Ok(Settled { node: Some(self.place.node.clone()) })
     }
 
     /// Acknowledges messages, with one turn of the queue for each run of one consumer. Returns the number of leases

@@ -135,13 +135,8 @@ impl SharedQueue {
                     if let Some(group) = group.filter(|_| is_counted) {
                         state.group_is_done(group, position); // the stored number of deliveries is deleted as well
                     }
-                    if let Some(kept) = state.kept.as_ref().filter(|_| fate != Fate::Void) {
-                        let (queue, floor) = (kept.id, state.floor());
-                        let at = whereabouts(&left);
-                        if state.deferred.is_some() && is_never_written(&left) {
-                            continue; // a change would cause the commit that the deferral has saved
-                        }
-                        state.draft.change(Change::Gone { queue, position: position.0, floor, at });
+                    if fate != Fate::Void {
+                        state.note_gone(inner, position, &left);
                     }
                 }
             }
@@ -187,7 +182,7 @@ impl QueueState {
             && let Some(queue) = kept.groups.get(&group)
         {
             let tag = u16::try_from(failed).unwrap_or(u16::MAX);
-            self.draft.change(Change::Lease { queue: *queue, position: position.0, tag });
+            self.draft.change(Change::Lease { queue: *queue, position: position.0, tag, ticket: None });
         }
     }
 
@@ -196,9 +191,26 @@ impl QueueState {
         self.kept.as_ref().is_some_and(|kept| position.0 < kept.restored_below)
     }
 
-    fn group_is_done(&mut self, group: GroupId, position: Position) {
-        let Some(queue) = self.kept.as_ref().and_then(|kept| kept.groups.get(&group)) else { return };
+    /// Removes a message from the store.
+    fn note_gone(&mut self, inner: &Inner, Position(position): Position, left: &Left<Shared>) {
         let floor = self.floor();
+        let Some(kept) = &mut self.kept else { return };
+        kept.promptness.on_finished(position, || inner.clock.now_ms());
+        let at = match (whereabouts(left), left) {
+            // The removal has to be written even if the message never is: a start keeps an identifier only if the store
+            // knows its position.
+            (Whereabouts::Released(_), Left::Item(item)) if item.0.id().is_some() => Whereabouts::Nowhere,
+            (at, _) => at,
+        };
+        kept.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
+        self.draft.change(Change::Gone { queue: kept.id, position, floor, at });
+    }
+
+    fn group_is_done(&mut self, group: GroupId, position: Position) {
+        let floor = self.floor();
+        let Some(kept) = &mut self.kept else { return };
+        let Some(queue) = kept.groups.get(&group) else { return };
+        kept.has_stored_gone = true;
         let (position, at) = (position.0, Whereabouts::Nowhere);
         self.draft.change(Change::Gone { queue: *queue, position, floor, at });
     }
@@ -396,10 +408,6 @@ impl SharedQueue {
     }
 }
 
-fn is_never_written(left: &Left<Shared>) -> bool {
-    matches!(left, Left::Item(item) if matches!(&item.0.at, Whereabouts::With(ticket) if ticket.is_unwanted()))
-}
-
 fn count(inner: &Inner, fate: Fate) {
     let reason = match fate {
         Fate::Expired => Reason::Expired,
@@ -419,10 +427,11 @@ pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
         content::write(&mut draft, journal, one.ticket, one.place, &one.note, &one.message);
         waiting.extend(one.confirmation);
     }
-    let (commit, inner) = (journal.store().submit(draft), Arc::clone(inner));
     if waiting.is_empty() {
+        journal.store().write(draft);
         return;
     }
+    let (commit, inner) = (journal.store().submit(draft), Arc::clone(inner));
     runtime.spawn(async move {
         let Some(journal) = inner.journal() else { return };
         let answer = if journal.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };

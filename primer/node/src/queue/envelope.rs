@@ -40,7 +40,7 @@ impl Envelope {
     pub(crate) fn ticket(&self) -> Option<&Ticket> {
         match &self.item.at {
             Whereabouts::With(ticket) => Some(ticket),
-            Whereabouts::At { .. } | Whereabouts::Nowhere => None,
+            _ => None,
         }
     }
 

@@ -259,7 +259,7 @@ impl Content for Shared {
         match &self.0.at {
             Whereabouts::At { sequence, len } => Some((*sequence, *len)),
             Whereabouts::With(ticket) => ticket.written(),
-            Whereabouts::Nowhere => None,
+            Whereabouts::Released(_) | Whereabouts::Nowhere => None,
         }
     }
 }

@@ -84,6 +84,6 @@ impl QueueState {
     /// Submits the draft. Returns its commit, or `None` if there is nothing to write.
     pub(crate) fn submit(&mut self, inner: &Inner) -> Option<CommitId> {
         let journal = inner.journal()?;
-        (!self.draft.is_empty()).then(|| journal.store().submit(std::mem::take(&mut self.draft)))
+        (!self.draft.is_empty()).then(|| journal.store().submit_messages(std::mem::take(&mut self.draft)))
     }
 }

@@ -232,13 +232,13 @@ impl Queue {
                         .and_then(|(message, wishes)| self.take_in(state, (now_ms, unix_ms), message, wishes)),
                 );
             }
-            let is_kept = state.kept.is_some();
-            let commit = state.submit(inner).filter(|_| is_kept);
-            let last = inner.journal().filter(|_| is_kept).map(|journal| journal.store().last());
+            let commit = state.submit(inner);
+            let journal = inner.journal().filter(|_| state.kept.is_some());
+            let commit = journal.map(|journal| commit.unwrap_or_else(|| journal.store().flush()));
             let mut notifier = Notifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
             let mut underway = |taken| {
-                let here = self.underway(taken, commit.or(last), &mut notifier);
+                let here = self.underway(taken, commit, &mut notifier);
                 match state.await_copies(inner, 1) {
                     Some(copied) => Underway::Copying(Box::new(here), copied),
                     None => here,
@@ -365,6 +365,13 @@ impl Queue {
     pub fn begun_by(&self, party: &Arc<Budget>) {
         self.shared_queue
             .with(&self.node.inner, |state, _| state.begun_by = Some((Arc::clone(party), Charge::default())));
+    }
+
+    /// Returns the queue that has the name of this deleted one now. Creates that queue if it is missing.
+    #[must_use]
+    pub fn successor(&self) -> Option<Self> {
+        self.node.inner.registry.await_changes();
+        self.node.queue(&self.shared_queue.name).ok()
     }
 
     /// Drops the handle. Forgets the queue's name if the queue is empty and has no other handle.

@@ -332,6 +332,11 @@ impl Registry {
             && (!shared_queue.is_known() || (state.machine.is_unused() && !is_said() && !is_awaited))
     }
 
+    /// Waits until a deletion that has begun has freed its name.
+    pub(crate) fn await_changes(&self) {
+        drop(self.changes.lock());
+    }
+
     /// Returns the number of further queues that the node can have.
     pub(crate) fn names_left(&self) -> usize {
         QUEUES_MAX.saturating_sub(self.by_name.read().len())

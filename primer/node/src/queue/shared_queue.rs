@@ -39,7 +39,7 @@ use crate::{
     clock::millis,
     definition::{Definition, Keeping},
     inner::Inner,
-    journal::{self, Change, Draft, Journal, QueueId, Ticket, Whereabouts},
+    journal::{self, Change, Draft, Journal, Promptness, QueueId, Ticket, Whereabouts},
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
@@ -66,6 +66,9 @@ pub(crate) struct StoredQueue {
     /// is not durable, with the number of pending moves. The floor must not rise above these positions, as the store
     /// forgets all messages below the floor.
     pub(crate) unsure: BTreeMap<u64, u32>,
+    pub(crate) promptness: Promptness,
+    /// True if a group has finished a message that the store has had, since the summary was last stored.
+    pub(crate) has_stored_gone: bool,
 }
 
 /// Queue as shared by all of its handles.
@@ -81,8 +84,16 @@ pub(crate) struct SharedQueue {
 }
 
 impl StoredQueue {
-    pub(crate) const fn new(id: QueueId, restored_below: u64) -> Self {
-        Self { id, groups: BTreeMap::new(), noted: BTreeSet::new(), restored_below, unsure: BTreeMap::new() }
+    pub(crate) fn new(id: QueueId, restored_below: u64) -> Self {
+        Self {
+            id,
+            groups: BTreeMap::new(),
+            noted: BTreeSet::new(),
+            restored_below,
+            unsure: BTreeMap::new(),
+            promptness: Promptness::default(),
+            has_stored_gone: false,
+        }
     }
 }
 
@@ -294,9 +305,15 @@ impl SharedQueue {
         }
         let is_at_once = state.definition.sync != Keeping::Group;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
+        let has_id = id.is_some();
         id.into_iter().for_each(|id| state.keep_id(inner, now_ms, &id, position));
         if !is_duplicate && let Some(ticket) = offer.ticket.filter(|_| note.is_some()) {
             ticket.add();
+            // A copy is finished by the consumers of another node.
+            let has_consumers = !state.inboxes.is_empty() || state.replicated.is_some();
+            if let Some(kept) = state.kept.as_mut().filter(|_| has_consumers && !has_id && due_ms.is_none()) {
+                kept.promptness.on_arrival(now_ms, position.0, ticket);
+            }
         }
         Ok(Taken { position, is_duplicate, accepted, note: note.filter(|_| !is_duplicate), is_at_once })
     }

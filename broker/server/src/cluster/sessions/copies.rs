@@ -111,7 +111,7 @@ fn stand_in(
     }
     let mut batch = Batch::begin(hub);
     let holding = hold_all(hub, &mut batch, message, &addressees.all, (Supply::Repaired, true));
-    let commit = batch.submit_all(hub).filter(|_| holding.awaits_store);
+    let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     let missing = holding.known + u64::from(holding.is_partial);
     if short == Short::Wait && missing > 0 && holding.refused.is_none() {

@@ -219,6 +219,7 @@ impl<'h> Rows<'h> {
             stored.stamps.remove(&old);
             draft.change(Change::Remove { queue, key: old.as_bytes().into() });
         }
+        draft.sync_soon();
         journal.store().note(draft);
     }
 

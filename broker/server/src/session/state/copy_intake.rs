@@ -160,7 +160,7 @@ impl SessionState {
         }
         let refusal = unwritable.map(|why| Delivered::Queued(Err(why)));
         if replica.messages.has_seen(held.dot) {
-            // The first copy may still be on its way to the disk.
+            batch.awaits_earlier = true; // the first copy may still be on its way to the disk
             return refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live });
         }
         batch.dot = Some(held.dot);
@@ -264,9 +264,12 @@ impl SessionState {
         if self.queue.ready_len() > READY_KEPT_MAX || self.connected.is_none() {
             self.queue.chill();
         }
-        let Some(durable) = self.durable.as_ref().filter(|_| is_stored) else {
+        let Some(durable) = self.durable.as_mut().filter(|_| is_stored) else {
             return Delivered::Queued(Ok(self.queue.confirm()));
         };
+        if qos == QoS::AtLeastOnce && replica.gone_at_ms.is_none() && !replica.is_home {
+            durable.promptness.on_arrival(batch.now_ms, position.0, &batch.ticket(index));
+        }
         batch.destination(index, durable.queue, position.0, (qos, &wish));
         Delivered::Stored
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use primer::{
     face::Journal,
-    journal::{Change, CommitId, Draft, Loaded, QueueId, Store, Want, Whereabouts},
+    journal::{Change, CommitId, Draft, Loaded, Promptness, QueueId, Store, Want, Whereabouts},
 };
 use primer_core::{
     backlog::{Left, Position, Stub},
@@ -42,6 +42,9 @@ pub(crate) struct Durable {
     /// Commit that the next message of the queue waits for. The message becomes durable with this commit
     /// or a later one.
     pub(crate) waiting_for: Option<CommitId>,
+    pub(crate) promptness: Promptness,
+    /// True if a message that the store has had is gone since the replica has last stored its done messages.
+    pub(crate) has_stored_gone: bool,
 }
 
 impl Durable {
@@ -57,6 +60,8 @@ impl Durable {
             has_loaded: false,
             damaged: 0,
             waiting_for: None,
+            promptness: Promptness::default(),
+            has_stored_gone: false,
         }
     }
 
@@ -92,6 +97,7 @@ impl Durable {
             }
             other => other,
         };
+        self.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
         self.changes.push(Change::Gone { queue: self.queue, position: position.0, floor: floor.0, at });
     }
 
@@ -105,6 +111,13 @@ impl Durable {
         if !self.changes.is_empty() {
             journal.store().note(self.take_draft());
         }
+    }
+
+    /// Like [`note`](Self::note), for changes that another node has confirmed to the client.
+    pub(crate) fn note_copy(&mut self, journal: &Journal) {
+        let mut draft = self.take_draft();
+        draft.sync_soon();
+        journal.store().note(draft);
     }
 
     fn take_draft(&mut self) -> Draft {

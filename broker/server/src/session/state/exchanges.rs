@@ -122,7 +122,9 @@ impl SessionState {
         let leased = self.queue.unlease_all();
         if let Some(durable) = &mut self.durable {
             let queue = durable.queue;
-            leased.into_iter().for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0 }));
+            leased
+                .into_iter()
+                .for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0, ticket: None }));
             self.machine.released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
             self.machine.received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
         }

@@ -171,7 +171,7 @@ impl SessionState {
         (publication, index, goes_at_once): (&Publication<'_>, usize, bool),
         mut item: Queued,
     ) -> Delivered {
-        let (Some(durable), Some(journal)) = (&self.durable, hub.plane.journal()) else { return Delivered::Gone };
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return Delivered::Gone };
         if let Err(why) = journal.admits() {
             self.count_drops(hub, primer::drops::reason_of(why), 1);
             return Delivered::Queued(Err(why));
@@ -185,7 +185,12 @@ impl SessionState {
         let qos = item.qos;
         match self.queue.push(batch.now_ms, item) {
             Ok(_the_store_will_say) => {
-                batch.destination(index, durable.queue, self.queue.last_position().0, (qos, wish));
+                let position = self.queue.last_position().0;
+                // At QoS 2, the delivery itself waits for the store.
+                if goes_at_once && qos != QoS::ExactlyOnce {
+                    durable.promptness.on_arrival(batch.now_ms, position, &ticket);
+                }
+                batch.destination(index, durable.queue, position, (qos, wish));
                 Delivered::Stored
             }
             Err(why) => {

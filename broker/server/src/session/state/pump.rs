@@ -121,6 +121,7 @@ impl SessionState {
             let must_be_settled = is_durable && item.qos == QoS::ExactlyOnce;
             let is_held = must_be_settled || (holds && item.qos == QoS::AtLeastOnce);
             let is_settled = item.is_settled();
+            let ticket = item.unwritten().cloned();
             let Some(delivery) = item.as_delivery(now_ms).filter(|_| !must_be_settled || is_settled) else {
                 self.queue.unlease(position);
                 self.wait_for_store(hub, next.filter(|_| !is_settled));
@@ -158,7 +159,7 @@ impl SessionState {
                 self.end_without_answer(position, sent);
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
                 let tag = resumed.map_or(self.machine.last_packet_id(), PacketId::get);
-                durable.change(Change::Lease { queue: durable.queue, position: position.0, tag });
+                durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
             }
         }
         self.hold_packets(hub, held);
@@ -212,6 +213,9 @@ impl SessionState {
 
     /// Ends the delivery of a message that the client has acknowledged or refused.
     pub(crate) fn end_delivery(&mut self, hub: &Hub, position: Position, reason: ReasonCode) {
+        if let Some(durable) = &mut self.durable {
+            durable.promptness.on_finished(position.0, || hub.plane.clock.now_ms());
+        }
         let item = self.take_out(position);
         if let Some(lease) = item.and_then(|item| item.lease) {
             match self.receiving.filter(|_| !reason.is_error()) {

@@ -9,6 +9,7 @@ use primer::cluster::{
         wire::{Message as _, Runs, SessionReport},
     },
 };
+use primer::journal::Change;
 use primer_core::{
     address::SHARE,
     backlog::{Left, Position},
@@ -46,7 +47,7 @@ impl SessionState {
             // Other nodes would search for the messages that were delivered before.
             done.insert_run(first(0), self.queue.next_position().0);
             self.queue.positions().for_each(|position| done.remove(first(position.0)));
-            store_done(&mut self.durable, note.first_actor, &done);
+            store_done(&mut self.durable, note.first_actor, &done, true);
         }
         let mut replica = SessionReplica::new(cluster.node(), actor(), note, done);
         let dot = |position: u64| dot_of(position).unwrap_or(first(position));
@@ -121,6 +122,9 @@ impl SessionState {
         if self.connected.is_none() && self.machine.in_flight() == 0 {
             removed.extend(replica.messages.take_misplaced(&view));
         }
+        if let Some(durable) = &mut self.durable {
+            removed.iter().for_each(|position| durable.promptness.on_finished(*position, || hub.plane.clock.now_ms()));
+        }
         self.remove_all(&removed);
         removed.sort_unstable();
         self.release_done(hub, &removed);
@@ -134,8 +138,10 @@ impl SessionState {
         };
         let was_parking = replica.is_parking();
         let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+        // Messages that came and went without a write do not justify one now.
+        let must_write = self.durable.as_mut().is_some_and(|durable| std::mem::take(&mut durable.has_stored_gone));
         for (actor, done) in replica.messages.take_unstored() {
-            store_done(&mut self.durable, actor, &done);
+            store_done(&mut self.durable, actor, &done, must_write);
         }
         if was_parking && (!replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position())) {
             self.unpark();
@@ -284,10 +290,12 @@ impl SessionState {
     }
 }
 
-fn store_done(durable: &mut Option<Box<durable::Durable>>, actor: u64, done: &DotSet) {
-    match durable {
-        Some(durable) if done.is_empty() => durable.remove(schema::done_key(actor)),
-        Some(durable) => durable.put(schema::done_key(actor), Runs::from(done).encode_to_vec().into()),
-        None => {}
+fn store_done(durable: &mut Option<Box<durable::Durable>>, actor: u64, done: &DotSet, must_write: bool) {
+    let Some(durable) = durable else { return };
+    let (queue, key) = (durable.queue, schema::done_key(actor));
+    if done.is_empty() {
+        return durable.remove(key);
     }
+    let value = Runs::from(done).encode_to_vec().into();
+    durable.change(if must_write { Change::Put { queue, key, value } } else { Change::PutLater { queue, key, value } });
 }

@@ -216,13 +216,21 @@ impl QueueState {
         let Some(summary) = replicated.replica.take_unstored() else { return };
         let mut bytes = summary.encode_to_vec();
         replicated.store_at_ms = now_ms + STORE_PAUSE_MS + bytes.len() as u64 / STORE_BYTES_PER_MS;
+        let header = summary.header().encode_to_vec();
         if bytes.len() > STORED_BYTES_MAX {
-            bytes = summary.header().encode_to_vec();
+            bytes.clone_from(&header);
         }
-        if let Some(kept) = &self.kept {
-            let value = [&replicated.first_actor.to_le_bytes()[..], &bytes].concat().into();
-            self.draft.change(Change::Put { queue: kept.id, key: record::REPLICA.into(), value });
-        }
+        let Some(kept) = &mut self.kept else { return };
+        // Messages that came and went without a write do not justify one now.
+        let must_write = std::mem::take(&mut kept.has_stored_gone) || is_urgent || header != replicated.stored_header;
+        replicated.stored_header = header;
+        let (queue, key) = (kept.id, record::REPLICA.into());
+        let value = [&replicated.first_actor.to_le_bytes()[..], &bytes].concat().into();
+        self.draft.change(if must_write {
+            Change::Put { queue, key, value }
+        } else {
+            Change::PutLater { queue, key, value }
+        });
     }
 
     /// Takes over the present view.

@@ -226,6 +226,7 @@ impl SharedQueue {
             return Err(Refused::DiskLimit);
         }
         let (extra, Item { message, time_unix_ms, priority, .. }) = (item.extra(), item);
+        let is_acknowledged = extra.sent.qos > 0;
         let (ticket, wishes) = (journal.map(|_| Arc::default()), Wishes { priority, delay_ms, ttl_ms: None, extra });
         let offer = Offer {
             message: message.clone(),
@@ -240,6 +241,9 @@ impl SharedQueue {
         let taken = self.accept(inner, state, now_ms, offer)?;
         if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {
             content::write(&mut state.draft, journal, ticket, (queue, taken.position.0), &note, &message);
+            if is_acknowledged {
+                state.draft.sync_soon();
+            }
         }
         finished.into_iter().for_each(|group| state.machine.settle(Some(group), taken.position));
         Ok(true)

@@ -65,6 +65,8 @@ pub(crate) struct Replicated {
     pub(super) sent_below: u64,
     /// Earliest time for the next write of the summary.
     pub(super) store_at_ms: u64,
+    /// Encoded header of the summary that the store has got last.
+    pub(super) stored_header: Vec<u8>,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
     pub(super) has_lost: bool,
     /// First and last commit to be durable before the next part leaves.
@@ -119,6 +121,7 @@ impl Replicated {
             handed_over_below: 0,
             sent_below: 0,
             store_at_ms: 0,
+            stored_header: Vec::new(),
             has_lost: false,
             unsynced: None,
             is_scheduled: false,

@@ -1,0 +1,340 @@
+//! Measures the wear of a flash card at the rates of a small site: the bytes and the write requests that reach the
+//! block device for each message.
+//!
+//! The measure is the *floor*: a program that appends each message to a file and syncs it. No broker whose
+//! acknowledgement is a proof can write less for a message that it has to keep.
+
+mod client;
+mod device;
+mod table;
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::FileExt,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_mqtt::codec::packet::QoS;
+use serde::Serialize;
+
+use self::{client::Client, device::Device};
+use crate::{
+    Stop,
+    compare::Contestant,
+    error::BenchError,
+    limits::LOOK_INTERVAL,
+    number::{float, per},
+    progress::Progress,
+};
+
+const PAYLOAD: [u8; 50] = *br#"{"celsius":21.5,"humidity":40.25,"battery":98.125}"#;
+
+/// Interval at which a program syncs what nobody waits for.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Publishers of a load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Publishers {
+    /// So many sensors, each with one message a second.
+    Sensors(u32),
+    /// One publisher that sends its next message as soon as it has an answer.
+    Single,
+}
+
+/// Persistent session that subscribes to the messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subscriber {
+    None,
+    Away,
+    Online,
+}
+
+/// A load, and the place where its messages go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct WearRow {
+    /// Name on the command line.
+    pub name: &'static str,
+    /// Description in the table.
+    pub title: &'static str,
+    #[serde(skip)]
+    publishers: Publishers,
+    /// Topic; `+` stands for the number of the sensor.
+    #[serde(skip)]
+    topic: &'static str,
+    #[serde(skip)]
+    qos: QoS,
+    #[serde(skip)]
+    retain: bool,
+    #[serde(skip)]
+    subscriber: Subscriber,
+}
+
+const FIVE: WearRow = WearRow {
+    name: "",
+    title: "",
+    publishers: Publishers::Sensors(5),
+    topic: "wear/+",
+    qos: QoS::AtLeastOnce,
+    retain: false,
+    subscriber: Subscriber::None,
+};
+const AWAY: WearRow = WearRow { name: "away", title: "a session that is away", subscriber: Subscriber::Away, ..FIVE };
+const ONLINE: WearRow =
+    WearRow { name: "online", title: "a session that is online", subscriber: Subscriber::Online, ..FIVE };
+const LOG: WearRow = WearRow { name: "log", title: "a log", topic: "$log/wear", ..FIVE };
+const RETAINED: WearRow = WearRow { name: "retained", title: "the retained store", retain: true, ..FIVE };
+const RULE: WearRow = WearRow { name: "rule", title: "a rule without output", topic: "sensors/+/temp", ..FIVE };
+
+impl WearRow {
+    /// All rows.
+    pub const ALL: [Self; 13] = [
+        AWAY,
+        Self { name: "queue", title: "a queue", topic: "$queue/wear", ..FIVE },
+        LOG,
+        RETAINED,
+        Self { name: "retained-q0", title: "the retained store, at QoS 0", qos: QoS::AtMostOnce, ..RETAINED },
+        Self { name: "log-q0", title: "a log, at QoS 0", qos: QoS::AtMostOnce, ..LOG },
+        ONLINE,
+        RULE,
+        Self { name: "rule-q0", title: "a rule without output, at QoS 0", qos: QoS::AtMostOnce, ..RULE },
+        Self { name: "fifty", title: "fifty sensors into a log", publishers: Publishers::Sensors(50), ..LOG },
+        Self { name: "idle", title: "no messages, a session is online", publishers: Publishers::Sensors(0), ..ONLINE },
+        Self {
+            name: "single",
+            title: "one in flight, to a session that is away",
+            publishers: Publishers::Single,
+            ..AWAY
+        },
+        Self { name: "single-log", title: "one in flight, into a log", publishers: Publishers::Single, ..LOG },
+    ];
+
+    /// Returns true if the row needs queues, logs or rules, which other brokers do not have.
+    fn needs_primer(&self) -> bool {
+        self.topic != FIVE.topic
+    }
+}
+
+/// Brokers and loads of a measurement.
+#[derive(Debug, Clone)]
+pub struct Wearing {
+    /// Brokers, which keep their data in `{dir}`. Only those whose name begins with `primer` get the rows of queues,
+    /// logs and rules.
+    pub contestants: Vec<Contestant>,
+    /// Loads for each broker.
+    pub rows: Vec<WearRow>,
+    /// Folder on the card. Nothing else should write to the card meanwhile.
+    pub directory: PathBuf,
+    /// Duration of each measurement. A load runs for a quarter of that time before it is measured.
+    pub duration: Duration,
+    /// True to print progress on standard error.
+    pub progress: bool,
+    /// Ends the measurement early, with an error.
+    pub stop: Stop,
+}
+
+/// Writes of one program under one load.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Wear {
+    /// Name of the broker, or `floor`.
+    pub program: String,
+    /// Name of the row.
+    pub row: &'static str,
+    /// Description of the row.
+    pub title: &'static str,
+    /// Messages in the measured time.
+    pub messages: u64,
+    /// Measured time in seconds.
+    pub seconds: f64,
+    /// Bytes that the block device has written.
+    pub written_bytes: u64,
+    /// Write requests of the block device, including those that flush its cache.
+    pub write_requests: u64,
+    /// Longest time from a publish to its PUBACK, in milliseconds.
+    pub answer_ms_max: f64,
+    /// Error of a failed run.
+    pub failure: Option<String>,
+}
+
+/// Results of a measurement, beginning with the floors.
+#[derive(Debug, Clone, Serialize)]
+pub struct Wears {
+    /// Results by row, and within a row by broker.
+    pub rows: Vec<Wear>,
+}
+
+impl Wears {
+    /// Returns true if no run has failed.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        self.rows.iter().all(|one| one.failure.is_none())
+    }
+}
+
+/// Function that sends one message, and returns when the message is answered.
+type Sender<'s> = Box<dyn FnMut() -> io::Result<()> + Send + 's>;
+
+impl Wearing {
+    /// Measures the floors, and then each row with one broker after the other. A failed run is part of the result.
+    ///
+    /// # Errors
+    /// The folder is not on a block device, or a stop was requested.
+    pub fn run(&self) -> Result<Wears, BenchError> {
+        let device = Device::of(&self.directory)?;
+        let (progress, mut rows) = (Progress::new(self.progress), Vec::new());
+        let mut add = |program: &str, row: &WearRow, measure: &dyn Fn() -> Result<Wear, BenchError>| {
+            progress.say(&format!("{}: {program}", row.title));
+            let failed = |error: BenchError| Wear { failure: Some(error.with_causes()), ..Wear::default() };
+            let wear = measure().unwrap_or_else(failed);
+            rows.push(Wear { program: program.to_owned(), row: row.name, title: row.title, ..wear });
+            if self.stop.is_asked() { Err(BenchError::Interrupted { stage: "wear" }) } else { Ok(()) }
+        };
+        let floors = [
+            WearRow { name: "floor", title: "a file, with a sync for each message", ..FIVE },
+            WearRow { name: "floor-q0", title: "a file, with a sync every 5 s", qos: QoS::AtMostOnce, ..FIVE },
+            WearRow {
+                name: "floor-single",
+                title: "one in flight, into a file",
+                publishers: Publishers::Single,
+                ..FIVE
+            },
+        ];
+        let has_kind = |floor: &WearRow| {
+            let is_single = |row: &WearRow| row.publishers == Publishers::Single;
+            self.rows.iter().any(|row| row.qos == floor.qos && is_single(row) == is_single(floor))
+        };
+        for floor in floors.iter().filter(|floor| floor.name == "floor" || has_kind(floor)) {
+            add("floor", floor, &|| self.measure_floor(&device, floor).map_err(BenchError::Worker))?;
+        }
+        for row in &self.rows {
+            for broker in self.contestants.iter().filter(|one| !row.needs_primer() || one.name.starts_with("primer")) {
+                add(&broker.name, row, &|| self.measure_broker(&device, row, broker))?;
+            }
+        }
+        Ok(Wears { rows })
+    }
+
+    /// Measures a program that appends to a file whose blocks exist already.
+    fn measure_floor(&self, device: &Device, row: &WearRow) -> io::Result<Wear> {
+        const PAGE: [u8; 4096] = [1; 4096];
+        const PAGES: u64 = 256;
+        let path = self.directory.join(format!("primer-bench-{}-floor", std::process::id()));
+        let mut file = File::create(&path)?;
+        let filled = (0..PAGES).try_for_each(|_| file.write_all(&PAGE));
+        let end = parking_lot::Mutex::new((0, Instant::now()));
+        let append = || {
+            let (offset, synced_at) = &mut *end.lock();
+            file.write_all_at(&PAYLOAD, *offset)?;
+            *offset = (*offset + PAYLOAD.len() as u64) % ((PAGES - 1) * PAGE.len() as u64);
+            if row.qos != QoS::AtMostOnce || synced_at.elapsed() >= SYNC_INTERVAL {
+                *synced_at = Instant::now();
+                file.sync_data()?;
+            }
+            Ok(())
+        };
+        let measured = filled.and_then(|()| self.measure(device, row, |_| Ok(Box::new(append))));
+        fs::remove_file(&path).and(measured)
+    }
+
+    fn measure_broker(&self, device: &Device, row: &WearRow, broker: &Contestant) -> Result<Wear, BenchError> {
+        let running = broker.start_below(&self.directory, &self.stop)?;
+        let port = running.port();
+        let sensor = |number: u32| -> io::Result<Sender<'_>> {
+            let mut client = Client::connect(port, &format!("sensor-{number}"), true)?;
+            let topic = row.topic.replace('+', &number.to_string());
+            Ok(Box::new(move || client.publish(&topic, &PAYLOAD, row.qos, row.retain)))
+        };
+        let subscribe = || {
+            let mut client = Client::connect(port, "subscriber", false)?;
+            client.subscribe(FIVE.topic).map(|()| client)
+        };
+        let subscriber =
+            (row.subscriber != Subscriber::None).then(subscribe).transpose().map_err(BenchError::Worker)?;
+        if let Some(online) = subscriber.filter(|_| row.subscriber == Subscriber::Online) {
+            thread::spawn(|| online.acknowledge_all()); // ends with the broker
+        }
+        self.measure(device, row, sensor).map_err(BenchError::Worker)
+    }
+
+    /// Runs the publishers of a row, and counts the writes of the device after the warm-up.
+    fn measure<'s>(
+        &self,
+        device: &Device,
+        row: &WearRow,
+        sender: impl Fn(u32) -> io::Result<Sender<'s>>,
+    ) -> io::Result<Wear> {
+        let (count, period) = match row.publishers {
+            Publishers::Sensors(count) => (count, Duration::from_secs(1)),
+            Publishers::Single => (1, Duration::ZERO),
+        };
+        let senders = (0..count).map(sender).collect::<io::Result<Vec<_>>>()?;
+        device.sync()?;
+        let began = Instant::now();
+        let measured = began + self.duration / 4..began + self.duration / 4 + self.duration;
+        thread::scope(|scope| {
+            let start = |(send, number): (Sender<'s>, u32)| {
+                // The sensors take turns, so that no two messages share a sync by chance.
+                let (first, measured) = (began + period / count * number + period / count / 2, &measured);
+                scope.spawn(move || self.publish(send, first, period, measured))
+            };
+            let publishers: Vec<_> = senders.into_iter().zip(0..).map(start).collect();
+            self.sleep_until(measured.start);
+            let before = device.writes()?;
+            self.sleep_until(measured.end);
+            let after = device.writes()?;
+            let mut wear = Wear {
+                seconds: self.duration.as_secs_f64(),
+                written_bytes: after.bytes.saturating_sub(before.bytes),
+                write_requests: after.requests.saturating_sub(before.requests),
+                ..Wear::default()
+            };
+            for publisher in publishers {
+                let (messages, longest) = publisher.join().map_err(|_| io::Error::other("a publisher panicked"))??;
+                wear.messages += messages;
+                wear.answer_ms_max = wear.answer_ms_max.max(longest.as_secs_f64() * 1e3);
+            }
+            Ok(wear)
+        })
+    }
+
+    /// Sends a message each `period`. Returns their number in the measured time, and the longest wait for an answer.
+    fn publish(
+        &self,
+        mut send: Sender<'_>,
+        mut due: Instant,
+        period: Duration,
+        measured: &std::ops::Range<Instant>,
+    ) -> io::Result<(u64, Duration)> {
+        let (mut messages, mut longest) = (0, Duration::ZERO);
+        while due.max(Instant::now()) < measured.end && !self.stop.is_asked() {
+            self.sleep_until(due);
+            let sent = Instant::now();
+            send()?;
+            if measured.contains(&sent) {
+                messages += 1;
+                longest = longest.max(sent.elapsed());
+            }
+            due += period;
+        }
+        // The end of a connection is no part of the load.
+        self.sleep_until(measured.end + LOOK_INTERVAL);
+        Ok((messages, longest))
+    }
+
+    fn sleep_until(&self, until: Instant) {
+        const STOP_LOOK_INTERVAL: Duration = Duration::from_millis(200);
+        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|_| !self.stop.is_asked()) {
+            thread::park_timeout(left.min(STOP_LOOK_INTERVAL));
+        }
+    }
+}
+
+impl Wear {
+    /// Returns the bytes that the device has written for each message.
+    #[must_use]
+    pub fn bytes_per_message(&self) -> f64 {
+        per(float(self.written_bytes), float(self.messages))
+    }
+}

@@ -1,0 +1,75 @@
+//! Counters of the block device under a folder. The counters of a process would miss the writes of the file system.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use crate::error::BenchError;
+
+/// Unit of the kernel's counters, whatever the device's own sectors are.
+const SECTOR_BYTES: u64 = 512;
+
+/// A block device, or a partition of one.
+#[derive(Debug)]
+pub(super) struct Device {
+    /// A folder of its file system.
+    folder: File,
+    counters: PathBuf,
+}
+
+/// Writes of a device since the start of the machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Writes {
+    pub(super) requests: u64,
+    pub(super) bytes: u64,
+}
+
+impl Device {
+    /// Finds the device of a folder.
+    pub(super) fn of(directory: &Path) -> Result<Self, BenchError> {
+        let wrong = |why: String| BenchError::Options(format!("cannot measure in {}: {why}", directory.display()));
+        let folder = File::open(directory).map_err(|error| wrong(error.to_string()))?;
+        let number = folder.metadata().map_err(|error| wrong(error.to_string()))?.dev();
+        let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+        let device = Self { folder, counters: format!("/sys/dev/block/{major}:{minor}/stat").into() };
+        let advice =
+            "its file system shows no block device; choose a folder on ext4, f2fs or xfs, outside of a container";
+        device.writes().map(|_| device).map_err(|_| wrong(advice.to_owned()))
+    }
+
+    /// Writes all that the kernel has cached for the file system.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(&self.folder)?)
+    }
+
+    pub(super) fn writes(&self) -> io::Result<Writes> {
+        parse(&fs::read_to_string(&self.counters)?).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+}
+
+/// Parses the line that `Documentation/block/stat.rst` of Linux describes.
+fn parse(line: &str) -> Option<Writes> {
+    let field = |index: usize| line.split_ascii_whitespace().nth(index)?.parse::<u64>().ok();
+    Some(Writes { requests: field(4)?, bytes: field(6)? * SECTOR_BYTES })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_told_from_reads_and_merges() {
+        let line = "     101        2     3000        4       50        6      800        8        0       10       11";
+        assert_eq!(parse(line), Some(Writes { requests: 50, bytes: 409_600 }));
+        assert_eq!(parse("1 2 3"), None);
+    }
+
+    #[test]
+    fn a_folder_without_a_device_is_refused_with_advice() {
+        let error = Device::of(Path::new("/proc")).unwrap_err().to_string();
+        assert!(error.contains("/proc") && error.contains("choose a folder"), "{error}");
+    }
+}

@@ -1,0 +1,192 @@
+//! Pace of a publisher: tells whether a later acknowledgement would delay its next message. Only if it would not may
+//! the store gather the publisher's messages. This module reads no clock.
+//!
+//! A sensor publishes by its own timer, so that a later answer shortens its pause before the next message. A publisher
+//! that waits for answers has the same pause after each answer, however late the answer is.
+
+use primer::journal::Patience;
+
+/// Pause after an answer from which a publisher is slow enough for any delay.
+const SLOW_PAUSE_MS: u64 = 500;
+
+/// Pause below which a message follows the last answer or message at once.
+const PROMPT_PAUSE_MS: u64 = 3;
+
+/// Number of unanswered messages with which a slow publisher begins to send a backlog.
+const BURST_MESSAGES: usize = 10;
+
+/// Smallest delay of an answer whose effect can be told from jitter.
+const TELLING_DELAY_MS: u32 = 30;
+
+/// Number of delayed messages in a row that prove that a publisher waits. A single one may be chance.
+const DELAYED_MAX: u8 = 3;
+
+/// Interval at which one message is not gathered, to measure the publisher's own cycle.
+const MEASURE_INTERVAL_MS: u64 = 30_000;
+
+/// Time for which a waiting publisher is left alone, and the number of times that it doubles.
+const RESPITE_MS: u64 = 10_000;
+const RESPITE_DOUBLINGS_MAX: u8 = 8;
+
+/// Time from a publisher's last message to its answer, and to the next message, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+struct Cycle {
+    answer_ms: u32,
+    next_ms: u32,
+}
+
+impl Cycle {
+    /// Returns the time from the answer to the next message.
+    fn pause_ms(self) -> u64 {
+        self.next_ms.saturating_sub(self.answer_ms).into()
+    }
+}
+
+/// Observer of one connection's publishes at QoS 1 and 2.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// Time of the last publish; `None` before the first.
+    published_ms: Option<u64>,
+    /// Time from the last publish to the last answer.
+    answer_ms: u32,
+    /// Cycle after a message that was not gathered; `None` until one was answered before the next message.
+    own_cycle: Option<Cycle>,
+    /// True if the last message was not gathered, so that the present cycle is the publisher's own.
+    is_measuring: bool,
+    /// True if the unanswered messages have followed a long pause.
+    is_slow: bool,
+    /// Number of cycles in a row that a late answer has made longer.
+    delayed: u8,
+    respites: u8,
+    measure_at_ms: u64,
+    respite_until_ms: u64,
+}
+
+impl Pace {
+    /// Records that the publisher has got answers.
+    pub(super) fn on_answer(&mut self, now_ms: u64) {
+        self.answer_ms = self.published_ms.map_or(0, |at_ms| span(at_ms, now_ms));
+    }
+
+    /// Records `new` publishes that have arrived while `unanswered` earlier ones wait. Returns their patience.
+    pub(super) fn on_publishes(&mut self, now_ms: u64, unanswered: usize, new: usize) -> Patience {
+        let Some(last_ms) = self.published_ms.replace(now_ms) else {
+            return if new < BURST_MESSAGES { Patience::Unknown } else { Patience::Impatient };
+        };
+        let cycle = Cycle { answer_ms: std::mem::take(&mut self.answer_ms), next_ms: span(last_ms, now_ms) };
+        if unanswered == 0 {
+            self.is_slow = cycle.pause_ms() >= SLOW_PAUSE_MS;
+        }
+        if self.is_slow && unanswered + new < BURST_MESSAGES {
+            return Patience::Patient;
+        }
+        if unanswered == 0 {
+            self.learn(now_ms, cycle);
+        }
+        let is_due = now_ms >= self.measure_at_ms;
+        if is_due {
+            self.measure_at_ms = now_ms + MEASURE_INTERVAL_MS;
+        }
+        self.is_measuring = is_due || now_ms < self.respite_until_ms;
+        // One longer pause of a publisher that is always prompt is only a hiccup of its machine.
+        let is_prompt = self.own_cycle.into_iter().chain([cycle]).any(|cycle| cycle.pause_ms() < PROMPT_PAUSE_MS);
+        if self.is_measuring || is_prompt { Patience::Impatient } else { Patience::Patient }
+    }
+
+    /// Compares a cycle with the publisher's own.
+    fn learn(&mut self, now_ms: u64, cycle: Cycle) {
+        if self.is_measuring {
+            self.own_cycle = Some(cycle);
+        }
+        let Some(own) = self.own_cycle else { return };
+        let delay_ms = cycle.answer_ms.saturating_sub(own.answer_ms);
+        let growth_ms = cycle.next_ms.saturating_sub(own.next_ms);
+        let was_delayed = delay_ms >= TELLING_DELAY_MS && growth_ms > delay_ms / 2;
+        self.delayed = if was_delayed { self.delayed + 1 } else { 0 };
+        if self.delayed == DELAYED_MAX {
+            // A publisher that fails again soon after its respite has not just been unlucky.
+            let is_relapse = now_ms < self.respite_until_ms + RESPITE_MS;
+            self.respites = if is_relapse { (self.respites + 1).min(RESPITE_DOUBLINGS_MAX) } else { 0 };
+            self.respite_until_ms = now_ms + (RESPITE_MS << self.respites);
+            self.delayed = 0;
+        }
+    }
+}
+
+fn span(from_ms: u64, to_ms: u64) -> u32 {
+    u32::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+    const SYNC_MS: u64 = 10;
+    const GATHER_MS: u64 = 150;
+
+    /// Runs a publisher for an hour against a store that gathers. `next_ms` returns the time of the next message, from
+    /// the times of the last one and of its answer. Returns the numbers of messages and of syncs.
+    fn run(next_ms: impl Fn(u64, u64) -> u64) -> (u64, u64) {
+        let (mut pace, mut now_ms, mut messages, mut syncs) = (Pace::default(), 0, 0, 0);
+        let (mut unanswered, mut answer_ms) = (0, u64::MAX);
+        while now_ms < HOUR_MS {
+            let wait_ms = if pace.on_publishes(now_ms, unanswered, 1) == Patience::Patient { GATHER_MS } else { 0 };
+            answer_ms = answer_ms.min(now_ms + wait_ms + SYNC_MS);
+            now_ms = next_ms(now_ms, answer_ms);
+            (messages, unanswered) = (messages + 1, unanswered + 1);
+            if answer_ms <= now_ms {
+                pace.on_answer(answer_ms);
+                (unanswered, answer_ms, syncs) = (0, u64::MAX, syncs + 1);
+            }
+        }
+        (messages, syncs)
+    }
+
+    #[test]
+    fn a_publisher_that_waits_for_each_answer_keeps_its_rate() {
+        for round_trip_ms in [0, 1, 5, 40, 300] {
+            let (messages, _) = run(|_, answer_ms| answer_ms + round_trip_ms);
+            let unhindered = HOUR_MS / (SYNC_MS + round_trip_ms);
+            assert!(messages * 1_000 >= unhindered * 997, "{round_trip_ms} ms: {messages} of {unhindered}");
+        }
+    }
+
+    /// Regression: after each hiccup, the next message waited 150 ms. That cost a sixth of the rate on a fast disk.
+    #[test]
+    fn a_hiccup_does_not_make_a_prompt_publisher_patient() {
+        let pause_ms = |answer_ms: u64| if answer_ms % 1_000 == 500 { 10 } else { 0 };
+        let (messages, _) = run(|_, answer_ms| answer_ms + pause_ms(answer_ms));
+        assert_eq!(messages, HOUR_MS / SYNC_MS - HOUR_MS / 1_000);
+    }
+
+    #[test]
+    fn a_gateway_with_fifty_messages_a_second_shares_its_syncs() {
+        // A message that happens to follow an answer at once gets a sync of its own.
+        for period_ms in 15..25 {
+            let (messages, syncs) = run(|sent_ms, _| sent_ms + period_ms);
+            assert!(syncs * 3 < messages, "{period_ms} ms: {syncs} syncs for {messages} messages");
+        }
+    }
+
+    #[test]
+    fn sensors_with_timers_of_their_own_are_patient() {
+        for period_ms in [200, 1_000, 60_000] {
+            let (mut pace, mut patient) = (Pace::default(), 0);
+            for now_ms in (0..1_000).map(|number| number * period_ms) {
+                let is_patient = pace.on_publishes(now_ms, 0, 1) == Patience::Patient;
+                pace.on_answer(now_ms + SYNC_MS + if is_patient { GATHER_MS } else { 0 });
+                patient += u64::from(is_patient);
+            }
+            assert!(patient >= 990, "{period_ms} ms: {patient}");
+        }
+    }
+
+    #[test]
+    fn a_sensor_that_begins_to_send_a_backlog_is_not_kept_waiting() {
+        let mut pace = Pace::default();
+        pace.on_publishes(0, 0, 1);
+        assert_eq!(pace.on_publishes(1_000, 0, 3), Patience::Patient);
+        assert_eq!(pace.on_publishes(1_000, 3, 17), Patience::Impatient);
+    }
+}

@@ -1,0 +1,59 @@
+//! Promptness of a destination: whether it finishes its messages so soon that the writer should wait for that.
+
+use crate::{limits::DELIVERY_WAIT, ticket::Ticket};
+
+const DELIVERY_WAIT_MS: u64 = DELIVERY_WAIT.as_millis() as u64;
+
+/// Observer of one destination, such as a session or a queue. Times one message at a time.
+///
+/// One message that takes too long ends the waiting for this destination, until a later message is quick again.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Promptness {
+    /// Position of the timed message, and the last moment at which it is in time, in milliseconds.
+    timed: Option<(u64, u64)>,
+    is_prompt: bool,
+}
+
+impl Promptness {
+    /// Records that the message at `position` is on its way to a consumer. If the destination is prompt, the store
+    /// waits up to 20 ms for its release, instead of writing the message. Call this before the draft is submitted.
+    pub fn on_arrival(&mut self, now_ms: u64, position: u64, ticket: &Ticket) {
+        if self.timed.take_if(|(_, until_ms)| now_ms > *until_ms).is_some() {
+            self.is_prompt = false;
+        }
+        self.timed.get_or_insert((position, now_ms + DELIVERY_WAIT_MS));
+        if self.is_prompt {
+            ticket.expect_release();
+        }
+    }
+
+    /// Records that the message at `position` is finished. `now_ms` is called for timed messages only.
+    pub fn on_finished(&mut self, position: u64, now_ms: impl FnOnce() -> u64) {
+        if let Some((_, until_ms)) = self.timed.take_if(|(timed, _)| *timed == position) {
+            self.is_prompt = now_ms() <= until_ms;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a message each second, which takes so many milliseconds. Returns for which messages the store waits.
+    fn waits(takes_ms: &[Option<u64>]) -> Vec<bool> {
+        let mut promptness = Promptness::default();
+        let one = |(takes_ms, position): (&Option<u64>, u64)| {
+            let ticket = Ticket::new();
+            promptness.on_arrival(position * 1_000, position, &ticket);
+            takes_ms.iter().for_each(|takes_ms| promptness.on_finished(position, || position * 1_000 + takes_ms));
+            ticket.expected_releases() == 1
+        };
+        takes_ms.iter().zip(0..).map(one).collect()
+    }
+
+    #[test]
+    fn one_miss_ends_the_waiting_until_the_destination_is_quick_again() {
+        let takes_ms = [Some(1), Some(20), Some(21), Some(90), Some(1), None, None, Some(1), Some(1)];
+        assert_eq!(waits(&takes_ms), [false, true, true, false, false, true, false, false, true]);
+    }
+}

@@ -1,0 +1,79 @@
+//! Threads for the writer and the loader, which are step functions and do not wait by themselves.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Wake, Waker},
+    thread::{self, JoinHandle, Thread},
+    time::{Duration, Instant},
+};
+
+/// Result of a step of the [`Writer`](crate::Writer) or the [`Loader`](crate::Loader).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Step {
+    /// The step has done some work, and more may be waiting.
+    Again,
+    /// The next step is due when the waker is woken, or at this time. An earlier step does no harm.
+    Wait(Option<Instant>),
+    /// The store is closed, and all work is done.
+    Stopped,
+}
+
+/// Wait of a thread between two steps.
+struct Parker {
+    thread: Thread,
+    is_woken: AtomicBool,
+}
+
+impl Wake for Parker {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Ordering::Release);
+        self.thread.unpark();
+    }
+}
+
+impl Parker {
+    /// Waits for the waker or for the deadline. Does not sleep before `awake_until`.
+    fn wait(&self, awake_until: Instant, deadline: Option<Instant>) {
+        while !self.is_woken.swap(false, Ordering::Acquire) {
+            let now = Instant::now();
+            match deadline {
+                Some(deadline) if now >= deadline => return,
+                _ if now < awake_until => thread::yield_now(),
+                Some(deadline) => thread::park_timeout(deadline - now),
+                None => thread::park(),
+            }
+        }
+    }
+}
+
+/// Starts a thread that calls `step` with the time of the system, until the result is [`Step::Stopped`].
+///
+/// After a wait shorter than `poll`, the thread polls for the same time before it sleeps again. To wake a sleeping
+/// thread takes a tenth of the round trip of a publisher with one message in flight, on a fast disk.
+pub(crate) fn spawn(
+    name: &str,
+    poll: Duration,
+    mut step: impl FnMut(Instant, &Waker) -> Step + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let parker = Arc::new(Parker { thread: thread::current(), is_woken: AtomicBool::new(false) });
+        let waker = Waker::from(Arc::clone(&parker));
+        let mut was_short = false;
+        loop {
+            let now = Instant::now();
+            match step(now, &waker) {
+                Step::Again => {}
+                Step::Wait(deadline) => {
+                    parker.wait(if was_short { now + poll } else { now }, deadline);
+                    was_short = now.elapsed() < poll;
+                }
+                Step::Stopped => return,
+            }
+        }
+    })
+}

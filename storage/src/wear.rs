@@ -1,0 +1,94 @@
+//! Pace of the writes, compared with the daily write budget: a leaky bucket. This module reads no clock.
+
+use std::time::{Duration, Instant};
+
+use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_ALARM_AFTER};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// How the store's writes compare with its daily write budget.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wear {
+    /// The store writes no faster than its budget allows.
+    #[default]
+    Within,
+    /// The store writes faster, and gathers the messages of patient publishers.
+    Gathering,
+    /// The store has written faster for five minutes, although it gathers.
+    Excessive,
+}
+
+/// Meter of the bytes that a store writes.
+#[derive(Debug)]
+pub(crate) struct WearMeter {
+    daily_bytes: u64,
+    /// Total of the bytes that were counted.
+    counted_bytes: u64,
+    /// Time at which the budget has made up for all counted bytes.
+    paid_at: Instant,
+    /// Time since which the writes are far ahead of the budget.
+    far_ahead_since: Option<Instant>,
+}
+
+impl WearMeter {
+    /// Creates a meter for a budget in bytes a day; 0 is no budget.
+    pub(crate) const fn new(daily_bytes: u64, written_bytes: u64, now: Instant) -> Self {
+        Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, far_ahead_since: None }
+    }
+
+    /// Takes the total of the written bytes, and returns the verdict.
+    pub(crate) fn update(&mut self, written_bytes: u64, now: Instant) -> Wear {
+        let new_bytes = written_bytes - std::mem::replace(&mut self.counted_bytes, written_bytes);
+        if self.daily_bytes == 0 {
+            return Wear::Within;
+        }
+        let price = DAY.mul_f64((new_bytes as f64 / self.daily_bytes as f64).min(1.0));
+        let ahead = (self.paid_at.saturating_duration_since(now) + price).min(WEAR_AHEAD_MAX);
+        self.paid_at = now + ahead;
+        self.far_ahead_since = (ahead > WEAR_AHEAD_MAX / 2).then(|| self.far_ahead_since.unwrap_or(now));
+        match self.far_ahead_since {
+            Some(since) if now >= since + WEAR_ALARM_AFTER => Wear::Excessive,
+            _ if ahead > WEAR_AHEAD_GATHER => Wear::Gathering,
+            _ => Wear::Within,
+        }
+    }
+
+    /// Returns the time at which the verdict becomes milder if nothing more is written.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let milder_at = [WEAR_AHEAD_MAX / 2, WEAR_AHEAD_GATHER].map(|ahead| self.paid_at.checked_sub(ahead));
+        milder_at.into_iter().flatten().find(|at| *at > now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the verdict after each second in which so many bytes are written, with a budget of 1,000 a second.
+    fn verdicts(seconds: impl Iterator<Item = u64>) -> Vec<Wear> {
+        let (began, mut total) = (Instant::now(), 0);
+        let mut meter = WearMeter::new(86_400_000, 0, began);
+        let verdict = |(bytes, second)| {
+            total += bytes;
+            meter.update(total, began + Duration::from_secs(second))
+        };
+        seconds.zip(1..).map(verdict).collect()
+    }
+
+    #[test]
+    fn a_pace_within_the_budget_is_left_alone() {
+        assert!(verdicts([990; 1_000].into_iter()).iter().all(|wear| *wear == Wear::Within));
+    }
+
+    #[test]
+    fn a_burst_raises_no_alarm_and_is_forgotten_after_a_minute() {
+        let all = verdicts([1 << 30].into_iter().chain([0; 60]));
+        assert_eq!((all.iter().max(), all.last()), (Some(&Wear::Gathering), Some(&Wear::Within)));
+    }
+
+    #[test]
+    fn a_lasting_excess_raises_the_alarm_until_it_ends() {
+        let all = verdicts([2_000; 400].into_iter().chain([0; 31]));
+        assert_eq!([all[5], all[299], all[399], all[430]], [Wear::Gathering, Wear::Gathering, Wear::Excessive, all[5]]);
+    }
+}

@@ -1,0 +1,254 @@
+//! The journal under crashes, damage and faults of the disk. The store runs without threads and in simulated time, so
+//! that a seed replays each test.
+
+mod sim;
+
+use std::{collections::BTreeSet, sync::Arc, task::Waker, time::Instant};
+
+use primer_storage::{
+    Opened, QueueId, Refusal, Step, Store, Want,
+    limits::JOURNAL_BYTES,
+    offline::{View, check},
+};
+use sim::{
+    Crashes, Error, Fault, Folder, Op, Random, SimDisk, What,
+    drive::{Driver, Found, Profile, check_crash, identify, open, small},
+    seed,
+};
+
+const PAGE: u64 = 4096;
+
+/// Commits of a few pages, of which one in 60 is too large for the journal.
+const SMALL: Profile = Profile { messages: 2, bytes: 900, long_in: 120, long_bytes: 30_000, backlog: 4 };
+
+/// Returns a recorded store with one queue, whose next commit goes to the journal.
+fn with_queue(disk: SimDisk) -> (Driver, u32) {
+    let mut driver = Driver::without_threads(&disk.record(), &small());
+    let queue = driver.define();
+    assert!(driver.submit());
+    (driver, queue)
+}
+
+/// Returns a store whose journal has so many synced commits of one message each.
+fn with_messages(disk: SimDisk, messages: usize) -> (Driver, u32) {
+    let (mut driver, queue) = with_queue(disk);
+    for _ in 0..messages {
+        driver.message(&[queue], 600);
+        assert!(driver.submit());
+    }
+    (driver, queue)
+}
+
+fn reopen(folder: Folder) -> Found {
+    open(&SimDisk::of(folder), &small()).expect("it opens").1
+}
+
+/// Runs a workload in which half of the commits are not synced.
+fn record(from: u64, steps: usize) -> Driver {
+    let mut driver = Driver::without_threads(&SimDisk::new().record(), &small());
+    let mut random = Random(from);
+    for _ in 0..steps {
+        driver.random_step(&mut random, &SMALL);
+        assert!(if random.below(2) == 0 { driver.submit() } else { driver.commit(Store::write) });
+        if random.below(20) == 0 {
+            driver.pass_ms(5_000);
+            driver.disk.say(Op::Durable(driver.models.len() - 1));
+        }
+    }
+    driver
+}
+
+#[test]
+fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
+    let driver = record(seed(1), 900);
+    let (log, journal) = (driver.disk.log(), driver.disk.snapshot().names["JOURNAL"]);
+    let begin = log.iter().position(|op| matches!(op, Op::Submitted(_))).expect("a commit");
+    let laps = log[begin..].iter().filter(|op| matches!(op, Op::Write { file, offset: 0, .. } if *file == journal));
+    assert!(laps.count() >= 3, "the ring has wrapped twice");
+    let (mut crashes, mut random, mut cuts) = (Crashes::default(), Random(seed(2)), 0);
+    for (at, op) in log.iter().enumerate() {
+        // Before a sync, the most writes are open. All syncs of checkpoints are tried.
+        let is_checkpoint = matches!(op, Op::Sync { file } if *file != journal);
+        if is_checkpoint || random.below(if matches!(op, Op::Sync { .. }) { 2 } else { 20 }) == 0 {
+            let (fate, says) = (random.next(), format!("before operation {at}"));
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+            cuts += 1;
+        }
+        crashes.pass(op);
+    }
+    assert!(cuts > 300, "only {cuts} cuts");
+}
+
+/// A cheap card may spoil a whole page that it is writing, and not only the sectors that were sent.
+#[test]
+fn no_write_touches_a_page_with_acknowledged_rows_before_a_checkpoint() {
+    let driver = record(seed(3), 640);
+    let journal = driver.disk.snapshot().names["JOURNAL"];
+    let (mut open_pages, mut needed_pages) = (BTreeSet::new(), BTreeSet::new());
+    for op in driver.disk.log().iter().skip_while(|op| !matches!(op, Op::Submitted(_))) {
+        match op {
+            Op::Write { file, offset, data } if *file == journal => {
+                assert!(offset + data.len() as u64 <= JOURNAL_BYTES, "the file does not grow");
+                open_pages.extend(offset / PAGE..(offset + data.len() as u64).div_ceil(PAGE));
+                assert!(open_pages.is_disjoint(&needed_pages), "at {offset}");
+            }
+            Op::Sync { file } if *file == journal => needed_pages.append(&mut open_pages),
+            Op::Sync { .. } => needed_pages.clear(),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_seed_replays_all_writes() {
+    let shape = |op: Op| match op {
+        Op::Write { file, offset, data } => format!("{file} {offset} {}", data.len()), // the salts differ
+        other => format!("{other:?}"),
+    };
+    let [first, second] = [(); 2].map(|()| record(4, 200).disk.log().into_iter().map(shape).collect::<Vec<_>>());
+    assert_eq!(first, second);
+}
+
+#[test]
+fn damage_in_the_middle_is_reported_and_costs_only_its_own_commit() {
+    let (driver, _) = with_messages(SimDisk::new(), 30);
+    for page in 0..29 {
+        let mut flipped = driver.disk.snapshot();
+        flipped.file("JOURNAL").flip((page * PAGE + 100) * 8);
+        let mut blank = driver.disk.snapshot();
+        blank.file("JOURNAL").write(page * PAGE, &[0; PAGE as usize]);
+        for folder in [flipped, blank] {
+            assert!(!check(Arc::new(SimDisk::of(folder.clone()))).expect("a check").is_sound(), "page {page}");
+            let disk = SimDisk::of(folder);
+            let (store, found) = open(&disk, &small()).expect("it opens");
+            found.assert_true(&driver, "damaged");
+            assert_eq!((found.messages.len(), found.report.damaged, found.report.incarnation), (29, 1, 1), "{page}");
+            assert_eq!(reopen(disk.snapshot()).messages, found.messages, "after another kill");
+            drop(store);
+            let again = reopen(disk.snapshot());
+            assert_eq!((again.messages, again.report.damaged), (found.messages, 0), "after a stop");
+        }
+    }
+}
+
+#[test]
+fn a_hole_in_what_was_never_synced_is_the_end_of_the_journal() {
+    let (mut driver, queue) = with_messages(SimDisk::new(), 3);
+    for _ in 0..20 {
+        driver.message(&[queue], 600);
+        assert!(driver.commit(Store::write));
+    }
+    let mut folder = driver.disk.snapshot();
+    folder.file("JOURNAL").write(4 * PAGE, &[0; 512]);
+    let disk = SimDisk::of(folder);
+    let (store, found) = open(&disk, &small()).expect("it opens");
+    assert_eq!((found.messages.len(), found.report.damaged), (3 + 6, 0));
+    drop(store);
+    assert_eq!(reopen(disk.snapshot()).messages, found.messages, "the commits behind the hole never come back");
+}
+
+#[test]
+fn a_journal_that_is_missing_or_cut_off_is_reported() {
+    let (driver, _) = with_messages(SimDisk::new(), 10);
+    let (mut missing, mut short) = (driver.disk.snapshot(), driver.disk.snapshot());
+    missing.lose("JOURNAL");
+    short.file("JOURNAL").set_len(4 * PAGE);
+    assert_eq!(reopen(missing).report.missing, ["JOURNAL"]);
+    let found = reopen(short);
+    assert_eq!((found.messages.len(), found.report.damaged), (4, 1));
+}
+
+#[test]
+fn the_journal_outlives_a_damaged_segment() {
+    let (driver, _) = with_messages(SimDisk::new(), 300);
+    let mut folder = driver.disk.snapshot();
+    let segment = folder.segments().remove(0);
+    folder.file(&segment).write(0, &[0xEE; 64]);
+    let disk = SimDisk::of(folder);
+    let (_store, found) = open(&disk, &small()).expect("it opens");
+    assert_eq!((found.report.set_aside.len(), found.differs(driver.model())), (1, None));
+    assert_eq!(reopen(disk.snapshot()).differs(driver.model()), None, "after another kill");
+}
+
+#[test]
+fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
+    for seed in seed(0)..seed(0) + 60 {
+        let (mut driver, mut random) = (record(seed, 20), Random(seed));
+        for _ in 0..3 {
+            let what = [What::Write, What::Sync, What::Names, What::Any][random.below(4) as usize];
+            let error = [Error::Eio, Error::NoSpace][random.below(2) as usize];
+            driver.disk.set_fault(Some(Fault { what, after: random.below(6), times: 1 + random.below(9), error }));
+            for _ in 0..8 {
+                driver.random_step(&mut random, &SMALL);
+                driver.commit([Store::submit, Store::write][random.below(2) as usize]);
+                driver.pass_ms(random.below(2_000));
+            }
+            driver.disk.set_fault(None);
+            driver.pass_ms(10_000);
+            assert_eq!(driver.store.admits(), Ok(()), "seed {seed}");
+            for fate in 0..3 {
+                let found = reopen(driver.disk.after_power_cut(fate).0.snapshot());
+                assert_eq!((found.report.damaged, found.report.files_damaged()), (0, 0), "seed {seed}");
+                assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None, "seed {seed}, fate {fate}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_fills_up_under_a_full_journal_takes_its_checkpoint_and_the_acknowledgements() {
+    let (mut driver, queue) = with_messages(SimDisk::new(), 200);
+    let folder = driver.disk.snapshot();
+    let used = folder.names.values().map(|file| folder.files[*file].stored()).sum();
+    driver.disk.clone().with_capacity(used);
+    let accepted = (0..1_000).take_while(|_| {
+        driver.message(&[queue], 600);
+        driver.submit()
+    });
+    assert!(accepted.count() < 100);
+    driver.pass_ms(1_000);
+    assert_eq!((driver.store.admits(), driver.store.is_read_only()), (Err(Refusal::DiskFull), false));
+    driver.gone(queue, 0);
+    assert!(driver.submit());
+    let killed = SimDisk::of(driver.disk.snapshot()).with_capacity(used);
+    let (_store, found) = open(&killed, &small()).expect("it opens on the full disk");
+    assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None);
+}
+
+#[test]
+fn a_read_only_disk_serves_what_only_the_journal_has() {
+    let (driver, queue) = with_messages(SimDisk::new(), 5);
+    let view = View::to_serve(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
+    let (now, mut wants) = (Instant::now(), Vec::new());
+    let opened = Store::open_without_threads(Arc::new(view), small(), now, &mut |_, stored| {
+        wants.push(Want { queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
+    });
+    let Opened { store, mut loader, .. } = opened.expect("it opens");
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    store.load(wants, move |loaded| sender.send(loaded).expect("the test listens"));
+    assert_eq!([(); 2].map(|()| loader.step(now, Waker::noop())), [Step::Again, Step::Wait(None)]);
+    let loaded = receiver.try_recv().expect("an answer").into_iter();
+    let loaded: Vec<_> = loaded.map(|one| identify(&one.message.expect("a message").content)).collect();
+    assert_eq!(loaded, (1..=5).map(|identity| Ok((identity, 600))).collect::<Vec<_>>());
+}
+
+/// Without the sync, a power cut would find the message neither in its old place nor in the new one.
+#[test]
+fn a_segment_goes_only_after_the_move_of_its_last_message_is_synced() {
+    let (mut driver, queue) = with_queue(SimDisk::new());
+    let other = driver.define();
+    // The first message is too large to be worth cleaning.
+    driver.message(&[queue], 700_000);
+    while driver.store.figures().segments < 2 {
+        driver.message(&[other], 400_000);
+        assert!(driver.submit());
+    }
+    driver.drop_queue(other);
+    assert!(driver.submit());
+    let durable = driver.models.len() - 1;
+    driver.gone(queue, 0);
+    driver.message(&[queue], 10);
+    assert!(driver.commit(Store::write));
+    assert_eq!(driver.store.figures().segments, 1);
+    check_crash(driver.disk.after_power_cut(0).0.snapshot(), &driver.models, durable, durable + 1, "after the removal");
+}

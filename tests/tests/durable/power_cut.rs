@@ -1,0 +1,103 @@
+//! Real power cuts: the broker writes to ext4 on a loop device, whose image is copied under load and without a sync.
+//! The copy has only what the kernel has sent to the device, like a card that loses its power.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use primer_harness::{Broker, Client, TIMEOUT, Version, ran::against};
+
+use crate::fixture::{await_that, broker_with, lasting, sleeper};
+use crate::mount::Mount;
+
+/// Number of cuts, unless `PRIMER_POWER_CUTS` says otherwise.
+const CUTS: u64 = 20;
+
+/// Number of cuts after which the test begins with a new card, which keeps the checks short.
+const CUTS_PER_CARD: u64 = 20;
+
+/// Topics of the publishers, with the length of their payloads. The last one bypasses the journal.
+const LOADS: [(&str, usize); 4] = [("cut/small", 50), ("$queue/cut", 1_500), ("$log/cut", 200), ("cut/large", 30_000)];
+
+fn broker_on(card: &Mount) -> Broker {
+    let data = card.path().join("data");
+    broker_with(&["--data", data.to_str().expect("a path"), "--disk-limit", "60M"])
+}
+
+/// Publishes numbered messages, as many shares as are `allowed`, until that is 0. Counts the acknowledged ones.
+fn publish(addr: SocketAddr, (topic, len): (&str, usize), acknowledged: &AtomicU64, allowed: &AtomicU64) {
+    let mut client = Client::v5(addr, &format!("publisher-{len}"));
+    while let limit @ 1.. = allowed.load(Ordering::Acquire) {
+        let number = acknowledged.load(Ordering::Relaxed);
+        let share = if len > 10_000 { 5 } else { 100 };
+        if number >= limit * share {
+            std::thread::sleep(Duration::from_millis(2));
+            continue;
+        }
+        // QoS 0 puts commits without a sync between the others.
+        client.publish_retained("noise", number.to_string(), 0);
+        assert_eq!(client.publish(topic, format!("{len} {number:<len$}"), 1), 0, "{topic}");
+        acknowledged.store(number + 1, Ordering::Release);
+    }
+}
+
+/// Starts a broker on the copy of a card, and checks that it has all acknowledged messages and reports no damage.
+fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
+    let broker = broker_on(card);
+    let mut missing: BTreeSet<String> = BTreeSet::new();
+    for ((_, len), count) in LOADS.into_iter().zip(acknowledged) {
+        missing.extend((0..count).map(|number| format!("{len} {number}")));
+    }
+    let mut client = lasting(broker.addr(), Version::V5, "sleeper");
+    client.subscribe_with(&[("$queue/cut", 1), ("$log/cut/from/earliest", 1)], &[]);
+    while !missing.is_empty() {
+        let Some(message) = client.recv_publish(TIMEOUT) else { panic!("acknowledged, and lost: {missing:?}") };
+        missing.remove(message.text().trim_end());
+    }
+    let log = broker.stderr();
+    assert!(!log.contains("ERROR") && !log.contains("damaged"), "{log}");
+}
+
+#[test]
+fn power_cuts_lose_nothing_that_was_acknowledged() {
+    let cuts = std::env::var("PRIMER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().expect("a number of cuts"));
+    let mut total = 0;
+    for _ in 0..cuts.div_ceil(CUTS_PER_CARD) {
+        let Some(card) = Mount::card() else { return };
+        let mut broker = broker_on(&card);
+        sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
+        assert!(against(&broker, "log create cut --json").json().is_object());
+        let (acknowledged, allowed) = (LOADS.map(|_| AtomicU64::new(0)), AtomicU64::new(1));
+        let counts = || acknowledged.each_ref().map(|count| count.load(Ordering::Acquire));
+        std::thread::scope(|scope| {
+            for (load, count) in LOADS.into_iter().zip(&acknowledged) {
+                let (addr, allowed) = (broker.addr(), &allowed);
+                scope.spawn(move || publish(addr, load, count, allowed));
+            }
+            let _ends_the_publishers = Ending(&allowed);
+            for cut in 1..=CUTS_PER_CARD {
+                // Each cut comes at another moment of its share of the load.
+                allowed.store(cut, Ordering::Release);
+                let due = (cut - 1) * 100 + 5 + cut * 37 % 60;
+                await_that("the load goes on", Duration::from_secs(60), || counts()[0] >= due);
+                // A copy takes time, and has to show one moment.
+                broker.pause();
+                let (copy, before) = (card.copy_of_card(), counts());
+                broker.resume();
+                check(&copy, before);
+                total += before.iter().sum::<u64>();
+            }
+        });
+    }
+    println!("{cuts} cuts, {total} acknowledged messages checked");
+}
+
+/// Sets a number to 0 when it is dropped, also by a panic.
+struct Ending<'a>(&'a AtomicU64);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.0.store(0, Ordering::Release);
+    }
+}

@@ -1,0 +1,154 @@
+//! What the broker writes and syncs at slow, ordinary loads.
+
+use std::time::Duration;
+
+use primer_harness::sys::await_sys;
+use primer_harness::wire::{self, Ack};
+use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
+
+use crate::fixture::{Stop, bounce, broker_with, lasting_manual, settle, texts};
+use crate::mount::Mount;
+
+/// Number of messages of a load. A busy machine may make a quarter of the deliveries late.
+const MESSAGES: u64 = 100;
+
+/// Starts a broker that never syncs by its timer, and reports its figures each second.
+fn broker(more: &[&str]) -> Broker {
+    broker_with(&[&["--sys-interval", "1", "--sync-interval", "1h"], more].concat())
+}
+
+/// Starts a cluster of two.
+fn pair(more: &[&str]) -> [Broker; 2] {
+    let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let join = format!("a secret for the tests@{}", addresses.join(","));
+    let nodes = addresses.map(|address| broker(&[&["--join", &join, "--cluster-bind", &address], more].concat()));
+    nodes.iter().for_each(|node| drop(node.wait_for_line("Connected to node")));
+    nodes
+}
+
+/// Returns a figure of the store from a report that is made after this call.
+fn figure(broker: &Broker, name: &str) -> u64 {
+    let mut client = Client::v5(broker.addr(), "figures");
+    client.subscribe("$SYS/broker/uptime", 0);
+    client.recv_publishes(3);
+    await_sys(broker, &format!("store/{name}"), |_| true)
+}
+
+/// Publishes to a subscriber that needs 3 ms for each message, and checks that most messages are never written.
+fn deliver_promptly(nodes: &[Broker], subscriber: &mut Client, topic: &str) {
+    let mut publisher = Client::v5(nodes[0].addr(), "publisher");
+    for number in 0..MESSAGES {
+        publisher.send(&wire::publish(Version::V5, topic, number.to_string().as_bytes()).qos(1, 1).build());
+        let message = subscriber.recv();
+        std::thread::sleep(Duration::from_millis(3));
+        subscriber.ack(&message);
+        assert_eq!(publisher.await_ack(Ack::Puback, 1), 0);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    for node in nodes {
+        await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
+        assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
+    }
+}
+
+#[test]
+fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() {
+    for topic in ["t", "$queue/jobs"] {
+        let mut nodes = [broker(&[])];
+        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
+        subscriber.subscribe(topic, 1);
+        deliver_promptly(&nodes, &mut subscriber, topic);
+        assert_eq!(Client::v5(nodes[0].addr(), "publisher").publish(topic, "unanswered", 1), 0);
+        bounce(&mut nodes[0], Stop::Kill);
+        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
+        assert_eq!(subscriber.recv().text(), "unanswered", "{topic}");
+    }
+}
+
+#[test]
+fn a_follower_does_not_write_a_prompt_delivery_either() {
+    for (topic, copy_sync) in [("t", "never"), ("t", "group"), ("$queue/jobs", "never"), ("$queue/jobs", "group")] {
+        let nodes = pair(&["--copy-sync", copy_sync]);
+        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
+        subscriber.subscribe(topic, 1);
+        deliver_promptly(&nodes, &mut subscriber, topic);
+    }
+}
+
+#[test]
+fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
+    let rules = ScratchDir::new("wear-rules");
+    let rule = r#"rule("heat", "t", |msg| { if msg.json > 80 { enqueue("alarms", msg); } ok });"#;
+    std::fs::write(rules.file("heat.rhai"), rule).expect("a script");
+    let mut broker = broker(&["--rules", rules.path().to_str().expect("a path")]);
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    for number in 0..MESSAGES {
+        publisher.publish("t", "20", (number % 2) as u8);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
+    assert_eq!(publisher.publish("t", "81", 1), 0);
+    bounce(&mut broker, Stop::Kill);
+    let mut worker = Client::v5(broker.addr(), "worker");
+    worker.subscribe("$queue/alarms", 1);
+    assert_eq!(worker.recv().text(), "81");
+}
+
+#[test]
+fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
+    let mut broker = broker(&[]);
+    assert!(against(&broker, "log create records --json").json().is_object());
+    settle(&broker);
+    let (before, mut publisher) = (figure(&broker, "syncs"), Client::v5(broker.addr(), "publisher"));
+    for number in 0..MESSAGES {
+        publisher.publish_retained("state", number.to_string(), 0);
+        publisher.publish("$log/records", number.to_string(), 0);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert_eq!(figure(&broker, "syncs"), before);
+    let read = |broker: &Broker| {
+        let mut reader = Client::v5(broker.addr(), "reader");
+        reader.subscribe("$log/records/from/earliest", 0);
+        texts(&reader.recv_publishes(MESSAGES as usize))
+    };
+    let records = read(&broker);
+    assert_eq!(figure(&broker, "syncs"), before + 1, "a power cut must not take back offsets that a reader knows");
+    publisher.publish_retained("state", "last", 0);
+    assert_eq!(figure(&broker, "syncs"), before + 1);
+    bounce(&mut broker, Stop::Kill);
+    let mut subscriber = Client::v5(broker.addr(), "subscriber");
+    subscriber.subscribe("state", 0);
+    assert_eq!((subscriber.recv().text(), read(&broker)), ("last".to_owned(), records));
+}
+
+/// Regression: each batch of a log counted as one message, and waited for the window at each replica. One window is
+/// as long as the patience of the test's client.
+#[test]
+fn gathering_does_not_slow_down_a_pipelined_publisher() {
+    let nodes = pair(&["--gather", "10s"]);
+    eventually("the log has two copies", || against(&nodes[0], "log create records").code == Some(0));
+    let mut publisher = Client::v5(nodes[0].addr(), "publisher");
+    for _ in 0..15 {
+        let publish = |id| wire::publish(Version::V5, "$log/records", b"record").qos(1, id).build();
+        publisher.send(&(1..=20).flat_map(publish).collect::<Vec<_>>());
+        (1..=20).for_each(|id| assert_eq!(publisher.await_ack(Ack::Puback, id), 0));
+    }
+}
+
+#[test]
+fn the_benchmark_counts_at_the_block_device_and_finds_primer_at_the_floor() {
+    let Some(card) = Mount::card() else { return };
+    let mut bench = program::command();
+    bench.args(["bench", "wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);
+    let output = bench.arg(card.path()).output().expect("the benchmark runs");
+    assert!(output.status.success(), "{output:?}");
+    let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let of_message = |row: usize, name: &str| {
+        let number = |name: &str| result["rows"][row][name].as_f64().expect("a number");
+        number(name) / number("messages")
+    };
+    for name in ["written_bytes", "write_requests"] {
+        let [floor, away, log, fifty] = [0, 1, 2, 3].map(|row| of_message(row, name));
+        assert!(floor > 0.0 && away.max(log) <= 1.3 * floor && fifty <= 0.3 * floor, "{result:#}");
+    }
+}
