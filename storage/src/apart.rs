@@ -1,9 +1,6 @@
 //! Division of a group into commits: most messages share a commit, some require a commit of their own.
 
-use crate::{
-    draft::Draft,
-    store::{Shared, Sync},
-};
+use crate::{draft::Draft, options::Sync, store::Shared};
 
 /// Returns the commits of a group: a single one, unless messages require commits of their own.
 pub(crate) fn commits_of(shared: &Shared, drafts: Vec<Draft>) -> Vec<Vec<Draft>> {

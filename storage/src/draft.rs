@@ -7,8 +7,8 @@ use crate::{
     cost::row_cost,
     limits::PART_BYTES,
     message::{self, Destination, NEVER_UNIX_MS},
+    options::Sync,
     record::{self, HEADER_BYTES, Kind},
-    store::Sync,
     ticket::Ticket,
 };
 

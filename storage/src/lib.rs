@@ -34,6 +34,7 @@ mod manifest;
 mod message;
 mod moves;
 pub mod offline;
+mod options;
 mod pending;
 mod promptness;
 mod rebuild;
@@ -62,13 +63,14 @@ pub use self::{
     folder::{Disk, Folder},
     intervals::Intervals,
     loader::{Loaded, LoadedMessage, Loader, Want},
+    options::{Options, Sync},
     promptness::Promptness,
     recover::{OpenError, Report, Stored},
     room::{Held, Reach, Room},
     state::{QueueState, StoreState},
     stats::{Cause, Figures, Trimmed},
     steps::Step,
-    store::{CommitId, Opened, Options, Refusal, Store, Sync, try_file},
+    store::{CommitId, Opened, Refusal, Store, try_file},
     ticket::Ticket,
     wear::Wear,
     writer::Writer,

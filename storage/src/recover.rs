@@ -20,6 +20,7 @@ use crate::{
     ledger::Ledger,
     limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, JOURNAL_BYTES, SEQUENCE_GAP},
     manifest::{self, Manifest},
+    options::Options,
     rebuild::rebuild,
     record::{HEADER_BYTES, Kind},
     reserve,
@@ -28,7 +29,6 @@ use crate::{
     sources::{self, Refused, Sources},
     state::StoreState,
     stats::Stats,
-    store::Options,
 };
 
 /// Reason why a store does not open.

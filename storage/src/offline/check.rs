@@ -11,6 +11,7 @@ use crate::{
     manifest::{self, Manifest},
     message::Body,
     offline::View,
+    options::Options,
     record::{Kind, Row},
     recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
     segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
@@ -18,7 +19,6 @@ use crate::{
     sources::newer,
     state::StoreState,
     stats::Stats,
-    store::Options,
 };
 
 /// Maximum number of described problems per file. Further problems are only counted.

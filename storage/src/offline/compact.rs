@@ -12,12 +12,12 @@ use crate::{
     identity,
     limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, READ_ROWS_MAX},
     offline::Building,
+    options::Options,
     record::{Kind, Row},
     recover::{self, OpenError, Recovered, Report},
     segment::{About, Opener, Part, Rows, Segment, SegmentError, name_of, none},
     show::scan_all,
     stats::Stats,
-    store::Options,
 };
 
 /// Maximum number of rows in memory at a time. The longest rows take some megabytes together.

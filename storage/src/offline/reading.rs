@@ -5,11 +5,11 @@ use std::sync::Arc;
 use crate::{
     folder::Disk,
     offline::View,
+    options::Options,
     recover::{self, OpenError, Recovered, Report, Stored},
     segment::{FORMAT, name_of},
     state::StoreState,
     stats::Stats,
-    store::Options,
 };
 
 /// A store that is open for inspection.

@@ -20,11 +20,12 @@ use crate::{
     identity, journal,
     limits::ACTIVE_CACHE_BYTES,
     manifest,
+    options::Options,
     recover::OpenError,
     reserve,
     segment::{About, Opener, Rows, is_unfinished, none, number_of},
     stats::Stats,
-    store::{Options, Store},
+    store::Store,
 };
 
 const BUILDING: &str = "next.building";

@@ -1,0 +1,70 @@
+//! Options of a store, and the sizes that follow from its budget.
+
+use std::time::Duration;
+
+use crate::limits::{BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, SEGMENTS_PER_BUDGET, segment_bytes};
+
+/// Point at which a submitted draft counts as durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sync {
+    /// Immediately. The draft is written with the next commit, and synced within [`Options::sync_interval`].
+    Never,
+    /// After the group commit with the draft is on disk.
+    #[default]
+    Group,
+    /// Like [`Sync::Group`], but with one commit per message. A draft with changes stays in one commit.
+    Each,
+}
+
+/// Options of a store.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Point at which a message may be acknowledged.
+    pub sync: Sync,
+    /// Maximum length of all files together, in bytes.
+    pub budget_bytes: u64,
+    /// Longest time from the write of a draft that nobody waits for to its sync. A power cut loses that much of such
+    /// drafts.
+    pub sync_interval: Duration,
+    /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is
+    /// [impatient](crate::Patience::Impatient). Makes syncs fewer, and acknowledgements later. Zero disables the wait.
+    pub gather: Duration,
+    /// Bytes that the store should write per day at most; 0 for no budget. While the store writes faster, a sync waits
+    /// 150 ms for more messages if all publishers are [patient](crate::Patience::Patient). See [`Wear`](crate::Wear).
+    pub daily_write_budget_bytes: u64,
+    /// True if old messages may be evicted when the budget is used up. Otherwise new messages are refused.
+    pub evicts: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            sync: Sync::Group,
+            budget_bytes: 4 << 30,
+            sync_interval: Duration::from_secs(5),
+            gather: Duration::ZERO,
+            daily_write_budget_bytes: 3 << 30,
+            evicts: true,
+        }
+    }
+}
+
+impl Options {
+    /// Returns the maximum length of a segment in bytes.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        let room = self.budget_bytes.saturating_sub(BESIDE_BYTES) / SEGMENTS_PER_BUDGET;
+        let fitting = (DOUBLINGS_MIN..=DOUBLINGS_MAX).rev().map(segment_bytes).find(|bytes| *bytes <= room);
+        fitting.unwrap_or(segment_bytes(DOUBLINGS_MIN))
+    }
+
+    /// Returns the number of segments that fit into the budget.
+    pub(crate) fn slots(&self) -> u64 {
+        (self.budget_bytes.max(BUDGET_BYTES_MIN) - BESIDE_BYTES) / self.segment_bytes()
+    }
+
+    /// Returns the bytes of a file that the messages of one draft may take: half of a segment, which also needs room
+    /// for a snapshot of the state.
+    pub(crate) fn draft_cost_max(&self) -> u64 {
+        self.segment_bytes() / 2
+    }
+}
