@@ -36,7 +36,7 @@ pub enum Whereabouts {
     },
     /// In the record that the ticket names once the message is written.
     With(Arc<Ticket>),
-    /// With a ticket that was released before the write. Other destinations may still want the message written.
+    /// With a ticket released before the write. Other destinations may still want the message written.
     Released(Arc<Ticket>),
     /// Nowhere: the message was never submitted or is not written.
     Nowhere,
@@ -63,8 +63,8 @@ pub enum Change {
         /// Value of the entry.
         value: Box<[u8]>,
     },
-    /// Like [`Change::Put`], for an entry that justifies no write of its own. The change waits in memory for the next
-    /// commit that writes something else, so that the end of the process may lose it.
+    /// Like [`Change::Put`], for an entry not worth a separate write. The change waits in memory for the next commit
+    /// with other data, and is lost if the process is killed before.
     PutLater {
         /// Queue of the entry.
         queue: QueueId,
@@ -101,7 +101,7 @@ pub enum Change {
         position: u64,
         /// Tag of the lease, chosen by the owner.
         tag: u16,
-        /// Ticket of a message that may not be written yet. The lease of a message that is never written is left out.
+        /// Ticket of a message not written yet. If the message is never written, the lease is left out.
         ticket: Option<Arc<Ticket>>,
     },
 }
@@ -154,7 +154,7 @@ impl Move {
 const RESET: u8 = 8;
 
 impl Change {
-    /// Returns false if the change justifies no write of its own, like those about a message that is never written.
+    /// Returns false if the change is not worth a separate write, like a change about a message without a record.
     pub(crate) fn is_wanted(&self) -> bool {
         match self {
             Self::Lease { ticket: Some(ticket), .. } | Self::Gone { at: Whereabouts::Released(ticket), .. } => {

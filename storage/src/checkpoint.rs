@@ -1,5 +1,5 @@
-//! Way of a commit to the disk: into the journal if it is small, and else into a segment, together with the rows of the
-//! journal that are still needed.
+//! Way of a commit to the disk: a small commit goes into the journal, and a large commit into a segment, together with
+//! the needed rows of the journal.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -123,12 +123,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds the row after which the journal continues the stream.
+    /// Adds the last row of a checkpoint.
     fn end_checkpoint(&self, prepared: &mut Prepared) {
         prepared.add_row(self.checkpoint_kind(), &[], self.seal);
     }
 
-    /// Returns the kind of the last row of a checkpoint, which tells the next start whether to expect a journal.
+    /// Returns the kind of the last row of a checkpoint. The kind tells the next start whether to expect a journal.
     const fn checkpoint_kind(&self) -> Kind {
         match (self.is_closing, self.journal.exists()) {
             (true, _) => Kind::Clean,
@@ -213,12 +213,12 @@ impl Writer {
         self.is_reopen_slow = true;
     }
 
-    /// Returns the bytes of a segment that a checkpoint would take.
+    /// Returns the size of a checkpoint in a segment, in bytes.
     const fn journal_cost(&self) -> u64 {
         self.ledger.journaled_cost() + self.journal.deltas_cost
     }
 
-    /// Returns the bytes that the rows of the active segment would take after a checkpoint.
+    /// Returns the size of the active segment's rows after a checkpoint, in bytes.
     pub(crate) const fn stream_bytes(&self) -> u64 {
         self.active_bytes + self.journal_cost()
     }
@@ -247,8 +247,7 @@ impl Writer {
     }
 }
 
-/// Returns the rows of the journal that a checkpoint writes. Messages that came and went since the last checkpoint
-/// never reach a segment.
+/// Returns the rows of the journal for a checkpoint. Messages already released never reach a segment.
 pub(crate) fn needed<'r>(
     tail: &'r RowMap,
     ledger: &'r Ledger,

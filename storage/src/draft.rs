@@ -22,19 +22,20 @@ pub(crate) struct Entry {
     pub(crate) rows: u32,
     /// Bytes of the payload, the last part of the content.
     pub(crate) payload: u32,
-    /// Number of destinations that the record names.
+    /// Number of destinations in the record.
     destinations: u32,
 }
 
-/// Whether a later answer would delay a publisher's next message. Only then must the store not gather its messages.
+/// Tolerance of a publisher for a later answer. The store does not gather messages if the next message would be
+/// delayed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Patience {
-    /// The publisher waits for the answer before it goes on.
+    /// The publisher waits for the answer before the next message.
     Impatient,
     /// Nothing is known. Such messages wait only for [`Options::gather`](crate::Options::gather).
     #[default]
     Unknown,
-    /// The publisher keeps its own pace, like a sensor.
+    /// The publisher publishes by a timer, like a sensor.
     Patient,
 }
 
@@ -90,7 +91,7 @@ impl Draft {
         self.has_changes() || self.wanted_entries().next().is_some()
     }
 
-    /// Returns true if the draft has only messages to write, and all of their destinations are prompt.
+    /// Returns true if the draft has only messages to write, and all destinations are prompt.
     pub(crate) fn is_fleeting(&self) -> bool {
         let mut wanted = self.wanted_entries().peekable();
         wanted.peek().is_some()
@@ -117,7 +118,7 @@ impl Draft {
         self.entries.is_empty() && self.changes.is_empty() && self.moves.is_empty()
     }
 
-    /// Returns true if the draft has nothing but this number of moves.
+    /// Returns true if the draft has nothing but the given number of moves.
     #[must_use]
     pub const fn has_only_moves(&self, moves: usize) -> bool {
         self.entries.is_empty() && self.changes.is_empty() && self.moves.len() == moves
@@ -185,13 +186,13 @@ impl Draft {
         self.sync = self.sync.max(sync);
     }
 
-    /// Asks for a sync right after the write, although nobody waits for it here. Meant for the copy of something that
-    /// another node has acknowledged.
+    /// Asks for a sync right after the write, without a waiting caller. Meant for copies of data acknowledged by
+    /// another node.
     pub const fn sync_soon(&mut self) {
         self.syncs_soon = true;
     }
 
-    /// Sets the patience of the publisher who waits for the draft.
+    /// Sets the patience of the waiting publisher.
     pub const fn set_patience(&mut self, patience: Patience) {
         self.patience = patience;
     }

@@ -1,7 +1,7 @@
-//! The file `JOURNAL`: a write-ahead log in front of the active segment, for commits that are too small for redb.
+//! The file `JOURNAL`: a write-ahead log in front of the active segment, for small commits.
 //!
-//! A commit of redb writes 28 KB whatever it carries. A commit of the journal writes one page. The file has a fixed
-//! length and is filled once, so that a sync has no metadata of the file system to write.
+//! A commit of redb writes at least 28 KB. A commit of the journal writes one page. The file has a fixed length and is
+//! filled once: a sync then has no metadata of the file system to write.
 //!
 //! ```text
 //! commit = the rows of the commit, as a segment would have them, then a row of the kind `commit`
@@ -9,8 +9,8 @@
 //! ```
 //!
 //! The journal continues the stream of the active segment without a gap in the sequence numbers. A *checkpoint* moves
-//! the rows that are still needed to the segment. Rows are overwritten only after a checkpoint, and the first commit
-//! after a sync begins on a fresh page: a torn write never reaches a row that was acknowledged.
+//! the needed rows to the segment. Rows are overwritten only after a checkpoint, and the first commit after a sync
+//! begins on a fresh page: a torn write never reaches an acknowledged row.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Instant};
 
@@ -33,24 +33,24 @@ use crate::{
 /// Name of the file.
 pub(crate) const NAME: &str = "JOURNAL";
 
-/// Maximum length of the row that ends a commit.
+/// Maximum length of the last row of a commit.
 const END_BYTES_MAX: u64 = HEADER_BYTES as u64 + 10;
 
 /// Rows by sequence number.
 pub(crate) type RowMap = BTreeMap<u64, Vec<u8>>;
 
-/// Rows that the journal has, and no segment. Each checkpoint begins a new tail, so that a read in progress still finds
-/// the messages that the checkpoint leaves out.
+/// Rows since the last checkpoint. Each checkpoint begins a new tail. A read in progress keeps the old tail, with the
+/// messages left out by the checkpoint.
 pub(crate) type Tail = Arc<RwLock<RowMap>>;
 
 /// Content of the file at a start.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
-    /// Rows that continue the segments.
+    /// Rows after the last row of the segments.
     pub(crate) tail: RowMap,
-    /// Rows from before the last checkpoint. They help to salvage a damaged segment.
+    /// Rows from before the last checkpoint, for the salvage of a damaged segment.
     pub(crate) older: RowMap,
-    /// Number of places at which durable rows may be missing.
+    /// Number of possible gaps in the durable rows.
     pub(crate) damaged: u64,
     /// Length of the file; `None` if there is no file.
     pub(crate) len: Option<u64>,
@@ -73,8 +73,8 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
     Ok(Replayed { tail, older, damaged: holes + found.unreadable_pages, len: Some(len) })
 }
 
-/// Removes the rows after the last whole commit, and returns the number of holes that are damage. A hole is a torn
-/// write only if no later commit says that its rows were durable.
+/// Removes the rows after the last whole commit, and returns the number of holes caused by damage. A hole is a torn
+/// write only if no later commit names the missing rows as durable.
 fn cut_torn_end(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
     let synced_at = |sequence: u64, bytes: &[u8]| {
         let row = seal.read(bytes, sequence).filter(|row| row.kind == Kind::Commit)?;
@@ -101,22 +101,22 @@ fn cut_torn_end(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
 /// The journal of a running store.
 #[derive(Debug)]
 pub(crate) struct Journal {
-    /// The file; `None` while it cannot be made.
+    /// The file; `None` while the disk has no room.
     file: Option<Box<dyn StorageBackend>>,
     /// Earliest time of the next attempt to make the file.
     make_at: Instant,
     stats: Arc<Stats>,
     pub(crate) tail: Tail,
-    /// Bytes of a segment that the deltas of the tail would take.
+    /// Size of the tail's deltas in a segment, in bytes.
     pub(crate) deltas_cost: u64,
     /// Sequence number of the next commit. `None` until a checkpoint has closed a gap in the numbers.
     next: Option<u64>,
-    /// Last sequence number that is durable.
+    /// Last durable sequence number.
     synced: u64,
-    /// Offset of the next commit, and of the first page that is not synced.
+    /// Offset of the next commit, and of the first unsynced page.
     offset: u64,
     synced_offset: u64,
-    /// Time at which the next sync is due; `None` if all commits are synced.
+    /// Deadline of the next sync; `None` if all commits are synced.
     pub(crate) sync_at: Option<Instant>,
     /// True from a failed sync to the next checkpoint. The kernel treats the unwritten pages as written, so that a
     /// second sync would prove nothing.
@@ -126,7 +126,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal with the rows that the start has found. Makes the file if no row depends on it.
+    /// Opens the journal, with the tail found by the start.
     pub(crate) fn open(opener: &Opener, tail: RowMap, now: Instant) -> Self {
         let is_delta = |row: &&Vec<u8>| Kind::of(row).is_some_and(Kind::is_delta);
         let file = opener.disk.open(NAME, false).ok();
@@ -149,7 +149,7 @@ impl Journal {
         journal
     }
 
-    /// Makes the file if it is missing and no row depends on it.
+    /// Makes a missing file, once the tail is empty.
     pub(crate) fn make(&mut self, opener: &Opener, now: Instant) {
         if self.file.is_some() || now < self.make_at || !self.tail.read().is_empty() {
             return;
@@ -164,7 +164,7 @@ impl Journal {
         }
     }
 
-    /// Appends a commit, whose sync is due at the given time at the latest.
+    /// Appends a commit, with a deadline for the sync.
     ///
     /// # Panics
     /// Panics unless the journal [takes](Self::takes) the commit.
@@ -190,7 +190,7 @@ impl Journal {
         self.tail.write().extend(prepared.rows().map(|(sequence, row)| (sequence, row.to_vec())));
     }
 
-    /// Makes all appended commits durable. After an error, only a checkpoint can do that.
+    /// Makes all appended commits durable. After an error, a checkpoint is needed.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         if self.sync_at.is_none() {
             return Ok(());
@@ -207,7 +207,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Records a checkpoint: a segment now has all that is needed of the rows below `next`.
+    /// Records a checkpoint: a segment now has the needed rows below `next`.
     pub(crate) fn checkpointed(&mut self, next: u64) {
         self.tail = Tail::default();
         self.deltas_cost = 0;
@@ -220,7 +220,7 @@ impl Journal {
         }
     }
 
-    /// Records that all commits are durable, and goes on to a fresh page.
+    /// Marks all commits as durable, and goes on to a fresh page.
     fn settle(&mut self) {
         self.synced = self.next.map_or(0, |next| next - 1);
         self.sync_at = None;
@@ -229,7 +229,7 @@ impl Journal {
         self.synced_offset = self.offset;
     }
 
-    /// Returns true if a commit can be appended: it follows the last one, and fits into the rest of the file.
+    /// Returns true if a commit follows the last commit without a gap, and fits into the rest of the file.
     pub(crate) fn takes(&self, prepared: &Prepared) -> bool {
         // Rows take less space here than in a segment.
         self.next == Some(prepared.first) && self.offset + prepared.cost + END_BYTES_MAX <= JOURNAL_BYTES

@@ -23,11 +23,11 @@ pub(crate) struct Ledger {
     several: HashMap<u64, u32>,
     /// Records that cleaning has moved, and their new segments.
     moved: HashMap<u64, u64>,
-    /// First sequence number that no checkpoint has covered; `None` while all records are in segments.
+    /// First sequence number after the last checkpoint; `None` while all records are in segments.
     journal_from: Option<u64>,
-    /// Lengths of the live records that only the journal has. They count for the newest segment.
+    /// Lengths of the live records in the journal. The records count for the newest segment.
     journaled: BTreeMap<u64, u32>,
-    /// Bytes of a segment that these records would take.
+    /// Size of the journal's live records in a segment, in bytes.
     journaled_cost: u64,
 }
 
@@ -42,7 +42,8 @@ struct Segment {
 }
 
 impl Ledger {
-    /// Adds a segment whose stream begins with this sequence number. The records of the journal now count for it.
+    /// Adds a segment whose stream begins with this sequence number. The records of the journal now count for the new
+    /// segment.
     pub(crate) fn add_segment(&mut self, number: u64, first_sequence: u64) {
         let journaled = std::mem::take(&mut self.journaled);
         journaled.iter().for_each(|(sequence, len)| self.discount(*sequence, *len));
@@ -55,7 +56,7 @@ impl Ledger {
         self.journaled = journaled;
     }
 
-    /// Records that segments have all live records below `next`. Later records are in the journal.
+    /// Records a checkpoint: segments have all live records below `next`. Later records are in the journal.
     pub(crate) fn checkpointed(&mut self, next: u64) {
         self.journal_from = Some(next);
         self.journaled.clear();
@@ -109,12 +110,12 @@ impl Ledger {
         }
     }
 
-    /// Returns true for a live record that only the journal has.
+    /// Returns true for a live record in the journal.
     pub(crate) fn is_journaled(&self, sequence: u64) -> bool {
         self.journaled.contains_key(&sequence)
     }
 
-    /// Returns the bytes of a segment that the live records of the journal would take.
+    /// Returns the size of the journal's live records in a segment, in bytes.
     pub(crate) const fn journaled_cost(&self) -> u64 {
         self.journaled_cost
     }

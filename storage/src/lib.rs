@@ -6,9 +6,8 @@
 //! Every segment file begins with a complete snapshot of the state.
 //!
 //! A [submitted](Store::submit) draft is durable once its [`CommitId`] is. Drafts that arrive during a commit share the
-//! next commit and its fsync. Drafts that nobody waits for are written without an fsync. Small commits cost one page of
-//! the journal, and reach redb in checkpoints. `docs/format.md` describes the file format and the behavior after a
-//! crash.
+//! next commit and its fsync. Unawaited drafts are written without an fsync. Small commits cost one page of the
+//! journal, and reach redb in checkpoints. `docs/format.md` describes the file format and the behavior after a crash.
 //!
 //! The store does not depend on a protocol. Tests inject disk faults through [`Disk`].
 

@@ -36,15 +36,15 @@ pub const SEGMENTS_PER_BUDGET: u64 = 8;
 /// Segments of the budget that messages may not use. Acknowledgements and cleaning need them to free space.
 pub const SEGMENTS_RESERVED: u64 = 1;
 
-/// Length of the journal. One lap has 256 synced commits, so that its checkpoint adds about a twentieth to their bytes.
+/// Length of the journal. A lap has 256 synced commits, and the checkpoint adds about a twentieth to the bytes.
 pub const JOURNAL_BYTES: u64 = 1 << 20;
 
-/// Bytes of a segment that one commit of the journal may take. A larger commit goes straight to redb: to write it twice
-/// would cost more than the 28 KB that a commit of redb adds.
+/// Maximum size of a commit for the journal, in bytes of a segment. A larger commit goes straight to redb: a second
+/// write would cost more than redb's overhead of 28 KB.
 pub(crate) const JOURNAL_COMMIT_BYTES_MAX: u64 = 24 << 10;
 
-/// High watermark of the journal: bytes of a segment that its needed rows may take. Bounds the pause for a checkpoint,
-/// and lets the reserve take the checkpoint if the disk is full by then.
+/// High watermark of the journal: the maximum size of the needed rows, in bytes of a segment. Bounds the pause for a
+/// checkpoint, and lets the reserve take the checkpoint if the disk is full by then.
 pub(crate) const CHECKPOINT_BYTES: u64 = 192 << 10;
 
 /// Pause between two attempts to make the journal. If the disk has too little space, each attempt fills it.
@@ -89,12 +89,12 @@ pub(crate) const COMPANION_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay of changes that no caller waits for. Until then they may join another commit.
 pub const LAZY_FLUSH: Duration = Duration::from_millis(50);
 
-/// Time for which the writer waits for prompt destinations, whose release of a message replaces its write. A sync of a
-/// flash card takes about as long.
+/// Longest wait for prompt destinations. The release of a message replaces the write. A sync of a flash card takes
+/// about as long.
 pub const DELIVERY_WAIT: Duration = Duration::from_millis(20);
 
-/// Time for which a sync waits for more messages while the store is ahead of its daily write budget. With the sync of a
-/// slow card, a publisher has its answer within 200 ms.
+/// Wait of a sync for more messages while the store is ahead of the daily write budget. With the sync of a slow card, a
+/// publisher has an answer within 200 ms.
 pub const GATHER_WINDOW: Duration = Duration::from_millis(150);
 
 /// Number of pending messages that ends the wait for [`Options::gather`](crate::Options::gather).
@@ -103,16 +103,16 @@ pub(crate) const GATHER_BELOW: usize = 10;
 /// Lead of the writes over the daily write budget from which the store gathers messages.
 pub(crate) const WEAR_AHEAD_GATHER: Duration = Duration::from_secs(2);
 
-/// Largest lead that counts. A burst of writes is forgotten after this time.
+/// Largest counted lead, and so the time until a burst of writes is forgotten.
 pub(crate) const WEAR_AHEAD_MAX: Duration = Duration::from_secs(60);
 
-/// Time for which the writes must stay far ahead of the budget to raise an alarm. An import or a backlog is shorter.
+/// Duration of a large lead before the alarm. An import or a backlog is shorter.
 pub(crate) const WEAR_ALARM_AFTER: Duration = Duration::from_secs(300);
 
-/// Bytes of changes that may wait in memory for the next commit, because they justify no write of their own.
+/// Maximum bytes of riders: changes waiting in memory for the next commit.
 pub(crate) const RIDERS_BYTES_MAX: usize = 64 << 10;
 
-/// Time for which a busy writer polls for the next draft: a little more than a round trip on the same machine.
+/// Duration of a busy writer's poll for the next draft: a little more than a round trip on the same machine.
 pub(crate) const WRITER_POLL: Duration = Duration::from_micros(200);
 
 /// Idle time before the empty commit that makes the next open fast.

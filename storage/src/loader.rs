@@ -60,7 +60,7 @@ impl LoadedMessage<&[u8]> {
 /// Function that gets the index of a request, and its message in the memory of the file's cache.
 type Decode<'d, M> = &'d mut dyn FnMut(usize, LoadedMessage<&[u8]>) -> M;
 
-/// One attempt at a request. Returns true if the request is answered, as it always is in the last attempt.
+/// One attempt at a request. Returns true if the request is answered. The last attempt always answers.
 type Job = Box<dyn FnMut(&Loader, bool) -> bool + Send>;
 
 /// Requests that wait for the loader. The owner has at most one request per queue, so their number is bounded.
@@ -86,7 +86,7 @@ impl std::fmt::Debug for Requests {
     }
 }
 
-/// The loader of a store. [`Store::open`] runs it on a thread of its own.
+/// The loader of a store. [`Store::open`] runs the steps on a separate thread.
 #[derive(Debug)]
 pub struct Loader {
     shared: Arc<Shared>,

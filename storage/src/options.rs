@@ -23,8 +23,7 @@ pub struct Options {
     pub sync: Sync,
     /// Maximum length of all files together, in bytes.
     pub budget_bytes: u64,
-    /// Longest time from the write of a draft that nobody waits for to its sync. A power cut loses that much of such
-    /// drafts.
+    /// Longest time from the write of an unawaited draft to the sync, and so the longest loss in a power cut.
     pub sync_interval: Duration,
     /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is
     /// [impatient](crate::Patience::Impatient). Makes syncs fewer, and acknowledgements later. Zero disables the wait.

@@ -1,8 +1,7 @@
-//! Drafts that wait for the writer, and the decision which of them to commit when. This module accesses no files and
-//! reads no clock.
+//! Pending drafts, and the plan for the next commit. The module accesses no files and reads no clock.
 //!
-//! Drafts end in the order of their submission. A commit takes as many drafts from the front as fit, and syncs only if
-//! a caller needs that as a proof.
+//! Drafts end in the order of submission. A commit takes as many drafts from the front as fit, and syncs only if a
+//! caller needs a proof.
 
 use std::{
     collections::VecDeque,
@@ -15,36 +14,36 @@ use crate::{
     limits::{DELIVERY_WAIT, GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, LAZY_FLUSH},
 };
 
-/// What the submitter of a draft waits for.
+/// Event awaited by the submitter of a draft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     /// Nothing. The draft is written within [`LAZY_FLUSH`].
     Soon,
     /// The write, but no sync.
     Written,
-    /// The proof for the draft's messages: a sync, or their release by all destinations.
+    /// The proof for the draft's messages: a sync, or the release by all destinations.
     Messages,
-    /// The sync of the draft and of all earlier ones.
+    /// The sync of the draft and of all earlier drafts.
     Everything,
 }
 
-/// A draft that waits for the writer.
+/// A pending draft.
 #[derive(Debug)]
 struct Submitted {
     draft: Draft,
     urgency: Urgency,
-    /// True if the draft shares its commit with no other.
+    /// True if the draft needs a separate commit.
     is_alone: bool,
-    /// Time at which the writer has first seen the draft.
+    /// Time of the writer's first look at the draft.
     seen_at: Option<Instant>,
 }
 
-/// What a draft needs at one moment.
+/// Present need of a draft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// A write without a sync, at this time at the latest.
+    /// A write without a sync, by the deadline.
     Write(Instant),
-    /// Time for its destinations, which will probably release all messages before this time.
+    /// A wait for the destinations. All messages will probably be released by the deadline.
     Delivery(Instant),
     Sync,
 }
@@ -56,17 +55,17 @@ pub(crate) enum Plan {
     Write(usize),
     /// Commit so many drafts from the front, with a sync.
     Sync(usize),
-    /// Wait until this time, or until a draft arrives or is released.
+    /// Wait until the deadline, or until a draft arrives or is released.
     Wait(Instant),
 }
 
-/// Drafts that wait for the writer. Each draft has a number, which is one above that of the draft before it.
+/// Drafts waiting for the writer. The drafts have consecutive numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     drafts: VecDeque<Submitted>,
-    /// Number of the newest draft that was ever submitted.
+    /// Number of the last submitted draft.
     pub(crate) last: u64,
-    /// Number of the last draft that must not wait for a later draft or for a delivery.
+    /// Number of the last hurried draft. A hurried draft waits neither for a later draft nor for a delivery.
     pub(crate) hurried: u64,
     pub(crate) bytes: usize,
     pub(crate) messages: usize,
@@ -104,7 +103,7 @@ impl Submitted {
 }
 
 impl Pending {
-    /// Adds a draft, whose number is then [`last`](Self::last). Returns the waker if the writer has to plan anew.
+    /// Adds a draft under the number [`last`](Self::last). Returns the waker if the writer has to plan anew.
     pub(crate) fn add(&mut self, draft: Draft, urgency: Urgency, is_alone: bool) -> Option<Waker> {
         self.last += 1;
         self.bytes += draft.weight();
@@ -117,8 +116,8 @@ impl Pending {
         self.waker.take_if(|_| matters)
     }
 
-    /// Decides what to do now; `None` without drafts. `gather` returns the time for which a sync may wait, by the
-    /// patience of the submitters and the number of messages. `waker` is woken if deliveries end a wait.
+    /// Plans the next action; `None` without drafts. `gather` returns the longest wait of a sync, by the patience of
+    /// the submitters and the number of messages. `waker` is woken if deliveries end a wait.
     pub(crate) fn plan(
         &mut self,
         now: Instant,
@@ -175,7 +174,7 @@ impl Pending {
         self.drafts.len()
     }
 
-    /// Removes drafts from the front. Returns them with the number of the last one.
+    /// Removes and returns drafts from the front, with the number of the last removed draft.
     pub(crate) fn take(&mut self, count: usize) -> (Vec<Draft>, u64) {
         let drafts: Vec<Draft> = self.drafts.drain(..count).map(|one| one.draft).collect();
         for draft in &drafts {
@@ -190,7 +189,7 @@ impl Pending {
         self.drafts.len()
     }
 
-    /// Returns true if the newest draft will be synced without delay, and all earlier drafts with it.
+    /// Returns true if the newest draft will be synced without delay, along with all earlier drafts.
     pub(crate) fn ends_with_sync(&self) -> bool {
         let is_prompt = |one: &Submitted| one.urgency == Urgency::Everything && one.patience() == Patience::Impatient;
         self.drafts.back().is_some_and(is_prompt)

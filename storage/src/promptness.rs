@@ -1,22 +1,23 @@
-//! Promptness of a destination: whether it finishes its messages so soon that the writer should wait for that.
+//! Promptness of a destination: tells whether the writer should wait for the delivery of a message.
 
 use crate::{limits::DELIVERY_WAIT, ticket::Ticket};
 
 const DELIVERY_WAIT_MS: u64 = DELIVERY_WAIT.as_millis() as u64;
 
-/// Observer of one destination, such as a session or a queue. Times one message at a time.
+/// Observer of a destination, such as a session or a queue. Times a single message at once.
 ///
-/// One message that takes too long ends the waiting for this destination, until a later message is quick again.
+/// A late message ends the waiting for the destination, until a later message is quick again.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Promptness {
-    /// Position of the timed message, and the last moment at which it is in time, in milliseconds.
+    /// Position of the timed message, and the deadline in milliseconds.
     timed: Option<(u64, u64)>,
     is_prompt: bool,
 }
 
 impl Promptness {
-    /// Records that the message at `position` is on its way to a consumer. If the destination is prompt, the store
-    /// waits up to 20 ms for its release, instead of writing the message. Call this before the draft is submitted.
+    /// Records the arrival of the message at `position`, for a connected consumer. If the destination is prompt, the
+    /// store waits up to 20 ms for the release, instead of writing the message. Must be called before the draft is
+    /// submitted.
     pub fn on_arrival(&mut self, now_ms: u64, position: u64, ticket: &Ticket) {
         if self.timed.take_if(|(_, until_ms)| now_ms > *until_ms).is_some() {
             self.is_prompt = false;
@@ -27,7 +28,7 @@ impl Promptness {
         }
     }
 
-    /// Records that the message at `position` is finished. `now_ms` is called for timed messages only.
+    /// Records the end of the message at `position`. `now_ms` is called for timed messages only.
     pub fn on_finished(&mut self, position: u64, now_ms: impl FnOnce() -> u64) {
         if let Some((_, until_ms)) = self.timed.take_if(|(timed, _)| *timed == position) {
             self.is_prompt = now_ms() <= until_ms;

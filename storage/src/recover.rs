@@ -133,7 +133,7 @@ pub struct Stored<'a> {
 pub(crate) struct Recovered {
     pub(crate) opener: Opener,
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
-    /// Rows that only the journal has. They continue the newest segment.
+    /// Tail of the journal: the continuation of the newest segment.
     pub(crate) tail: RowMap,
     pub(crate) state: StoreState,
     pub(crate) ledger: Ledger,
@@ -232,8 +232,8 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     Ok(Gathered { recovered, is_fresh: needs_fresh, known_damaged })
 }
 
-/// Returns the rows of the journal that follow the `last` row of the segments, and reports its losses. Older rows join
-/// those that were salvaged from a damaged segment.
+/// Returns the journal's rows after the `last` row of the segments, and reports losses. Older rows join the salvaged
+/// rows of a damaged segment.
 pub(crate) fn read_journal(
     opener: &Opener,
     last: Option<LastRow>,

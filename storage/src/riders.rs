@@ -1,4 +1,4 @@
-//! Riders: changes that justify no write of their own, and wait in memory for the next commit.
+//! Riders: changes not worth a separate write, waiting in memory for the next commit.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::{
     limits::RIDERS_BYTES_MAX,
 };
 
-/// Changes that wait for the next commit.
+/// Changes waiting for the next commit.
 #[derive(Debug, Default)]
 pub(crate) struct Riders {
     /// The newest change of each entry.
@@ -18,7 +18,7 @@ pub(crate) struct Riders {
 }
 
 impl Riders {
-    /// Takes the changes of a draft that has nothing else to write.
+    /// Takes the changes of a draft with nothing else to write.
     pub(crate) fn add(&mut self, draft: &mut Draft) {
         draft.changes_len = 0;
         for change in draft.changes.drain(..) {
@@ -32,7 +32,7 @@ impl Riders {
         }
     }
 
-    /// Returns true if the changes take so much memory that they have to be written.
+    /// Returns true if the changes take too much memory, and have to be written.
     pub(crate) const fn is_full(&self) -> bool {
         self.bytes > RIDERS_BYTES_MAX
     }

@@ -38,8 +38,8 @@ pub(crate) fn scan_all(
     Ok(())
 }
 
-/// Scans the stream of a segment from a key on. Leaves out rows from the base of the next segment on: they are of a
-/// commit that had failed, and the next segment has those of them that count.
+/// Scans the stream of a segment from a key on. Leaves out rows from the base of the next segment on: such rows belong
+/// to a failed commit, and the next segment has the valid part.
 pub(crate) fn scan_stream(
     segments: &BTreeMap<u64, Arc<Segment>>,
     segment: &Segment,

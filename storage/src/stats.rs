@@ -12,7 +12,7 @@ use crate::wear::Wear;
 /// Reason why bytes were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// A publisher waited for the proof that its messages are durable.
+    /// A publisher waited for the proof for messages.
     Messages,
     /// A caller waited for changes of state: a session, a subscription, a step of QoS 2, a definition.
     State,
@@ -23,7 +23,7 @@ pub enum Cause {
     Checkpoints,
     /// Live records that moved out of an old segment.
     Cleaning,
-    /// Files of the store's owner, which are those of logs.
+    /// Files of logs, written by the store's owner.
     Logs,
 }
 

@@ -247,7 +247,7 @@ impl Shared {
     }
 }
 
-/// A store that was just opened, with the parts that do its work.
+/// A newly opened store, with the writer and the loader.
 #[derive(Debug)]
 pub struct Opened {
     /// The store, which does nothing unless the caller runs the steps of the writer and the loader.
@@ -291,8 +291,8 @@ impl Store {
         Ok((store, state, report))
     }
 
-    /// Like [`open`](Self::open), for a caller that runs the steps of the writer and the loader with its own clock,
-    /// such as a simulator. `now` is the time of that clock.
+    /// Like [`open`](Self::open), but the caller runs the steps of the writer and the loader, for example in a
+    /// simulator. `now` is the time of the caller's clock.
     ///
     /// # Errors
     /// The same as for [`open`](Self::open).
@@ -364,21 +364,21 @@ impl Store {
         let _there_is_one = self.shared.companion.set(Companion(Box::new(change)));
     }
 
-    /// Submits a draft and returns its commit. Once the commit has ended, the draft and all earlier ones are durable.
+    /// Submits a draft and returns the commit. Once the commit has ended, the draft and all earlier drafts are durable.
     /// With [`Sync::Never`], the returned commit counts as durable immediately.
     pub fn submit(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.flush() } else { self.hand_over(draft, Urgency::Everything) }
     }
 
-    /// Like [`submit`](Self::submit), for a publisher who needs a proof for the messages of this draft alone. If all
-    /// destinations release the messages first, the commit ends without a write. The writer waits for that if the
-    /// destinations are [prompt](crate::Promptness).
+    /// Like [`submit`](Self::submit), with a proof for the draft's messages alone. If all destinations release the
+    /// messages first, the commit ends without a write. The writer waits for the releases if the destinations are
+    /// [prompt](crate::Promptness).
     pub fn submit_messages(&self, draft: Draft) -> CommitId {
         if draft.entries.is_empty() { self.submit(draft) } else { self.hand_over(draft, Urgency::Messages) }
     }
 
-    /// Submits a draft that nobody waits for, such as messages at QoS 0. The commit ends when the draft is written and
-    /// survives the end of the process. It survives a power cut after the next sync.
+    /// Submits an unawaited draft, such as messages at QoS 0. The commit ends when the draft is written and survives
+    /// the end of the process. The draft survives a power cut after the next sync.
     pub fn write(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Written) }
     }
@@ -388,7 +388,7 @@ impl Store {
         if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Soon) }
     }
 
-    /// Returns a commit with which all drafts so far are durable, whatever the option [`Sync`] is.
+    /// Returns a commit for making all earlier drafts durable, regardless of the option [`Sync`].
     pub fn flush(&self) -> CommitId {
         let pending = self.shared.pending.lock();
         if pending.ends_with_sync() || self.shared.synced.load(Ordering::Acquire) == pending.last {
@@ -427,8 +427,8 @@ impl Store {
         if sync == Sync::Never { CommitId::NOW } else { CommitId(number) }
     }
 
-    /// Returns the time for which so many messages may wait for more. Meant for an owner that has one commit under way
-    /// at a time: it gathers by itself, and then submits a draft that is [impatient](Patience::Impatient).
+    /// Returns the longest wait of so many messages for more. Meant for an owner with a single commit under way: such
+    /// an owner gathers first, and then submits an [impatient](Patience::Impatient) draft.
     #[must_use]
     pub fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
         self.shared.gather_time(patience, messages)

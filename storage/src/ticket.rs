@@ -42,8 +42,8 @@ impl Ticket {
         self.word.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns the sequence number and the length of the record in bytes, once the message is written. The
-    /// record is synced by then if its submitter waits for that.
+    /// Returns the sequence number and the length of the record in bytes, once the message is written. An awaited
+    /// record is synced by then.
     #[must_use]
     pub fn written(&self) -> Option<(u64, u32)> {
         let word = self.word.load(Ordering::Acquire);
@@ -74,7 +74,7 @@ impl Ticket {
         before.is_ok()
     }
 
-    /// Records that one destination will probably release the message within moments.
+    /// Counts a prompt destination: the release will probably follow within moments.
     pub(crate) fn expect_release(&self) {
         self.expected_releases.fetch_add(1, Ordering::Relaxed);
     }

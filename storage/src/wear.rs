@@ -6,7 +6,7 @@ use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_ALARM_AFTER};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// How the store's writes compare with its daily write budget.
+/// Pace of the store's writes, compared with the daily write budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wear {
     /// The store writes no faster than its budget allows.

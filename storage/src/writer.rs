@@ -31,7 +31,7 @@ use crate::{
     wear::WearMeter,
 };
 
-/// The writer of a store. [`Store::open`](crate::Store::open) runs it on a thread of its own.
+/// The writer of a store. [`Store::open`](crate::Store::open) runs the steps on a separate thread.
 ///
 /// Dropping the writer refuses all drafts that are not written, like the end of the process.
 pub struct Writer {
@@ -106,7 +106,7 @@ pub struct Writer {
 /// Next task of the writer.
 enum Work {
     Commit(Group),
-    /// Sync the commits that nobody has waited for.
+    /// Sync the unawaited commits.
     Sync,
     Idle,
     Clean,

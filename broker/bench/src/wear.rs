@@ -1,8 +1,8 @@
-//! Measures the wear of a flash card at the rates of a small site: the bytes and the write requests that reach the
-//! block device for each message.
+//! Measures the wear of a flash card at the rates of a small site: the bytes and the write requests of the block device
+//! for each message.
 //!
-//! The measure is the *floor*: a program that appends each message to a file and syncs it. No broker whose
-//! acknowledgement is a proof can write less for a message that it has to keep.
+//! The measure is the *floor*: a program that appends each message to a file and syncs it. A broker cannot write less
+//! for a kept message, and still give a proof.
 
 mod client;
 mod device;
@@ -32,19 +32,19 @@ use crate::{
 
 const PAYLOAD: [u8; 50] = *br#"{"celsius":21.5,"humidity":40.25,"battery":98.125}"#;
 
-/// Interval at which a program syncs what nobody waits for.
+/// Interval between two syncs of unawaited messages.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Publishers of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Publishers {
-    /// So many sensors, each with one message a second.
+    /// So many sensors, each with a message a second.
     Sensors(u32),
-    /// One publisher that sends its next message as soon as it has an answer.
+    /// A single publisher, sending the next message right after each answer.
     Single,
 }
 
-/// Persistent session that subscribes to the messages.
+/// Persistent session with a subscription to the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Subscriber {
     None,
@@ -52,7 +52,7 @@ enum Subscriber {
     Online,
 }
 
-/// A load, and the place where its messages go.
+/// A load, with the destination of the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct WearRow {
     /// Name on the command line.
@@ -111,7 +111,7 @@ impl WearRow {
         Self { name: "single-log", title: "one in flight, into a log", publishers: Publishers::Single, ..LOG },
     ];
 
-    /// Returns true if the row needs queues, logs or rules, which other brokers do not have.
+    /// Returns true if the row needs queues, logs or rules. Other brokers have none.
     fn needs_primer(&self) -> bool {
         self.topic != FIVE.topic
     }
@@ -120,14 +120,14 @@ impl WearRow {
 /// Brokers and loads of a measurement.
 #[derive(Debug, Clone)]
 pub struct Wearing {
-    /// Brokers, which keep their data in `{dir}`. Only those whose name begins with `primer` get the rows of queues,
-    /// logs and rules.
+    /// Brokers, with `{dir}` as the data directory. The rows of queues, logs and rules need a name beginning with
+    /// `primer`.
     pub contestants: Vec<Contestant>,
     /// Loads for each broker.
     pub rows: Vec<WearRow>,
     /// Folder on the card. Nothing else should write to the card meanwhile.
     pub directory: PathBuf,
-    /// Duration of each measurement. A load runs for a quarter of that time before it is measured.
+    /// Duration of each measurement. The warm-up takes another quarter.
     pub duration: Duration,
     /// True to print progress on standard error.
     pub progress: bool,
@@ -135,7 +135,7 @@ pub struct Wearing {
     pub stop: Stop,
 }
 
-/// Writes of one program under one load.
+/// Writes of a program under a load.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Wear {
     /// Name of the broker, or `floor`.
@@ -148,9 +148,9 @@ pub struct Wear {
     pub messages: u64,
     /// Measured time in seconds.
     pub seconds: f64,
-    /// Bytes that the block device has written.
+    /// Bytes written by the block device.
     pub written_bytes: u64,
-    /// Write requests of the block device, including those that flush its cache.
+    /// Write requests of the block device, including flushes of the cache.
     pub write_requests: u64,
     /// Longest time from a publish to its PUBACK, in milliseconds.
     pub answer_ms_max: f64,
@@ -173,11 +173,11 @@ impl Wears {
     }
 }
 
-/// Function that sends one message, and returns when the message is answered.
+/// Function for sending a message and waiting for the answer.
 type Sender<'s> = Box<dyn FnMut() -> io::Result<()> + Send + 's>;
 
 impl Wearing {
-    /// Measures the floors, and then each row with one broker after the other. A failed run is part of the result.
+    /// Measures the floors, and then each row with the brokers in turn. A failed run is part of the result.
     ///
     /// # Errors
     /// The folder is not on a block device, or a stop was requested.
@@ -216,7 +216,7 @@ impl Wearing {
         Ok(Wears { rows })
     }
 
-    /// Measures a program that appends to a file whose blocks exist already.
+    /// Measures appends to a preallocated file.
     fn measure_floor(&self, device: &Device, row: &WearRow) -> io::Result<Wear> {
         const PAGE: [u8; 4096] = [1; 4096];
         const PAGES: u64 = 256;
@@ -299,7 +299,8 @@ impl Wearing {
         })
     }
 
-    /// Sends a message each `period`. Returns their number in the measured time, and the longest wait for an answer.
+    /// Sends a message each `period`. Returns the number of messages in the measured time, and the longest wait for an
+    /// answer.
     fn publish(
         &self,
         mut send: Sender<'_>,
@@ -332,7 +333,7 @@ impl Wearing {
 }
 
 impl Wear {
-    /// Returns the bytes that the device has written for each message.
+    /// Returns the device's written bytes for each message.
     #[must_use]
     pub fn bytes_per_message(&self) -> f64 {
         per(float(self.written_bytes), float(self.messages))

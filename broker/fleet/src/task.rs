@@ -106,8 +106,7 @@ fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
     }
 }
 
-/// Writes all changes so far. If somebody has `requested` the save, syncs them and then carries out the work that has
-/// waited for them.
+/// Writes all changes so far. A `requested` save syncs the changes, and then carries out the waiting work.
 async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
     /// Maximum number of commits for presence rows that keep changing meanwhile.
     const COMMITS_MAX: usize = 100;

@@ -260,9 +260,9 @@ impl Transaction {
         self.commit_with(Store::submit).await
     }
 
-    /// Like [`commit`](Self::commit), but spares the disk a sync where that loses nothing. A power cut may undo the
-    /// whole transaction, so that its acknowledged messages come again. Acknowledgements alone cost no write if their
-    /// messages are not written yet.
+    /// Like [`commit`](Self::commit), but spares the disk a sync where possible. A power cut may undo the whole
+    /// transaction, and the acknowledged messages then come again. Acknowledgements of unwritten messages cost no
+    /// write.
     ///
     /// # Errors
     /// Fails if the store cannot write the changes.

@@ -107,7 +107,7 @@ async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose
     Ok(Json(paging.of(all.incidents, |one| one)))
 }
 
-/// Bytes that were written for one cause.
+/// Bytes written for a cause.
 #[derive(Serialize, ToSchema)]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.

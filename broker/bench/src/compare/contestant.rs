@@ -97,7 +97,7 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
-    /// Returns this program with the log and the rule of [`Wearing`](crate::wear::Wearing). The rule is the README's.
+    /// Returns Primer with the log and the rule of [`Wearing`](crate::wear::Wearing). The rule is the README's.
     #[must_use]
     pub fn wearing_primer(program: &Path) -> Self {
         let Self { name, command } = Self::durable_primer(program);

@@ -45,7 +45,7 @@ impl Client {
         self.expect(|event| matches!(event, Event::Subscribed { codes, .. } if *codes == [1]))
     }
 
-    /// Publishes a message, and waits for the answer if its QoS has one.
+    /// Publishes a message, and waits for the answer at QoS 1.
     pub(super) fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> io::Result<()> {
         let (topic, payload, properties) = (topic.to_owned(), payload.to_vec(), PropertiesBuf::new());
         self.session.publish(Outgoing { topic, payload, qos, retain, properties }).map_err(io::Error::other)?;

@@ -12,10 +12,10 @@ use crate::error::BenchError;
 /// Unit of the kernel's counters, whatever the device's own sectors are.
 const SECTOR_BYTES: u64 = 512;
 
-/// A block device, or a partition of one.
+/// A block device, or a partition.
 #[derive(Debug)]
 pub(super) struct Device {
-    /// A folder of its file system.
+    /// A folder on the device.
     folder: File,
     counters: PathBuf,
 }
@@ -40,7 +40,7 @@ impl Device {
         device.writes().map(|_| device).map_err(|_| wrong(advice.to_owned()))
     }
 
-    /// Writes all that the kernel has cached for the file system.
+    /// Writes the kernel's cache of the file system.
     pub(super) fn sync(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(&self.folder)?)
     }
@@ -50,7 +50,7 @@ impl Device {
     }
 }
 
-/// Parses the line that `Documentation/block/stat.rst` of Linux describes.
+/// Parses the counters; see `Documentation/block/stat.rst` of Linux.
 fn parse(line: &str) -> Option<Writes> {
     let field = |index: usize| line.split_ascii_whitespace().nth(index)?.parse::<u64>().ok();
     Some(Writes { requests: field(4)?, bytes: field(6)? * SECTOR_BYTES })

@@ -14,13 +14,12 @@ use super::{Telling, named, run_until_stopped, seconds};
 /// Options of a measurement of wear. The exit code is 1 if a run has failed.
 #[derive(Debug, Args)]
 pub(super) struct WearArguments {
-    /// Folder on the card to measure. The test removes its files. The counters are those of the whole card, so other
-    /// programs should be quiet.
+    /// Folder on the card to measure. No files stay behind. The counters cover the whole card, so other programs should
+    /// be quiet.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Broker to test, with the shell command that starts it. The broker listens on {port} and keeps its data in {dir}.
-    /// `primer` (this program) and `mosquitto` (saving after each change, so that it loses as little) need no command.
-    /// Repeatable.
+    /// `primer` (this program) and `mosquitto` (set to save after each change) need no command. Repeatable.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,

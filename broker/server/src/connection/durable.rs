@@ -59,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))
     }
 
-    /// Records that the client gets answers for which it has had to wait.
+    /// Records the time of answers from the store or from other nodes.
     pub(super) fn note_answer(&mut self) {
         if let Some(pace) = &mut self.pace {
             pace.on_answer(self.hub.plane.clock.now_ms());

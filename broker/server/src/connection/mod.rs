@@ -106,7 +106,7 @@ pub(crate) struct Connection<S> {
     acks: Acks,
     /// Acknowledgements that wait for the store, by the commit of their publishes.
     awaiting: Pending<CommitId, Vec<PendingAck>>,
-    /// Pace of the client's publishes; `None` until one of them needs an answer in a broker with a store.
+    /// Pace of the client's publishes; `None` without a store, and until a publish needs an answer.
     pace: Option<Box<pace::Pace>>,
     /// Publishes and subscriptions that wait for other nodes; `None` if there are none.
     unconfirmed: Option<Box<Unconfirmed>>,

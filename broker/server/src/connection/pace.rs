@@ -1,34 +1,34 @@
-//! Pace of a publisher: tells whether a later acknowledgement would delay its next message. Only if it would not may
-//! the store gather the publisher's messages. This module reads no clock.
+//! Pace of a publisher: tells whether a later acknowledgement would delay the next message. If so, the store must not
+//! gather the publisher's messages. The time is an argument.
 //!
-//! A sensor publishes by its own timer, so that a later answer shortens its pause before the next message. A publisher
-//! that waits for answers has the same pause after each answer, however late the answer is.
+//! A sensor publishes by a timer: a later answer shortens the pause before the next message. A waiting publisher has
+//! the same pause after each answer, however late the answer is.
 
 use primer::journal::Patience;
 
-/// Pause after an answer from which a publisher is slow enough for any delay.
+/// Shortest pause after an answer for a publisher to count as slow enough for any delay.
 const SLOW_PAUSE_MS: u64 = 500;
 
-/// Pause below which a message follows the last answer or message at once.
+/// Longest pause of a publisher reacting at once to the last answer or message.
 const PROMPT_PAUSE_MS: u64 = 3;
 
-/// Number of unanswered messages with which a slow publisher begins to send a backlog.
+/// Number of unanswered messages marking the start of a slow publisher's backlog.
 const BURST_MESSAGES: usize = 10;
 
-/// Smallest delay of an answer whose effect can be told from jitter.
+/// Smallest delay of an answer with an effect above the jitter.
 const TELLING_DELAY_MS: u32 = 30;
 
-/// Number of delayed messages in a row that prove that a publisher waits. A single one may be chance.
+/// Number of delayed messages in a row for a publisher to count as waiting. A single delay may be chance.
 const DELAYED_MAX: u8 = 3;
 
-/// Interval at which one message is not gathered, to measure the publisher's own cycle.
+/// Interval between two measurements of the publisher's own cycle, each with an ungathered message.
 const MEASURE_INTERVAL_MS: u64 = 30_000;
 
-/// Time for which a waiting publisher is left alone, and the number of times that it doubles.
+/// Time without gathering for a waiting publisher, and the maximum number of doublings.
 const RESPITE_MS: u64 = 10_000;
 const RESPITE_DOUBLINGS_MAX: u8 = 8;
 
-/// Time from a publisher's last message to its answer, and to the next message, in milliseconds.
+/// Time from a publisher's last message to the answer, and to the next message, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 struct Cycle {
     answer_ms: u32,
@@ -42,20 +42,20 @@ impl Cycle {
     }
 }
 
-/// Observer of one connection's publishes at QoS 1 and 2.
+/// Observer of a connection's publishes at QoS 1 and 2.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// Time of the last publish; `None` before the first.
     published_ms: Option<u64>,
     /// Time from the last publish to the last answer.
     answer_ms: u32,
-    /// Cycle after a message that was not gathered; `None` until one was answered before the next message.
+    /// Cycle after an ungathered message; `None` until such a message was answered before the next.
     own_cycle: Option<Cycle>,
-    /// True if the last message was not gathered, so that the present cycle is the publisher's own.
+    /// True if the last message was not gathered: the present cycle is then the publisher's own.
     is_measuring: bool,
     /// True if the unanswered messages have followed a long pause.
     is_slow: bool,
-    /// Number of cycles in a row that a late answer has made longer.
+    /// Number of cycles in a row made longer by a late answer.
     delayed: u8,
     respites: u8,
     measure_at_ms: u64,
@@ -63,12 +63,12 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Records that the publisher has got answers.
+    /// Records the time of an answer.
     pub(super) fn on_answer(&mut self, now_ms: u64) {
         self.answer_ms = self.published_ms.map_or(0, |at_ms| span(at_ms, now_ms));
     }
 
-    /// Records `new` publishes that have arrived while `unanswered` earlier ones wait. Returns their patience.
+    /// Records `new` publishes behind `unanswered` earlier publishes. Returns the publisher's patience.
     pub(super) fn on_publishes(&mut self, now_ms: u64, unanswered: usize, new: usize) -> Patience {
         let Some(last_ms) = self.published_ms.replace(now_ms) else {
             return if new < BURST_MESSAGES { Patience::Unknown } else { Patience::Impatient };

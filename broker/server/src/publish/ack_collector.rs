@@ -29,7 +29,7 @@ pub(crate) struct AckCollector<'v> {
     /// Indices of the publications that wait for the store whatever the durability of the topic, because a queue
     /// requires it.
     of_queues: Vec<usize>,
-    /// True if a publication is a duplicate, whose original may be on its way to the disk.
+    /// True if a publication is a duplicate. The original may not be durable yet.
     has_duplicate: bool,
     /// Publications that wait for other nodes, each with the number of its confirmation.
     nodes: Vec<(u32, PendingAck)>,

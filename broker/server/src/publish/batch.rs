@@ -249,7 +249,7 @@ pub(crate) struct Batch<'b> {
     pub(crate) draft: Draft,
     /// Acknowledgements that wait until the draft is durable.
     awaiting: Vec<PendingAck>,
-    /// True if an answer also depends on earlier drafts, like that for a duplicate whose original is on its way.
+    /// True if an answer also depends on earlier drafts, like the answer to a duplicate.
     pub(crate) awaits_earlier: bool,
     /// Patience of the publisher.
     pub(crate) patience: Patience,
@@ -506,8 +506,7 @@ impl<'b> Batch<'b> {
         Some((all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))), pause))
     }
 
-    /// Submits the draft. Returns its commit and the acknowledgements that wait for the commit. Without any, the draft
-    /// is not synced.
+    /// Submits the draft. Returns the commit and the waiting acknowledgements. Without any, the draft is not synced.
     pub(crate) fn submit(&mut self, hub: &Hub) -> Option<(CommitId, Vec<PendingAck>)> {
         let awaiting = std::mem::take(&mut self.awaiting);
         if self.draft.is_empty() && awaiting.is_empty() {
@@ -516,7 +515,7 @@ impl<'b> Batch<'b> {
         Some((self.hand_over(hub, !awaiting.is_empty())?, awaiting))
     }
 
-    /// Submits the draft for a caller that waits for it. Returns its commit; `None` without a store.
+    /// Submits the draft for a waiting caller. Returns the commit; `None` without a store.
     pub(crate) fn submit_awaited(&mut self, hub: &Hub) -> Option<CommitId> {
         self.patience = Patience::Impatient;
         self.hand_over(hub, true)

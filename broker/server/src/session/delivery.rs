@@ -110,7 +110,7 @@ impl Queued {
         self.unwritten().is_none()
     }
 
-    /// Returns the ticket of a message that is on its way to the disk.
+    /// Returns the ticket, unless the message is written or needs no write.
     pub(crate) fn unwritten(&self) -> Option<&Arc<Ticket>> {
         match &self.at {
             Whereabouts::With(ticket) if ticket.written().is_none() => Some(ticket),

@@ -300,7 +300,7 @@ impl Appender {
         }
     }
 
-    /// Returns the records of the next request, after they have waited for more as long as the store asks for that.
+    /// Returns the records of the next request, after the store's time for gathering.
     async fn gather(&self, node: &Node) -> Option<Chunk> {
         let began = Instant::now();
         loop {

@@ -62,7 +62,7 @@ pub(crate) struct Logs {
     pub(super) common_record_bytes_max: Arc<AtomicUsize>,
     /// Queries that wait for another node.
     pub(super) asked: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
-    /// Last commit of records that nobody has waited for, which may not be synced yet.
+    /// Last commit of unawaited records. The commit may not be synced yet.
     pub(super) unsynced: Mutex<CommitId>,
     /// Each piece of work that a stop waits for holds a clone.
     pub(super) unfinished: Arc<()>,

@@ -157,8 +157,8 @@ impl Logs {
         all
     }
 
-    /// Syncs the records that nobody has waited for, before anybody learns their offsets. A power cut would give these
-    /// offsets to other records. A failed disk takes no other records, so that readers need not wait for it.
+    /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
+    /// other records. A failed sync is ignored: a failed disk takes no other records.
     pub(super) async fn sync(&self) {
         let (node, unsynced) = (self.node(), *self.unsynced.lock());
         if let Some(node) = node.filter(|node| node.journal().is_some_and(|one| !one.store().is_synced(unsynced))) {

@@ -36,7 +36,7 @@ impl Envelope {
         Self { item, position }
     }
 
-    /// Returns the ticket of a message that is on its way to the disk.
+    /// Returns the ticket, unless the message is written or needs no write.
     pub(crate) fn ticket(&self) -> Option<&Ticket> {
         match &self.item.at {
             Whereabouts::With(ticket) => Some(ticket),

@@ -367,7 +367,7 @@ impl Queue {
             .with(&self.node.inner, |state, _| state.begun_by = Some((Arc::clone(party), Charge::default())));
     }
 
-    /// Returns the queue that has the name of this deleted one now. Creates that queue if it is missing.
+    /// Returns the present queue with the name of a deleted queue. Creates the queue if necessary.
     #[must_use]
     pub fn successor(&self) -> Option<Self> {
         self.node.inner.registry.await_changes();

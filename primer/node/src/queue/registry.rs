@@ -332,7 +332,7 @@ impl Registry {
             && (!shared_queue.is_known() || (state.machine.is_unused() && !is_said() && !is_awaited))
     }
 
-    /// Waits until a deletion that has begun has freed its name.
+    /// Waits until a deletion in progress has freed the name.
     pub(crate) fn await_changes(&self) {
         drop(self.changes.lock());
     }

@@ -67,7 +67,7 @@ pub(crate) struct StoredQueue {
     /// forgets all messages below the floor.
     pub(crate) unsure: BTreeMap<u64, u32>,
     pub(crate) promptness: Promptness,
-    /// True if a group has finished a message that the store has had, since the summary was last stored.
+    /// True if a group has finished a written message since the summary was last stored.
     pub(crate) has_stored_gone: bool,
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Durable {
     /// or a later one.
     pub(crate) waiting_for: Option<CommitId>,
     pub(crate) promptness: Promptness,
-    /// True if a message that the store has had is gone since the replica has last stored its done messages.
+    /// True if a written message is gone since the set of done messages was last stored.
     pub(crate) has_stored_gone: bool,
 }
 
@@ -113,7 +113,7 @@ impl Durable {
         }
     }
 
-    /// Like [`note`](Self::note), for changes that another node has confirmed to the client.
+    /// Like [`note`](Self::note), for changes already confirmed to the client by another node.
     pub(crate) fn note_copy(&mut self, journal: &Journal) {
         let mut draft = self.take_draft();
         draft.sync_soon();

@@ -65,7 +65,7 @@ pub(crate) struct Replicated {
     pub(super) sent_below: u64,
     /// Earliest time for the next write of the summary.
     pub(super) store_at_ms: u64,
-    /// Encoded header of the summary that the store has got last.
+    /// Encoded header of the last stored summary.
     pub(super) stored_header: Vec<u8>,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
     pub(super) has_lost: bool,
