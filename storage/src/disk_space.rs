@@ -122,6 +122,7 @@ impl Writer {
         // A record may be dead only because a commit without a sync has replaced it.
         if let Err(error) = self.journal.sync() {
             tracing::warn!(?numbers, %error, "segments that are not wanted stay: the journal cannot be synced");
+            self.journal.sync_at = Some(self.now); // a checkpoint takes the place of the sync
             return;
         }
         // Update the manifest first: a listed segment without a file counts as missing.

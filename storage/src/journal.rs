@@ -8,6 +8,9 @@
 //!          whose body is LEB128: the last sequence number that was durable when the commit was written
 //! ```
 //!
+//! The last page has only a *label*: an empty row of the same kind with the sequence number 0. The label tells an empty
+//! journal from the file of another store, and from a file that was overwritten or cut off.
+//!
 //! The journal continues the stream of the active segment without a gap in the sequence numbers. A *checkpoint* moves
 //! the needed rows to the segment. Rows are overwritten only after a checkpoint, and the first commit after a sync
 //! begins on a fresh page: a torn write never reaches an acknowledged row.
@@ -36,6 +39,9 @@ pub(crate) const NAME: &str = "JOURNAL";
 /// Maximum length of the last row of a commit.
 const END_BYTES_MAX: u64 = HEADER_BYTES as u64 + 10;
 
+/// Offset of the label, and so the end of the room for commits.
+const LABEL_AT: u64 = JOURNAL_BYTES - PAGE_BYTES;
+
 /// Rows by sequence number.
 pub(crate) type RowMap = BTreeMap<u64, Vec<u8>>;
 
@@ -52,8 +58,9 @@ pub(crate) struct Replayed {
     pub(crate) older: RowMap,
     /// Number of possible gaps in the durable rows.
     pub(crate) damaged: u64,
-    /// Length of the file; `None` if there is no file.
-    pub(crate) len: Option<u64>,
+    pub(crate) exists: bool,
+    /// True if the file has the label of the store.
+    pub(crate) has_label: bool,
 }
 
 /// Reads the journal. `covered` is the last sequence number in the segments.
@@ -68,9 +75,10 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
         return Err(io::Error::other("none of its pages can be read"));
     }
     let mut older = found.rows;
+    let has_label = older.remove(&0).is_some();
     let mut tail = older.split_off(&(covered + 1));
     let holes = cut_torn_end(&mut tail, Seal::new(salt), covered);
-    Ok(Replayed { tail, older, damaged: holes + found.unreadable_pages, len: Some(len) })
+    Ok(Replayed { tail, older, damaged: holes + found.unreadable_pages, exists: true, has_label })
 }
 
 /// Removes the rows after the last whole commit, and returns the number of holes caused by damage. A hole is a torn
@@ -131,7 +139,7 @@ impl Journal {
         let is_delta = |row: &&Vec<u8>| Kind::of(row).is_some_and(Kind::is_delta);
         let file = opener.disk.open(NAME, false).ok();
         let mut journal = Self {
-            file: file.filter(|file| file.len().is_ok_and(|len| len == JOURNAL_BYTES)),
+            file: file.filter(|file| is_labelled(&**file, opener.seal())),
             make_at: now,
             stats: Arc::clone(&opener.stats),
             deltas_cost: tail.values().filter(is_delta).map(|row| row_cost(row.len())).sum(),
@@ -158,7 +166,11 @@ impl Journal {
         // The present format in `STORE` keeps away the versions that would overlook the journal.
         let disk = &*opener.disk;
         let made = identity::write(disk, opener.salt).and_then(|()| folder::make_filled(disk, NAME, JOURNAL_BYTES));
-        match made.and_then(|()| disk.open(NAME, false)) {
+        let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
+            file.write(LABEL_AT, &label(opener.seal()))?;
+            file.sync_data().map(|()| file)
+        });
+        match labelled {
             Ok(file) => self.file = Some(file),
             Err(error) => tracing::debug!(%error, "there is no journal: each commit goes to a segment"),
         }
@@ -196,7 +208,7 @@ impl Journal {
             return Ok(());
         }
         if std::mem::replace(&mut self.is_doubtful, true) {
-            return Err(io::Error::other("an earlier sync of the journal has failed"));
+            return Err(io::Error::other("its newest rows cannot be synced"));
         }
         let next = self.next.take();
         Stats::add(&self.stats.syncs, 1);
@@ -232,7 +244,7 @@ impl Journal {
     /// Returns true if a commit follows the last commit without a gap, and fits into the rest of the file.
     pub(crate) fn takes(&self, prepared: &Prepared) -> bool {
         // Rows take less space here than in a segment.
-        self.next == Some(prepared.first) && self.offset + prepared.cost + END_BYTES_MAX <= JOURNAL_BYTES
+        self.next == Some(prepared.first) && self.offset + prepared.cost + END_BYTES_MAX <= LABEL_AT
     }
 
     /// Returns true if the store has the file.
@@ -243,6 +255,15 @@ impl Journal {
     fn file(&self) -> io::Result<&dyn StorageBackend> {
         self.file.as_deref().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
+}
+
+fn label(seal: Seal) -> Vec<u8> {
+    seal.row(Kind::Commit, 0, &[])
+}
+
+fn is_labelled(file: &dyn StorageBackend, seal: Seal) -> bool {
+    let mut found = [0; HEADER_BYTES];
+    file.read(LABEL_AT, &mut found).is_ok() && found[..] == label(seal)
 }
 
 impl Drop for Journal {

@@ -36,7 +36,7 @@ pub const SEGMENTS_PER_BUDGET: u64 = 8;
 /// Segments of the budget that messages may not use. Acknowledgements and cleaning need them to free space.
 pub const SEGMENTS_RESERVED: u64 = 1;
 
-/// Length of the journal. A lap has 256 synced commits, and the checkpoint adds about a twentieth to the bytes.
+/// Length of the journal. A lap has 255 synced commits, and the checkpoint adds about a twentieth to the bytes.
 pub const JOURNAL_BYTES: u64 = 1 << 20;
 
 /// Maximum size of a commit for the journal, in bytes of a segment. A larger commit goes straight to redb: a second
@@ -100,7 +100,11 @@ pub const GATHER_WINDOW: Duration = Duration::from_millis(150);
 /// Number of pending messages that ends the wait for [`Options::gather`](crate::Options::gather).
 pub(crate) const GATHER_BELOW: usize = 10;
 
-/// Lead of the writes over the daily write budget from which the store gathers messages.
+/// Share of the daily write budget that gathering aims at. The rest is for bursts, and for the file system's own
+/// writes.
+pub(crate) const WEAR_AIM_PERCENT: u32 = 75;
+
+/// Lead of the writes over the aim from which the store gathers messages.
 pub(crate) const WEAR_AHEAD_GATHER: Duration = Duration::from_secs(2);
 
 /// Largest counted lead, and so the time until a burst of writes is forgotten.

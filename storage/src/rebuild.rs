@@ -6,7 +6,7 @@ use crate::{
     journal::RowMap,
     record::{Kind, Row, Seal},
     recover::Report,
-    segment::Segment,
+    segment::{About, Segment},
     show::scan_stream,
     sources::Refused,
     state::StoreState,
@@ -56,17 +56,18 @@ fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused], re
         Opened(&'a Segment),
         Refused(&'a Refused),
     }
-    let of_opened = opened.values().map(|segment| (segment.about.base, From::Opened(segment)));
-    let of_refused = refused.iter().filter_map(|file| Some((file.about()?.base, From::Refused(file))));
-    let mut all: Vec<(u64, From<'_>)> = of_opened.chain(of_refused).collect();
-    all.sort_by_key(|(base, _)| std::cmp::Reverse(*base));
-    for (base, from) in all {
+    let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
+    let of_refused = refused.iter().filter_map(|file| Some((file.about()?, From::Refused(file))));
+    let mut all: Vec<(&About, From<'_>)> = of_opened.chain(of_refused).collect();
+    // Two segments have the same base if no checkpoint came between them. The later one has the newer snapshot.
+    all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
+    for (about, from) in all {
         let snapshot = match from {
             From::Opened(segment) => segment.snapshot().ok().flatten(),
             From::Refused(file) => file.found.snapshot(),
         };
         match snapshot {
-            Some(parts) => return (base, parts.concat()),
+            Some(parts) => return (about.base, parts.concat()),
             None => report.damaged += 1,
         }
     }

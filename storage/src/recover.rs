@@ -18,7 +18,7 @@ use crate::{
     identity::{self, Identity},
     journal::{self, Replayed, RowMap},
     ledger::Ledger,
-    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, JOURNAL_BYTES, SEQUENCE_GAP},
+    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, SEQUENCE_GAP},
     manifest::{self, Manifest},
     options::Options,
     rebuild::rebuild,
@@ -242,17 +242,17 @@ pub(crate) fn read_journal(
 ) -> Result<RowMap, OpenError> {
     let (covered, kind) = last.unwrap_or((0, None));
     let replayed = journal::replay(&*opener.disk, opener.salt, covered);
-    let Replayed { tail, older, damaged, len } =
+    let Replayed { tail, older, damaged, exists, has_label } =
         replayed.map_err(|source| OpenError::Unreadable { file: journal::NAME.to_owned(), source })?;
     if let Some(newest) = refused.last_mut() {
         newest.found.rows.extend(older);
     }
     let was_in_use = kind == Some(Kind::Checkpoint);
-    if was_in_use && len.is_none() {
+    if was_in_use && !exists {
         report.missing.push(journal::NAME.to_owned());
     }
-    let is_cut_off = was_in_use && len.is_some_and(|len| len < JOURNAL_BYTES);
-    let places = damaged + u64::from(is_cut_off);
+    let is_spoilt = was_in_use && exists && !has_label;
+    let places = damaged + u64::from(is_spoilt);
     if places > 0 {
         tracing::error!(places, "the journal is damaged: acknowledged messages may be lost. Replace the disk");
         report.damaged += places;

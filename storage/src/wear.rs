@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_ALARM_AFTER};
+use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_AIM_PERCENT, WEAR_ALARM_AFTER};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Pace of the store's writes, compared with the daily write budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wear {
-    /// The store writes no faster than its budget allows.
+    /// The store writes no faster than three quarters of the budget allow.
     #[default]
     Within,
     /// The store writes faster, and gathers the messages of patient publishers.
     Gathering,
-    /// The store has written faster for five minutes, although it gathers.
+    /// The store has written faster than the whole budget allows for five minutes, despite the gathering.
     Excessive,
 }
 
@@ -26,6 +26,8 @@ pub(crate) struct WearMeter {
     counted_bytes: u64,
     /// Time at which the budget has made up for all counted bytes.
     paid_at: Instant,
+    /// The same time for the aim of gathering.
+    aim_paid_at: Instant,
     /// Time since which the writes are far ahead of the budget.
     far_ahead_since: Option<Instant>,
 }
@@ -33,7 +35,7 @@ pub(crate) struct WearMeter {
 impl WearMeter {
     /// Creates a meter for a budget in bytes a day; 0 is no budget.
     pub(crate) const fn new(daily_bytes: u64, written_bytes: u64, now: Instant) -> Self {
-        Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, far_ahead_since: None }
+        Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, aim_paid_at: now, far_ahead_since: None }
     }
 
     /// Takes the total of the written bytes, and returns the verdict.
@@ -43,21 +45,28 @@ impl WearMeter {
             return Wear::Within;
         }
         let price = DAY.mul_f64((new_bytes as f64 / self.daily_bytes as f64).min(1.0));
-        let ahead = (self.paid_at.saturating_duration_since(now) + price).min(WEAR_AHEAD_MAX);
-        self.paid_at = now + ahead;
+        let ahead = charge(&mut self.paid_at, price, now);
+        let ahead_of_aim = charge(&mut self.aim_paid_at, price * 100 / WEAR_AIM_PERCENT, now);
         self.far_ahead_since = (ahead > WEAR_AHEAD_MAX / 2).then(|| self.far_ahead_since.unwrap_or(now));
         match self.far_ahead_since {
             Some(since) if now >= since + WEAR_ALARM_AFTER => Wear::Excessive,
-            _ if ahead > WEAR_AHEAD_GATHER => Wear::Gathering,
+            _ if ahead_of_aim > WEAR_AHEAD_GATHER => Wear::Gathering,
             _ => Wear::Within,
         }
     }
 
     /// Returns the time at which the verdict becomes milder if nothing more is written.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let milder_at = [WEAR_AHEAD_MAX / 2, WEAR_AHEAD_GATHER].map(|ahead| self.paid_at.checked_sub(ahead));
+        let milder_at = [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.aim_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
         milder_at.into_iter().flatten().find(|at| *at > now)
     }
+}
+
+/// Adds the time that the budget needs for some bytes. Returns the lead of the writes over the budget.
+fn charge(paid_at: &mut Instant, price: Duration, now: Instant) -> Duration {
+    let ahead = (paid_at.saturating_duration_since(now) + price).min(WEAR_AHEAD_MAX);
+    *paid_at = now + ahead;
+    ahead
 }
 
 #[cfg(test)]
@@ -76,8 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pace_within_the_budget_is_left_alone() {
-        assert!(verdicts([990; 1_000].into_iter()).iter().all(|wear| *wear == Wear::Within));
+    fn a_pace_within_the_budget_raises_no_alarm() {
+        assert_eq!(verdicts([740; 1_000].into_iter()).into_iter().max(), Some(Wear::Within));
+        assert_eq!(verdicts([990; 1_000].into_iter()).into_iter().max(), Some(Wear::Gathering));
     }
 
     #[test]

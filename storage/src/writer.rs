@@ -346,6 +346,7 @@ impl Writer {
         let (messages, has_rows) = (prepared.messages(), !prepared.is_empty());
         self.shared.stats.set_cause(match (must_sync, messages) {
             (false, _) => Cause::Unawaited,
+            (true, _) if !has_rows => Cause::Unawaited, // only earlier commits are synced
             (true, 0) => Cause::State,
             (true, _) => Cause::Messages,
         });

@@ -84,7 +84,7 @@ fn write() {
     let mut folder = disk.snapshot();
     folder.lose("RESERVE");
     // The journal's unused pages mean nothing, and would not compress.
-    folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 252 * PAGE]);
+    folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 251 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
         fs::write(golden(Reading::FORMAT).join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
     }

@@ -148,7 +148,7 @@ fn a_hole_in_what_was_never_synced_is_the_end_of_the_journal() {
 }
 
 #[test]
-fn a_journal_that_is_missing_or_cut_off_is_reported() {
+fn a_journal_that_is_missing_cut_off_or_foreign_is_reported() {
     let (driver, _) = with_messages(SimDisk::new(), 10);
     let (mut missing, mut short) = (driver.disk.snapshot(), driver.disk.snapshot());
     missing.lose("JOURNAL");
@@ -156,6 +156,10 @@ fn a_journal_that_is_missing_or_cut_off_is_reported() {
     assert_eq!(reopen(missing).report.missing, ["JOURNAL"]);
     let found = reopen(short);
     assert_eq!((found.messages.len(), found.report.damaged), (4, 1));
+    let mut foreign = driver.disk.snapshot();
+    foreign.put("JOURNAL", &with_messages(SimDisk::new(), 10).0.disk.snapshot().file("JOURNAL").bytes());
+    assert!(!check(Arc::new(SimDisk::of(foreign.clone()))).expect("a check").is_sound());
+    assert_eq!(reopen(foreign).report.damaged, 1);
 }
 
 #[test]
@@ -213,6 +217,19 @@ fn a_disk_that_fills_up_under_a_full_journal_takes_its_checkpoint_and_the_acknow
     let killed = SimDisk::of(driver.disk.snapshot()).with_capacity(used);
     let (_store, found) = open(&killed, &small()).expect("it opens on the full disk");
     assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None);
+}
+
+/// Regression: the timer of the sync was off until the disk took a checkpoint again, which can take for ever.
+#[test]
+fn a_checkpoint_that_fails_does_not_keep_the_journal_from_being_synced() {
+    let (mut driver, queue) = with_queue(SimDisk::new());
+    driver.message(&[queue], 600);
+    assert!(driver.commit(Store::write));
+    driver.disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace }));
+    driver.message(&[queue], 100_000);
+    assert!(!driver.submit());
+    driver.pass_ms(5_000);
+    assert_eq!(reopen(driver.disk.after_power_cut(0).0.snapshot()).messages.len(), 1);
 }
 
 #[test]

@@ -129,6 +129,8 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
             break;
         }
     }
+    // An earlier save that nobody has waited for may have taken the rows, and has not synced them.
+    is_durable = is_durable && (requested.is_none() || node.sync().await);
     let waiting = requested.unwrap_or_default();
     if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.subscribe([].into_iter())) {
         let _rows_are_not_refused = known.wait().await;

@@ -326,8 +326,8 @@ const STORAGE: &[Key] = &[
         "gather",
         Time(0, 10_000, 1),
         Value("0s"),
-        "Delay of a commit with fewer than ten messages, to collect more; reduces the wear of flash cards, but delays \
-         acknowledgements. Does not apply to publishers that it would slow down.",
+        "Delay of a sync with fewer than ten messages; spares a flash card, but delays the acknowledgements of \
+         publishers that do not wait for them.",
     )
     .milliseconds("gather"),
     Key::new(

@@ -334,6 +334,7 @@ impl Table {
                 Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
                 None => Change::Remove { queue, key },
             });
+            draft.sync_soon();
             journal.store().note(draft);
         }
     }

@@ -65,6 +65,27 @@ fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() 
     }
 }
 
+/// Regression: with Nagle's algorithm, as in paho and `mosquitto_sub`, the second PUBACK of a burst waited 40 ms for
+/// TCP's acknowledgement of the first.
+#[test]
+fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
+    let broker = broker(&[]);
+    let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
+    subscriber.raw().stream().set_nodelay(false).expect("a socket");
+    subscriber.subscribe("t", 1);
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    for _ in 0..MESSAGES / 2 {
+        publisher.send(&[1, 2].map(|id| wire::publish(Version::V5, "t", b"x").qos(1, id).build()).concat());
+        for message in subscriber.recv_publishes(2) {
+            std::thread::sleep(Duration::from_millis(1));
+            subscriber.ack(&message);
+        }
+        (1..=2).for_each(|id| assert_eq!(publisher.await_ack(Ack::Puback, id), 0));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
+}
+
 #[test]
 fn a_follower_does_not_write_a_prompt_delivery_either() {
     for (topic, copy_sync) in [("t", "never"), ("t", "group"), ("$queue/jobs", "never"), ("$queue/jobs", "group")] {
@@ -119,6 +140,19 @@ fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
     let mut subscriber = Client::v5(broker.addr(), "subscriber");
     subscriber.subscribe("state", 0);
     assert_eq!((subscriber.recv().text(), read(&broker)), ("last".to_owned(), records));
+}
+
+/// Regression: the second publish found nothing to clear, and got its PUBACK although a power cut would bring the
+/// retained message back.
+#[test]
+fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
+    let broker = broker(&[]);
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    publisher.publish_retained("state", "on", 1);
+    publisher.publish_retained("state", "", 0);
+    let before = figure(&broker, "syncs");
+    publisher.publish_retained("state", "", 1);
+    assert_eq!(figure(&broker, "syncs"), before + 1);
 }
 
 /// Regression: each batch of a log counted as one message, and waited for the window at each replica. One window is

@@ -66,6 +66,8 @@ struct Parsed {
     used: usize,
     /// True if no complete packet is left.
     is_drained: bool,
+    /// True if the store or a queue waits for further answers of the client, and the client gets no output now.
+    awaits_answers: bool,
     violation: Option<Violation>,
 }
 
@@ -102,6 +104,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             used += parsed.used;
+            // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
+            self.is_unflushed |= parsed.awaits_answers;
             let answerable = tally.publishes[1] + tally.publishes[2];
             if answerable > paced && hub.plane.journal().is_some() {
                 let new = (answerable - std::mem::replace(&mut paced, answerable)) as usize;
@@ -136,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Decodes packets and passes them to the session machine, under the session's lock. Collects the remaining
     /// work as steps.
     fn parse<'b>(&self, bytes: &'b [u8], steps: &mut Vec<Step<'b>>, tally: &mut Tally, now_ms: u64) -> Parsed {
-        let mut parsed = Parsed { used: 0, is_drained: false, violation: None };
+        let mut parsed = Parsed { used: 0, is_drained: false, awaits_answers: false, violation: None };
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
@@ -197,6 +201,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             state.pump(&self.hub, now_ms); // also submits the session's changes to the store
             self.session.note_room(state);
         }
+        let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.machine.in_flight() > 0;
+        parsed.awaits_answers = has_deliveries && state.outbox.is_empty();
         state.account_aliases(&self.hub);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
         if tally.publishes[1..] != [0, 0] && state.ack_timer.is_none() {

@@ -10,6 +10,7 @@ use primer_core::{
     address::{DEVICE, SYS},
     commit::Refused,
 };
+use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     access,
@@ -124,5 +125,8 @@ pub(crate) fn try_to_keep(
         let replaced = Replaced { topic, position, before, inherits: false };
         batch.moved.push(moving.add(Moved::Retained(replaced)));
     }
-    Ok(if has_changed { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
+    // The topic may have been cleared a moment ago at QoS 0, without a sync.
+    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && batch.by.is_some() && journal.takes_writes().is_ok();
+    batch.awaits_earlier |= awaits_earlier;
+    Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
 }

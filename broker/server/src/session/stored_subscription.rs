@@ -76,7 +76,8 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
             Some(value) => durable.put(schema::filter_key(whole), value.into()),
             None => durable.remove(schema::filter_key(whole)),
         }
-        durable.note_copy(journal);
+        durable.sync_soon();
+        durable.note(journal);
     }
     state.announce(hub, whole);
     state.account(hub);

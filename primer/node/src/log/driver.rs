@@ -135,8 +135,9 @@ impl Driver {
         if is_tick || must_write {
             self.machine.decide(now_ms);
             self.write(node, may_skip_sync).await;
-            if is_awaited {
-                self.logs.sync().await; // the answer for a duplicate writes nothing
+            // The answer for a duplicate writes nothing, and needs the sync of the original.
+            if is_awaited && !self.logs.sync().await {
+                self.waiting.clear(); // the requests are repeated
             }
         } else {
             self.deferred_bytes += deferred.unwrap_or(0);

@@ -158,11 +158,12 @@ impl Logs {
     }
 
     /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
-    /// other records. A failed sync is ignored: a failed disk takes no other records.
-    pub(super) async fn sync(&self) {
+    /// other records. Returns false if the disk has failed.
+    pub(super) async fn sync(&self) -> bool {
         let (node, unsynced) = (self.node(), *self.unsynced.lock());
-        if let Some(node) = node.filter(|node| node.journal().is_some_and(|one| !one.store().is_synced(unsynced))) {
-            node.sync().await;
+        match node.filter(|node| node.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
+            Some(node) => node.sync().await,
+            None => true,
         }
     }
 
@@ -191,7 +192,7 @@ impl Logs {
             (Some(log), None) => {
                 let answer = look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
                 if answer.page.is_some() || answer.found.is_some() || query.waits {
-                    self.sync().await;
+                    let _a_failed_disk_takes_no_other_records = self.sync().await;
                 }
                 return answer;
             }

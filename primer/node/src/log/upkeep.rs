@@ -106,7 +106,10 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<(u64, u64
         (state.first, state.definition.bytes_max)
     };
     let file_bytes = (bytes_max.min(limit(node) / 4) / RETENTION_STEPS).clamp(1_024, FILE_BYTES_MAX);
-    node.logs().sync().await; // the files must not be ahead of the store
+    // The files must not be ahead of the store.
+    if !node.logs().sync().await {
+        return Err(io::Error::other("the store cannot sync the newest records"));
+    }
     let written = log.with_files(move |files| {
         let (held, before) = (files.held(), files.bytes());
         let new = rows.into_iter().filter(|row| row.0 >= first && !held.contains(row.0));

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
-    journal::{CommitId, QueueId, Ticket, content},
+    journal::{CommitId, QueueId, Store, Ticket, content},
     message::{Message, MessageError},
 };
 
@@ -232,9 +232,10 @@ impl Queue {
                         .and_then(|(message, wishes)| self.take_in(state, (now_ms, unix_ms), message, wishes)),
                 );
             }
-            let commit = state.submit(inner);
-            let journal = inner.journal().filter(|_| state.kept.is_some());
-            let commit = journal.map(|journal| commit.unwrap_or_else(|| journal.store().flush()));
+            let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
+            let submit = if is_awaited { Store::submit_messages } else { Store::write };
+            let commit = inner.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
+            let commit = commit.filter(|_| is_awaited);
             let mut notifier = Notifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
             let mut underway = |taken| {

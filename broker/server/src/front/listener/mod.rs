@@ -5,6 +5,7 @@ mod heard;
 mod late;
 mod origin;
 mod proxy;
+mod socket;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<L
                     Accepted::Tcp(stream, peer) => {
                         let origin = Origin::new(&front, peer, Arc::clone(&listener));
                         origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
-                        enter(&front, stream, origin);
+                        enter(&front, socket::Socket::new(stream), origin);
                     }
                     Accepted::Unix(stream) => {
                         let origin =

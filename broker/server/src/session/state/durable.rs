@@ -28,6 +28,7 @@ pub(crate) struct Durable {
     /// Session that receives loaded messages.
     session: Weak<SharedSession>,
     changes: Vec<Change>,
+    syncs_soon: bool,
     /// Encoded packets that must not be sent before their commit is durable, in order.
     held: Pending<CommitId, Vec<u8>>,
     held_bytes: usize,
@@ -53,6 +54,7 @@ impl Durable {
             queue,
             session: Arc::downgrade(session),
             changes: Vec::new(),
+            syncs_soon: false,
             held: Pending::default(),
             held_bytes: 0,
             unsettled: None,
@@ -113,15 +115,16 @@ impl Durable {
         }
     }
 
-    /// Like [`note`](Self::note), for changes already confirmed to the client by another node.
-    pub(crate) fn note_copy(&mut self, journal: &Journal) {
-        let mut draft = self.take_draft();
-        draft.sync_soon();
-        journal.store().note(draft);
+    /// Asks for a sync right after the next write, for changes already confirmed to the client by another node.
+    pub(crate) const fn sync_soon(&mut self) {
+        self.syncs_soon = true;
     }
 
     fn take_draft(&mut self) -> Draft {
         let mut draft = Draft::default();
+        if std::mem::take(&mut self.syncs_soon) {
+            draft.sync_soon();
+        }
         self.move_changes(&mut draft);
         draft
     }

@@ -80,6 +80,7 @@ impl SessionState {
         let matters = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
         if let Some(durable) = self.durable.as_mut().filter(|_| matters || new.has_exactly_once()) {
             durable.put(schema::EXCHANGES.into(), new.encode_to_vec().into());
+            durable.sync_soon();
         }
         replica.foreign = Some(Box::new(new));
     }
