@@ -97,6 +97,8 @@ pub(crate) struct Shared {
     pub(crate) tail: Mutex<Tail>,
     pub(crate) failed: Mutex<Intervals>,
     pub(crate) has_failed: AtomicBool,
+    /// Last draft refused by a read-only disk.
+    last_read_only: AtomicU64,
     pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
     pub(crate) segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
     /// Segments that returned errors and must be reopened.
@@ -144,6 +146,7 @@ impl Shared {
             done: AtomicU64::new(0),
             failed: Mutex::default(),
             has_failed: AtomicBool::new(false),
+            last_read_only: AtomicU64::new(0),
             waiters: Mutex::default(),
             segments: RwLock::default(),
             broken: Mutex::default(),
@@ -182,6 +185,10 @@ impl Shared {
         self.next_queue.load(Ordering::Relaxed)
     }
 
+    fn is_read_only(&self) -> bool {
+        [Health::DiskFailed as u8, Health::ReserveUsedUp as u8].contains(&self.health.load(Ordering::Acquire))
+    }
+
     pub(crate) fn set_health(&self, health: Health) {
         if self.health.swap(health as u8, Ordering::AcqRel) != health as u8 {
             self.call();
@@ -200,6 +207,9 @@ impl Shared {
     pub(crate) fn end(&self, drafts: RangeInclusive<u64>, is_durable: bool) {
         let (first, last) = drafts.into_inner();
         if !is_durable {
+            if self.is_read_only() {
+                self.last_read_only.fetch_max(last, Ordering::AcqRel);
+            }
             self.mark_failed(first, last);
         }
         self.done.fetch_max(last, Ordering::AcqRel);
@@ -340,7 +350,13 @@ impl Store {
     /// Returns true while not even changes can be written: the disk has failed, or is full including the reserve.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        [Health::DiskFailed as u8, Health::ReserveUsedUp as u8].contains(&self.shared.health.load(Ordering::Acquire))
+        self.shared.is_read_only()
+    }
+
+    /// Returns true if the store is read-only, or has been since the end of a commit.
+    #[must_use]
+    pub fn was_read_only_since(&self, commit: CommitId) -> bool {
+        self.is_read_only() || commit.0 <= self.shared.last_read_only.load(Ordering::Acquire)
     }
 
     /// Returns true if publishers should be read more slowly.

@@ -232,6 +232,21 @@ fn a_checkpoint_that_fails_does_not_keep_the_journal_from_being_synced() {
     assert_eq!(reopen(driver.disk.after_power_cut(0).0.snapshot()).messages.len(), 1);
 }
 
+/// Regression: a client at QoS 2 was disconnected if the disk came back between the failure of its commit and the
+/// moment at which its connection looked at the result.
+#[test]
+fn a_commit_that_a_read_only_disk_has_refused_is_known_as_such_after_the_recovery() {
+    let (mut driver, queue) = with_queue(SimDisk::new());
+    driver.disk.set_fault(Some(Fault { what: What::Any, after: 0, times: u64::MAX, error: Error::Eio }));
+    driver.put(queue, b"key", b"refused");
+    assert!(!driver.submit());
+    let refused = driver.store.last();
+    driver.disk.set_fault(None);
+    driver.put(queue, b"other", b"durable");
+    assert!(driver.submit() && !driver.store.is_read_only());
+    assert!(driver.store.was_read_only_since(refused) && !driver.store.was_read_only_since(driver.store.last()));
+}
+
 #[test]
 fn a_read_only_disk_serves_what_only_the_journal_has() {
     let (driver, queue) = with_messages(SimDisk::new(), 5);

@@ -161,7 +161,7 @@ impl Durable {
             self.held_bytes -= bytes.len();
             // While the disk accepts no writes, exchanges continue in memory. Otherwise no QoS 2 message would arrive.
             if let Err(why) = result
-                && !journal.is_read_only()
+                && !journal.store().was_read_only_since(commit)
             {
                 self.unsettled = Some(commit);
                 return Err(why);
