@@ -24,6 +24,7 @@ use crate::{
         pipeline::{self, Arrival, Publisher},
     },
     session::{
+        SessionState,
         ending::{Ending, Farewell},
         subscribe,
     },
@@ -66,9 +67,14 @@ struct Parsed {
     used: usize,
     /// True if no complete packet is left.
     is_drained: bool,
-    /// True if the store or a queue waits for further answers of the client, and the client gets no output now.
     awaits_answers: bool,
     violation: Option<Violation>,
+}
+
+/// Returns true if the store or a queue waits for further answers of the client, and the client gets no output now.
+fn awaits_answers(state: &SessionState) -> bool {
+    let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.machine.in_flight() > 0;
+    has_deliveries && state.outbox.is_empty()
 }
 
 #[derive(Default)]
@@ -146,8 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         state.ensure_buffer();
         let (mut got_credit, publishes) = (false, tally.publishes.iter().sum::<u64>());
         while steps.len() < BATCH_PACKETS_MAX {
-            let rest = bytes.get(parsed.used..).unwrap_or_default();
-            let (packet, len) = match codec::decode(rest, &self.rules) {
+            let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
                 Ok(Decoded::Packet { packet, len }) => (packet, len),
                 Ok(Decoded::Incomplete { .. }) => {
                     parsed.is_drained = true;
@@ -201,8 +206,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             state.pump(&self.hub, now_ms); // also submits the session's changes to the store
             self.session.note_room(state);
         }
-        let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.machine.in_flight() > 0;
-        parsed.awaits_answers = has_deliveries && state.outbox.is_empty();
+        parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
         if tally.publishes[1..] != [0, 0] && state.ack_timer.is_none() {
