@@ -34,6 +34,17 @@ fn figure(broker: &Broker, name: &str) -> u64 {
     await_sys(broker, &format!("store/{name}"), |_| true)
 }
 
+/// Returns the bytes of the journal that were synced so far. The number of all syncs would also count those with which
+/// redb prepares a quick start, at the first quiet second.
+fn synced_bytes(broker: &Broker) -> u64 {
+    let unawaited = figure(broker, "causes/unawaited");
+    unawaited
+        + ["messages", "state"]
+            .map(|cause| await_sys(broker, &format!("store/causes/{cause}"), |_| true))
+            .iter()
+            .sum::<u64>()
+}
+
 /// Publishes to a subscriber that needs 3 ms for each message, and checks that most messages are never written.
 fn deliver_promptly(nodes: &[Broker], subscriber: &mut Client, topic: &str) {
     let mut publisher = Client::v5(nodes[0].addr(), "publisher");
@@ -120,22 +131,23 @@ fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
     let mut broker = broker(&[]);
     assert!(against(&broker, "log create records --json").json().is_object());
     settle(&broker);
-    let (before, mut publisher) = (figure(&broker, "syncs"), Client::v5(broker.addr(), "publisher"));
+    let (before, mut publisher) = (synced_bytes(&broker), Client::v5(broker.addr(), "publisher"));
     for number in 0..MESSAGES {
         publisher.publish_retained("state", number.to_string(), 0);
         publisher.publish("$log/records", number.to_string(), 0);
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(figure(&broker, "syncs"), before);
+    assert_eq!(synced_bytes(&broker), before);
     let read = |broker: &Broker| {
         let mut reader = Client::v5(broker.addr(), "reader");
         reader.subscribe("$log/records/from/earliest", 0);
         texts(&reader.recv_publishes(MESSAGES as usize))
     };
     let records = read(&broker);
-    assert_eq!(figure(&broker, "syncs"), before + 1, "a power cut must not take back offsets that a reader knows");
+    let after = synced_bytes(&broker);
+    assert!(after > before, "a power cut must not take back offsets that a reader knows");
     publisher.publish_retained("state", "last", 0);
-    assert_eq!(figure(&broker, "syncs"), before + 1);
+    assert_eq!(synced_bytes(&broker), after);
     bounce(&mut broker, Stop::Kill);
     let mut subscriber = Client::v5(broker.addr(), "subscriber");
     subscriber.subscribe("state", 0);
@@ -150,9 +162,9 @@ fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("state", "on", 1);
     publisher.publish_retained("state", "", 0);
-    let before = figure(&broker, "syncs");
+    let before = synced_bytes(&broker);
     publisher.publish_retained("state", "", 1);
-    assert_eq!(figure(&broker, "syncs"), before + 1);
+    assert!(synced_bytes(&broker) > before);
 }
 
 /// Regression: each batch of a log counted as one message, and waited for the window at each replica. One window is
