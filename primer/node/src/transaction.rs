@@ -37,6 +37,8 @@ const ROUNDS_MAX: usize = 5_000;
 pub struct Along {
     /// Changes to write.
     pub draft: Draft,
+    /// True if the commit also vouches for earlier drafts, even with an empty `draft`.
+    pub awaits_earlier: bool,
     /// Answers of other nodes that the commit waits for.
     pub confirmations: Vec<Arc<Confirmation>>,
     told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
@@ -57,6 +59,7 @@ impl Along {
 
     fn append(&mut self, other: Self) {
         self.draft.append(other.draft);
+        self.awaits_earlier |= other.awaits_earlier;
         self.told.extend(other.told);
         self.records.extend(other.records);
         self.confirmations.extend(other.confirmations);
@@ -290,7 +293,7 @@ impl Transaction {
             node.inner.drops.add(reason_of(why), 1);
         }
         let commit = match node.inner.journal() {
-            Some(journal) if !self.along.draft.is_empty() => {
+            Some(journal) if !self.along.draft.is_empty() || self.along.awaits_earlier => {
                 let commit = submit(journal.store(), std::mem::take(&mut self.along.draft));
                 self.along.told.drain(..).for_each(|tell| tell(commit));
                 Some(commit)

@@ -539,6 +539,7 @@ impl<'b> Batch<'b> {
     /// Appends the draft to `along`, which the caller submits.
     pub(crate) fn join(&mut self, hub: &Arc<Hub>, along: &mut Along) {
         along.draft.append(std::mem::take(&mut self.draft));
+        along.awaits_earlier |= std::mem::take(&mut self.awaits_earlier);
         along.confirmations.extend(self.elsewhere.take().into_iter().flat_map(|elsewhere| elsewhere.confirmations));
         let moved = std::mem::take(&mut self.moved);
         if moved.is_empty() {

@@ -126,7 +126,7 @@ pub(crate) fn try_to_keep(
         batch.moved.push(moving.add(Moved::Retained(replaced)));
     }
     // The topic may have been cleared a moment ago at QoS 0, without a sync.
-    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && batch.by.is_some() && journal.takes_writes().is_ok();
+    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && journal.takes_writes().is_ok();
     batch.awaits_earlier |= awaits_earlier;
     Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
 }

@@ -118,3 +118,23 @@ async fn a_delayed_publish_waits_as_its_topic_says() {
     kept.broker.hub.plane.journal().unwrap().store().close();
     assert_eq!(client.read().await, "PubAck 2");
 }
+
+/// Regression: the transaction found nothing to clear, and its commit returned although a power cut would bring the
+/// retained message back.
+#[tokio::test]
+async fn a_transaction_that_rests_on_a_message_at_qos_0_syncs_that_message() {
+    let kept = Kept::start("clear", Duration::ZERO, &[]);
+    let node = &kept.broker.hub.plane.node;
+    let retained = |payload: &str| primer::Message::new(payload).topic("state").retain(true);
+    let commit = async |message| {
+        let mut transaction = node.transaction();
+        transaction.publish(message).unwrap();
+        transaction.commit().await.unwrap();
+    };
+    commit(retained("on")).await;
+    node.publish(retained("").qos(0)).await.unwrap();
+    let store = node.journal().unwrap().store();
+    let first_clear = store.write(journal::Draft::default());
+    commit(retained("")).await;
+    assert!(store.is_synced(first_clear));
+}
