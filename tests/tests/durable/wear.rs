@@ -167,6 +167,20 @@ fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     assert!(synced_bytes(&broker) > before);
 }
 
+/// Regression: the follower left these copies to the timer of its syncs, although the client had its answer.
+#[test]
+fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
+    let nodes = pair(&[]);
+    let mut client = lasting_manual(nodes[0].addr(), Version::V5, "client");
+    let before = synced_bytes(&nodes[1]);
+    client.subscribe("t", 1);
+    let subscribed = synced_bytes(&nodes[1]);
+    assert!(subscribed > before, "the subscription");
+    client.send(&wire::publish(Version::V5, "unheard", b"x").qos(2, 1).build());
+    client.await_ack(Ack::Pubrec, 1);
+    assert!(synced_bytes(&nodes[1]) > subscribed, "the exchange");
+}
+
 /// Regression: each batch of a log counted as one message, and waited for the window at each replica. One window is
 /// as long as the patience of the test's client.
 #[test]
