@@ -51,6 +51,7 @@ pub struct Draft {
     /// Requested durability, if any.
     pub(crate) sync: Option<Sync>,
     pub(crate) patience: Patience,
+    /// True after [`sync_soon`](Self::sync_soon).
     pub(crate) syncs_soon: bool,
 }
 
@@ -170,7 +171,8 @@ impl Draft {
         self.changes.push(change);
     }
 
-    /// Appends the content of another draft.
+    /// Appends the content of another draft. This draft alone decides the time of the sync: the other's patience and
+    /// [`sync_soon`](Self::sync_soon) do not count.
     pub fn append(&mut self, other: Self) {
         let begin = self.memory.len();
         self.memory.extend_from_slice(&other.memory);

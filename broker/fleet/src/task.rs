@@ -29,12 +29,15 @@ impl Pace {
     /// Returns true if it is time for a save: of changed rows, or of the sign that the node still runs.
     fn is_due(&mut self, now_ms: u64, interval_ms: u64, has_changes: bool, has_devices: bool) -> bool {
         if now_ms >= self.credited_ms + interval_ms {
-            (self.credit, self.credited_ms) = ((self.credit + 1).min(SAVE_BURST), now_ms);
+            self.credit = (self.credit + 1).min(SAVE_BURST);
+            self.credited_ms = now_ms;
         }
-        let is_due = self.credit > 0
-            && (has_changes || has_devices && now_ms >= self.saved_ms + interval_ms.max(ALIVE_INTERVAL_MS));
+        // After a power cut, the last save is the "last seen" of the connected devices.
+        let owes_sign_of_life = has_devices && now_ms >= self.saved_ms + interval_ms.max(ALIVE_INTERVAL_MS);
+        let is_due = self.credit > 0 && (has_changes || owes_sign_of_life);
         if is_due {
-            (self.credit, self.saved_ms) = (self.credit - 1, now_ms);
+            self.credit -= 1;
+            self.saved_ms = now_ms;
         }
         is_due
     }

@@ -67,6 +67,7 @@ struct Parsed {
     used: usize,
     /// True if no complete packet is left.
     is_drained: bool,
+    /// True if the broker waits for further answers of the client.
     awaits_answers: bool,
     violation: Option<Violation>,
 }
@@ -87,6 +88,13 @@ struct Tally {
     answers: u64,
 }
 
+impl Tally {
+    /// Returns the number of publishes at QoS 1 and 2.
+    const fn answerable(&self) -> u64 {
+        self.publishes[1] + self.publishes[2]
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Handles all complete packets. Returns their length in bytes.
     pub(super) fn work(&mut self, bytes: &[u8]) -> Result<usize, Ending> {
@@ -95,10 +103,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         batch.by = Some(Arc::clone(&self.identity));
         self.session.set_heard(batch.now_ms);
         self.has_heard = true;
-        let (mut used, mut paced) = (0, 0);
+        let mut used = 0;
         let mut tally = Tally::default();
         let result = loop {
             let mut steps = recycle(STEPS.take());
+            let answerable_before = tally.answerable();
             let parsed = self.parse(bytes.get(used..).unwrap_or_default(), &mut steps, &mut tally, batch.now_ms);
             if hub.watch.is_on() {
                 let read = (bytes.get(used..used + parsed.used).unwrap_or_default(), &self.rules);
@@ -112,11 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             used += parsed.used;
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
             self.is_unflushed |= parsed.awaits_answers;
-            let answerable = tally.publishes[1] + tally.publishes[2];
-            if answerable > paced && hub.plane.journal().is_some() {
-                let new = (answerable - std::mem::replace(&mut paced, answerable)) as usize;
-                batch.patience = self.pace.get_or_insert_default().on_publishes(batch.now_ms, self.acks.len(), new);
-            }
+            self.observe_pace(&mut batch, tally.answerable() - answerable_before);
             let mut result = self.carry_out(&mut batch, &steps);
             STEPS.set(recycle(steps));
             if result.is_ok()
@@ -141,6 +146,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         hub.counters.publish_bytes_received.add(tally.payload_bytes);
         self.slow_down(tally.publishes.iter().sum(), used as u64);
         result.map(|()| used)
+    }
+
+    /// Sets the patience of the batch, after `new` publishes at QoS 1 and 2. Only a store needs the patience.
+    fn observe_pace(&mut self, batch: &mut Batch<'_>, new: u64) {
+        if new > 0 && self.hub.plane.journal().is_some() {
+            let pace = self.pace.get_or_insert_default();
+            batch.patience = pace.on_publishes(batch.now_ms, self.acks.len(), new as usize);
+        }
     }
 
     /// Decodes packets and passes them to the session machine, under the session's lock. Collects the remaining
@@ -209,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
-        if tally.publishes[1..] != [0, 0] && state.ack_timer.is_none() {
+        if tally.answerable() > 0 && state.ack_timer.is_none() {
             state.ack_timer = AckTimer::sample(steps, self.acks.len());
         }
         if state.never_reads(&self.hub) && parsed.violation.is_none() {

@@ -284,8 +284,8 @@ impl Appender {
     async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {
         while let Some(mut chunk) = self.gather(&node).await {
             let is_behind = self.has_outbox && !outbox::catch_up(&node, &self).await;
-            let (append, is_unawaited) = (Some(chunk.request.clone()), chunk.patience.is_none());
-            let query = Query { append, is_unawaited, ..Query::default() };
+            let is_unawaited = chunk.patience.is_none();
+            let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
             let sent = if is_behind { Err(LogError::Blocked) } else { self.ask(node.logs(), query).await };
             chunk.result = match sent {
                 Ok(receipt) => chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked),

@@ -267,7 +267,9 @@ impl SessionState {
         let Some(durable) = self.durable.as_mut().filter(|_| is_stored) else {
             return Delivered::Queued(Ok(self.queue.confirm()));
         };
-        if qos == QoS::AtLeastOnce && replica.gone_at_ms.is_none() && !replica.is_home {
+        // The node with the connection reports the client's acknowledgement, which then spares the write here.
+        let is_connected_elsewhere = replica.gone_at_ms.is_none() && !replica.is_home;
+        if qos == QoS::AtLeastOnce && is_connected_elsewhere {
             durable.promptness.on_arrival(batch.now_ms, position.0, &batch.ticket(index));
         }
         batch.destination(index, durable.queue, position.0, (qos, &wish));

@@ -28,6 +28,7 @@ pub(crate) struct Durable {
     /// Session that receives loaded messages.
     session: Weak<SharedSession>,
     changes: Vec<Change>,
+    /// True if the next draft asks for a sync right after the write.
     syncs_soon: bool,
     /// Encoded packets that must not be sent before their commit is durable, in order.
     held: Pending<CommitId, Vec<u8>>,

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use primer::cluster::{
-    Interest, NodeId,
-    replica::{
-        Dot, DotSet, Purpose, Report,
-        wire::{Message as _, Runs, SessionReport},
+use primer::{
+    cluster::{
+        Interest, NodeId,
+        replica::{
+            Dot, DotSet, Purpose, Report,
+            wire::{Message as _, Runs, SessionReport},
+        },
     },
+    journal::Change,
 };
-use primer::journal::Change;
 use primer_core::{
     address::SHARE,
     backlog::{Left, Position},
