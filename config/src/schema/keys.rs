@@ -334,8 +334,8 @@ const STORAGE: &[Key] = &[
         "daily_write_budget",
         Size(0, u64::MAX),
         Value("3G"),
-        "Bytes that the store should write per day. While it writes faster, it gathers the messages of sensors for 150 \
-         ms, and raises an alarm if that is not enough; 0 for no budget.",
+        "Bytes that the store should write per day. From three quarters of that pace on, the store gathers the \
+         messages of sensors for 150 ms, and raises an alarm if that is not enough; 0 for no budget.",
     )
     .flag("daily-write-budget", "BYTES"),
     Key::new(

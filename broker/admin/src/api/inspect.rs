@@ -130,7 +130,7 @@ struct Store {
     file_bytes: u64,
     limit_bytes: u64,
     gather_ms: u64,
-    /// True while the store writes faster than its daily budget allows, and gathers messages.
+    /// True while the store gathers messages to stay within its daily budget.
     is_gathering: bool,
     causes: Vec<WriteCause>,
     /// Used life of the machine's eMMC, rounded up to tens.

@@ -62,7 +62,7 @@ export function Store() {
     ])}
     ${store?.is_gathering && html`
       <p>
-        The store writes faster than its budget allows, and gathers messages.
+        The store gathers messages to stay within its budget.
         <small>Sensors wait up to 150 ms longer for an acknowledgement. Publishers that wait for it do not.</small>
       </p>`}
     <h2>What causes the writes</h2>
