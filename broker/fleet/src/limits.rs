@@ -6,10 +6,10 @@ use primer_broker::Options;
 pub(crate) const TICK_MS: u64 = 1_000;
 
 /// Interval of the saves that nobody waits for, in milliseconds: in a broker with registered devices or readers of
-/// presence, and in any other broker. With the journal of the file system, a save writes about 20 KB.
+/// presence, and in any other broker.
 pub(crate) const SAVE_INTERVAL_MS: (u64, u64) = (60_000, 3 * 3_600_000);
 
-/// Shortest interval between two signs of life in the store, in milliseconds. The cost is 3 MB a day.
+/// Shortest interval between two signs of life in the store, in milliseconds.
 pub(crate) const ALIVE_INTERVAL_MS: u64 = 600_000;
 
 /// Number of such saves that may follow each other at once, after a quiet time.
