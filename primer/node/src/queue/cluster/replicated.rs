@@ -69,10 +69,26 @@ pub(crate) struct Replicated {
     pub(super) stored_header: Vec<u8>,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
     pub(super) has_lost: bool,
-    /// First and last commit to be durable before the next part leaves.
-    pub(super) unsynced: Option<(CommitId, CommitId)>,
+    pub(super) unsynced: Option<Unsynced>,
     /// True while the task has the queue on its list.
     pub(super) is_scheduled: bool,
+}
+
+/// Commits that must be durable before the queue's next parts leave.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unsynced {
+    pub(super) first: CommitId,
+    pub(super) last: CommitId,
+    pub(super) holds: Holds,
+}
+
+/// Share of a queue's parts that waits for a commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holds {
+    /// The updates, which confirm copies. Deliveries and verdicts go on, because the store may be waiting for their
+    /// acknowledgements in place of the write.
+    Updates,
+    Everything,
 }
 
 /// Replica at another node.

@@ -19,7 +19,7 @@ use primer_mesh::{
 
 use super::{
     outbox::Outbox,
-    replicated::Replicated,
+    replicated::{Holds, Replicated, Unsynced},
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
@@ -179,7 +179,7 @@ impl Task {
                     state.place(inner, now_ms);
                     queue.receive_copies(inner, state, now_ms, (NodeId(from), &part), &mut wakers);
                     if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
-                        state.sync_first(inner, queue.key);
+                        state.sync_first(inner, queue.key, Holds::Updates);
                     }
                     queue.receive_deals(inner, state, now_ms, (NodeId(from), part), &mut wakers);
                 });
@@ -199,18 +199,19 @@ impl Task {
             is_waiting |= self.elect(inner, queue, &mut state, now_ms);
             state.answer_waiters(inner, now_ms);
         }
-        let is_synced = state.is_synced(inner);
+        let holds = state.holds(inner);
         queue.turn(inner, &mut state, now_ms, &mut wakers);
         let known = state
             .replicated
             .as_ref()
-            .filter(|_| is_synced)
+            .filter(|_| holds != Some(Holds::Everything))
             .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
         let mut has_more = false;
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
             let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
             let room = outbox.room(now_ms);
-            let has_copies = queue.send_copies(inner, &mut state, now_ms, (to, room, &outbox.reads), &mut part);
+            let has_copies =
+                holds.is_none() && queue.send_copies(inner, &mut state, now_ms, (to, room, &outbox.reads), &mut part);
             let has_rest = state.send_deals(inner, now_ms, (to, room), &mut part) || has_copies;
             if has_rest && room == 0 {
                 outbox.line_up(queue.key.0);
@@ -269,7 +270,7 @@ impl Task {
         }
         if has_moved {
             state.keep_summary(now_ms, true);
-            state.sync_first(inner, queue.key);
+            state.sync_first(inner, queue.key, Holds::Everything);
         }
         is_blocked
     }
@@ -277,9 +278,11 @@ impl Task {
 
 impl QueueState {
     /// Holds the next parts back until the changes so far are durable.
-    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey) {
+    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey, holds: Holds) {
         let (Some(commit), Some(replicated)) = (self.submit(inner), &mut self.replicated) else { return };
-        replicated.unsynced.get_or_insert((commit, commit)).1 = commit;
+        let unsynced = replicated.unsynced.get_or_insert(Unsynced { first: commit, last: commit, holds });
+        unsynced.last = commit;
+        unsynced.holds = unsynced.holds.max(holds);
         let inner = Arc::clone(inner);
         tokio::spawn(async move {
             if let Some(journal) = inner.journal() {
@@ -289,14 +292,15 @@ impl QueueState {
         });
     }
 
-    /// Returns false while parts are held back. Removes copies refused by the disk.
-    fn is_synced(&mut self, inner: &Inner) -> bool {
-        let (Some(replicated), Some(journal)) = (&mut self.replicated, inner.journal()) else { return true };
-        let ended = replicated.unsynced.take_if(|(_, last)| journal.store().outcome(*last).is_some());
-        if ended.is_some_and(|(first, _)| journal.store().last_failed() >= Some(first)) {
+    /// Returns the share of the parts that is held back. Removes copies refused by the disk.
+    fn holds(&mut self, inner: &Inner) -> Option<Holds> {
+        let replicated = self.replicated.as_mut()?;
+        let store = inner.journal()?.store();
+        let ended = replicated.unsynced.take_if(|unsynced| store.outcome(unsynced.last).is_some());
+        if ended.is_some_and(|ended| store.last_failed() >= Some(ended.first)) {
             self.machine.end_void();
         }
-        replicated.unsynced.is_none()
+        replicated.unsynced.map(|unsynced| unsynced.holds)
     }
 
     fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
