@@ -89,10 +89,6 @@ pub(crate) const COMPANION_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay of changes that no caller waits for. Until then they may join another commit.
 pub const LAZY_FLUSH: Duration = Duration::from_millis(50);
 
-/// Longest wait for prompt destinations. The release of a message replaces the write. A sync of a flash card takes
-/// about as long.
-pub const DELIVERY_WAIT: Duration = Duration::from_millis(20);
-
 /// Wait of a sync for more messages while the store is ahead of the daily write budget. With the sync of a slow card, a
 /// publisher has an answer within 200 ms.
 pub const GATHER_WINDOW: Duration = Duration::from_millis(150);

@@ -25,6 +25,9 @@ pub struct Options {
     pub budget_bytes: u64,
     /// Longest time from the write of an unawaited draft to the sync, and so the longest loss in a power cut.
     pub sync_interval: Duration,
+    /// Longest wait for [prompt](crate::Promptness) destinations, whose release of a message replaces the write. The
+    /// default is about as long as the sync of a flash card. Zero disables the wait.
+    pub delivery_wait: Duration,
     /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is
     /// [impatient](crate::Patience::Impatient). Makes syncs fewer, and acknowledgements later. Zero disables the wait.
     pub gather: Duration,
@@ -41,6 +44,7 @@ impl Default for Options {
             sync: Sync::Group,
             budget_bytes: 4 << 30,
             sync_interval: Duration::from_secs(5),
+            delivery_wait: Duration::from_millis(20),
             gather: Duration::ZERO,
             daily_write_budget_bytes: 3 << 30,
             evicts: true,

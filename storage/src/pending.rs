@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     draft::{Draft, Patience},
-    limits::{DELIVERY_WAIT, GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, LAZY_FLUSH},
+    limits::{GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, LAZY_FLUSH},
 };
 
 /// Event awaited by the submitter of a draft.
@@ -79,12 +79,12 @@ pub(crate) struct Pending {
 }
 
 impl Submitted {
-    fn need(&self, now: Instant, is_hurried: bool) -> Need {
+    fn need(&self, now: Instant, delivery_wait: Duration, is_hurried: bool) -> Need {
         let seen_at = self.seen_at.unwrap_or(now);
-        let may_wait = !is_hurried && now < seen_at + DELIVERY_WAIT;
+        let may_wait = !is_hurried && now < seen_at + delivery_wait;
         match self.urgency {
             Urgency::Everything => Need::Sync,
-            _ if may_wait && self.draft.is_fleeting() => Need::Delivery(seen_at + DELIVERY_WAIT),
+            _ if may_wait && self.draft.is_fleeting() => Need::Delivery(seen_at + delivery_wait),
             Urgency::Messages if self.draft.is_wanted() => Need::Sync,
             Urgency::Soon if !is_hurried => Need::Write(seen_at + LAZY_FLUSH),
             Urgency::Soon | Urgency::Written | Urgency::Messages => Need::Write(now),
@@ -122,6 +122,7 @@ impl Pending {
         &mut self,
         now: Instant,
         waker: &Waker,
+        delivery_wait: Duration,
         gather: impl FnOnce(Patience, usize) -> Duration,
     ) -> Option<Plan> {
         let unseen = self.drafts.iter_mut().rev().take_while(|one| one.seen_at.is_none());
@@ -131,7 +132,8 @@ impl Pending {
         let is_pressed = count < self.drafts.len() || self.is_closed;
         let first = self.last + 1 - self.drafts.len() as u64;
         let needs = (first..).zip(&self.drafts).take(count);
-        let needs: Vec<Need> = needs.map(|(id, one)| one.need(now, is_pressed || id <= self.hurried)).collect();
+        let needs: Vec<Need> =
+            needs.map(|(id, one)| one.need(now, delivery_wait, is_pressed || id <= self.hurried)).collect();
         let mut gather_until = None;
         if let Some(oldest) = needs.iter().position(|need| *need == Need::Sync) {
             let patience = self.drafts.iter().map(Submitted::patience).min()?;

@@ -1,8 +1,8 @@
 //! Promptness of a destination: tells whether the writer should wait for the delivery of a message.
 
-use crate::{limits::DELIVERY_WAIT, ticket::Ticket};
+use std::time::Duration;
 
-const DELIVERY_WAIT_MS: u64 = DELIVERY_WAIT.as_millis() as u64;
+use crate::ticket::Ticket;
 
 /// Observer of a destination, such as a session or a queue. Times a single message at once.
 ///
@@ -16,13 +16,13 @@ pub struct Promptness {
 
 impl Promptness {
     /// Records the arrival of the message at `position`, for a connected consumer. If the destination is prompt, the
-    /// store waits up to 20 ms for the release, instead of writing the message. Must be called before the draft is
-    /// submitted.
-    pub fn on_arrival(&mut self, now_ms: u64, position: u64, ticket: &Ticket) {
+    /// store waits for the release, instead of writing the message. `wait` is the store's
+    /// [`delivery_wait`](crate::Store::delivery_wait). Must be called before the draft is submitted.
+    pub fn on_arrival(&mut self, now_ms: u64, wait: Duration, position: u64, ticket: &Ticket) {
         if self.timed.take_if(|(_, until_ms)| now_ms > *until_ms).is_some() {
             self.is_prompt = false;
         }
-        self.timed.get_or_insert((position, now_ms + DELIVERY_WAIT_MS));
+        self.timed.get_or_insert((position, now_ms + wait.as_millis() as u64));
         if self.is_prompt {
             ticket.expect_release();
         }
@@ -45,7 +45,7 @@ mod tests {
         let mut promptness = Promptness::default();
         let one = |(takes_ms, position): (&Option<u64>, u64)| {
             let ticket = Ticket::new();
-            promptness.on_arrival(position * 1_000, position, &ticket);
+            promptness.on_arrival(position * 1_000, Duration::from_millis(20), position, &ticket);
             takes_ms.iter().for_each(|takes_ms| promptness.on_finished(position, || position * 1_000 + takes_ms));
             ticket.expected_releases() == 1
         };

@@ -450,6 +450,12 @@ impl Store {
         self.shared.gather_time(patience, messages)
     }
 
+    /// Returns [`Options::delivery_wait`].
+    #[must_use]
+    pub fn delivery_wait(&self) -> Duration {
+        self.shared.options.delivery_wait
+    }
+
     /// Returns the next commit to end. A caller that waits for another publisher's message checks again after each
     /// commit, because the message may be in a later one.
     #[must_use]

@@ -281,7 +281,8 @@ impl Writer {
         }
         let was_delayed = self.delayed_until.take().is_some();
         pending.wake_at = 0;
-        let plan = pending.plan(self.now, waker, |patience, messages| self.shared.gather_time(patience, messages))?;
+        let gather = |patience, messages| self.shared.gather_time(patience, messages);
+        let plan = pending.plan(self.now, waker, self.shared.options.delivery_wait, gather)?;
         if was_delayed || !matches!(plan, Plan::Sync(_)) {
             return Some(plan);
         }

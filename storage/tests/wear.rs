@@ -49,9 +49,10 @@ impl Quiet {
 /// Tells the store that one destination of a message is prompt.
 fn expect_release(ticket: &Ticket) {
     let mut promptness = Promptness::default();
-    promptness.on_arrival(0, 0, ticket);
+    let wait = Options::default().delivery_wait;
+    promptness.on_arrival(0, wait, 0, ticket);
     promptness.on_finished(0, || 1);
-    promptness.on_arrival(1, 1, ticket);
+    promptness.on_arrival(1, wait, 1, ticket);
 }
 
 #[test]

@@ -323,6 +323,14 @@ const STORAGE: &[Key] = &[
     )
     .flag("sync-interval", "TIME"),
     Key::new(
+        "delivery_wait",
+        Time(0, 10_000, 1),
+        Value("20ms"),
+        "Longest wait for subscribers that have been answering within this time. Their acknowledgements then replace \
+         the write. A longer time spares the card if subscribers are far away, and delays PUBACKs by as much.",
+    )
+    .flag("delivery-wait", "TIME"),
+    Key::new(
         "gather",
         Time(0, 10_000, 1),
         Value("0s"),

@@ -393,6 +393,7 @@ fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<Da
         },
         budget_bytes: effective.number("storage.disk_limit").unwrap_or_else(|| disk_bytes(machine, &directory)),
         sync_interval: effective.time("storage.sync_interval").unwrap_or_default(),
+        delivery_wait: effective.time("storage.delivery_wait").unwrap_or_default(),
         gather: effective.time("storage.gather").unwrap_or_default(),
         daily_write_budget_bytes: effective.number("storage.daily_write_budget").unwrap_or_default(),
         evicts,

@@ -9,12 +9,17 @@ use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free
 use crate::fixture::{Stop, bounce, broker_with, lasting_manual, settle, texts};
 use crate::mount::Mount;
 
-/// Number of messages of a load. A busy machine may make a quarter of the deliveries late.
+/// Number of messages of a load.
 const MESSAGES: u64 = 100;
 
-/// Starts a broker that never syncs by its timer, and reports its figures each second.
+/// Number of messages that must never be written. The first few are written, until the broker knows that their
+/// destination is prompt.
+const SKIPPED: u64 = MESSAGES - 10;
+
+/// Starts a broker that never syncs by its timer, and reports its figures each second. It waits so long for a
+/// delivery that a busy machine does not make a subscriber late.
 fn broker(more: &[&str]) -> Broker {
-    broker_with(&[&["--sys-interval", "1", "--sync-interval", "1h"], more].concat())
+    broker_with(&[&["--sys-interval", "1", "--sync-interval", "1h", "--delivery-wait", "3s"], more].concat())
 }
 
 /// Starts a cluster of two.
@@ -45,9 +50,11 @@ fn synced_bytes(broker: &Broker) -> u64 {
             .sum::<u64>()
 }
 
-/// Publishes to a subscriber that needs 3 ms for each message, and checks that most messages are never written.
-fn deliver_promptly(nodes: &[Broker], subscriber: &mut Client, topic: &str) {
-    let mut publisher = Client::v5(nodes[0].addr(), "publisher");
+/// Publishes to a subscriber that needs 3 ms for each message. Returns the subscriber.
+fn deliver_promptly(node: &Broker, topic: &str) -> Client {
+    let mut subscriber = lasting_manual(node.addr(), Version::V5, "subscriber");
+    subscriber.subscribe(topic, 1);
+    let mut publisher = Client::v5(node.addr(), "publisher");
     for number in 0..MESSAGES {
         publisher.send(&wire::publish(Version::V5, topic, number.to_string().as_bytes()).qos(1, 1).build());
         let message = subscriber.recv();
@@ -56,22 +63,24 @@ fn deliver_promptly(nodes: &[Broker], subscriber: &mut Client, topic: &str) {
         assert_eq!(publisher.await_ack(Ack::Puback, 1), 0);
         std::thread::sleep(Duration::from_millis(20));
     }
-    for node in nodes {
-        await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
-        assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
-    }
+    subscriber
+}
+
+/// Checks that nearly all messages of so many loads were never written.
+fn assert_unwritten(node: &Broker, loads: u64) {
+    await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= loads * SKIPPED);
+    assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
 }
 
 #[test]
 fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() {
     for topic in ["t", "$queue/jobs"] {
-        let mut nodes = [broker(&[])];
-        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
-        subscriber.subscribe(topic, 1);
-        deliver_promptly(&nodes, &mut subscriber, topic);
-        assert_eq!(Client::v5(nodes[0].addr(), "publisher").publish(topic, "unanswered", 1), 0);
-        bounce(&mut nodes[0], Stop::Kill);
-        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
+        let mut broker = broker(&[]);
+        let _silent = deliver_promptly(&broker, topic);
+        assert_unwritten(&broker, 1);
+        assert_eq!(Client::v5(broker.addr(), "publisher").publish(topic, "unanswered", 1), 0);
+        bounce(&mut broker, Stop::Kill);
+        let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
         assert_eq!(subscriber.recv().text(), "unanswered", "{topic}");
     }
 }
@@ -80,7 +89,8 @@ fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() 
 /// TCP's acknowledgement of the first.
 #[test]
 fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
-    let broker = broker(&[]);
+    // The wait has to be shorter than those 40 ms. A busy machine may then make a quarter of the deliveries late.
+    let broker = broker_with(&["--sys-interval", "1", "--delivery-wait", "35ms"]);
     let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
     subscriber.raw().stream().set_nodelay(false).expect("a socket");
     subscriber.subscribe("t", 1);
@@ -97,14 +107,29 @@ fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
 }
 
-#[test]
-fn a_follower_does_not_write_a_prompt_delivery_either() {
-    for (topic, copy_sync) in [("t", "never"), ("t", "group"), ("$queue/jobs", "never"), ("$queue/jobs", "group")] {
-        let nodes = pair(&["--copy-sync", copy_sync]);
-        let mut subscriber = lasting_manual(nodes[0].addr(), Version::V5, "subscriber");
-        subscriber.subscribe(topic, 1);
-        deliver_promptly(&nodes, &mut subscriber, topic);
+/// Delivers a load at each node of a pair, so that one of the loads is not at the home of a queue.
+fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
+    let nodes = pair(&["--copy-sync", copy_sync]);
+    for node in &nodes {
+        deliver_promptly(node, topic).disconnect();
     }
+    for node in &nodes {
+        assert_unwritten(node, 2);
+    }
+}
+
+#[test]
+fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
+    assert_that_no_node_writes("t", "never");
+    assert_that_no_node_writes("t", "group");
+}
+
+/// Regression: with synced copies, the home of a queue held a delivery back until its copy was written, while the store
+/// waited for the acknowledgement of that delivery. Each message was written, and each second one came late.
+#[test]
+fn a_follower_does_not_write_a_prompt_delivery_to_a_worker() {
+    assert_that_no_node_writes("$queue/jobs", "never");
+    assert_that_no_node_writes("$queue/jobs", "group");
 }
 
 #[test]
@@ -118,7 +143,7 @@ fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
         publisher.publish("t", "20", (number % 2) as u8);
         std::thread::sleep(Duration::from_millis(10));
     }
-    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
+    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED);
     assert_eq!(publisher.publish("t", "81", 1), 0);
     bounce(&mut broker, Stop::Kill);
     let mut worker = Client::v5(broker.addr(), "worker");

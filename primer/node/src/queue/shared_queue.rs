@@ -311,8 +311,12 @@ impl SharedQueue {
             ticket.add();
             // A copy is finished by the consumers of another node.
             let has_consumers = !state.inboxes.is_empty() || state.replicated.is_some();
-            if let Some(kept) = state.kept.as_mut().filter(|_| has_consumers && !has_id && due_ms.is_none()) {
-                kept.promptness.on_arrival(now_ms, position.0, ticket);
+            let may_finish_soon = has_consumers && !has_id && due_ms.is_none();
+            if may_finish_soon
+                && let Some(kept) = &mut state.kept
+                && let Some(journal) = inner.journal()
+            {
+                kept.promptness.on_arrival(now_ms, journal.store().delivery_wait(), position.0, ticket);
             }
         }
         Ok(Taken { position, is_duplicate, accepted, note: note.filter(|_| !is_duplicate), is_at_once })

@@ -269,8 +269,12 @@ impl SessionState {
         };
         // The node with the connection reports the client's acknowledgement, which then spares the write here.
         let is_connected_elsewhere = replica.gone_at_ms.is_none() && !replica.is_home;
-        if qos == QoS::AtLeastOnce && is_connected_elsewhere {
-            durable.promptness.on_arrival(batch.now_ms, position.0, &batch.ticket(index));
+        if qos == QoS::AtLeastOnce
+            && is_connected_elsewhere
+            && let Some(journal) = hub.plane.journal()
+        {
+            let wait = journal.store().delivery_wait();
+            durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
         }
         batch.destination(index, durable.queue, position.0, (qos, &wish));
         Delivered::Stored

@@ -188,7 +188,7 @@ impl SessionState {
                 let position = self.queue.last_position().0;
                 // At QoS 2, the delivery itself waits for the store.
                 if goes_at_once && qos != QoS::ExactlyOnce {
-                    durable.promptness.on_arrival(batch.now_ms, position, &ticket);
+                    durable.promptness.on_arrival(batch.now_ms, journal.store().delivery_wait(), position, &ticket);
                 }
                 batch.destination(index, durable.queue, position, (qos, wish));
                 Delivered::Stored
