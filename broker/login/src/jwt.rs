@@ -10,8 +10,8 @@ use std::{fs::File, io::Read, path::Path, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use primer::Node;
+use primer_access::GrantError;
 use primer_broker::access::{Asking, Attempt, Authority, Denial, Grant, Issuer, ReasonCode, Ruling};
-use primer_devices::GrantError;
 use serde_json::{Map, Value};
 
 use self::{key::Key, remote_keys::RemoteKeys, token::Token};

@@ -1,6 +1,6 @@
 //! Authorities that admit clients which the broker's password file does not know (decision 0047).
 //!
-//! The crate verifies logins. `primer-devices` reads and checks the rights, and `primer-broker` stores them with the
+//! The crate verifies logins. `primer-access` reads and checks the rights, and `primer-broker` stores them with the
 //! session. No log line and no error contains a password, a token, a secret or the body of an answer.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]

@@ -1,8 +1,9 @@
 //! Claims: permissions for new devices to register themselves, in the protocol of ThingsBoard's provisioning.
 //!
-//! The device connects as the user [`USER`], and publishes a [`ClaimRequest`] to [`REQUEST_TOPIC`]. The answer comes on
-//! [`RESPONSE_TOPIC`].
+//! The device connects as the user [`USER`], and publishes a [`ClaimRequest`] to `/provision/request`. The answer
+//! comes on `/provision/response`.
 
+use primer_access::device_secret::looks_like_secret;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -10,10 +11,6 @@ use crate::registration::{self, Registration, SecretHash, Stage};
 
 /// User name of a device without credentials.
 pub const USER: &str = "provision";
-/// Topic of requests.
-pub const REQUEST_TOPIC: &str = "/provision/request";
-/// Topic of answers.
-pub const RESPONSE_TOPIC: &str = "/provision/response";
 
 /// Permission to register devices. The stored form is its JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +117,7 @@ impl Claim {
         // An operator who approves a name must see all of its characters.
         let is_plain = |char: char| char.is_alphanumeric() || (' '..='~').contains(&char) && !"/+#".contains(char);
         let is_level = registration::is_id(name) && name.chars().all(is_plain) && !name.starts_with('$');
-        if !is_level || name == USER || registration::looks_like_secret(name) || !matches(&self.names, name) {
+        if !is_level || name == USER || looks_like_secret(name) || !matches(&self.names, name) {
             return Err(ClaimError::Name(self.names.clone()));
         }
         match known {
@@ -148,7 +145,7 @@ pub fn matches(pattern: &str, name: &str) -> bool {
 pub fn response(result: Result<(&str, &str), &ClaimError>) -> Vec<u8> {
     let answer = match result {
         Ok((name, credentials)) => {
-            let kind = if registration::looks_like_secret(credentials) { "ACCESS_TOKEN" } else { "X509_CERTIFICATE" };
+            let kind = if looks_like_secret(credentials) { "ACCESS_TOKEN" } else { "X509_CERTIFICATE" };
             json!({"status": "SUCCESS", "credentialsType": kind, "credentialsValue": credentials, "deviceName": name})
         }
         Err(error) => {

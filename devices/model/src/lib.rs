@@ -1,38 +1,16 @@
-//! Access control for MQTT clients: password files, ACL files, and a rate limiter for password attempts.
+//! Model of the device registry: pure functions and state machines, for which text and time are arguments.
 //!
-//! The crate contains only pure functions and state machines: text and time are arguments, and the caller reads and
-//! writes the files. The broker, `primer passwd` and the tests therefore check a file with the same code.
-//!
-//! - [`passwords`] reads, checks and edits password files in mosquitto's format.
-//! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
-//! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
-//! - [`login_backoff`] computes the delay for an address after wrong passwords, and [`flapping`] that of a clone.
-//! - [`registration`], [`presence`] and [`claim`] are the rows and rules of the device registry.
+//! - [`registration`], [`presence`] and [`claim`] are the rows and rules of the registry.
+//! - [`flapping`] computes the delay for clones that compete for one identifier.
 //! - [`twin`] is AWS's device shadow. [`sparkplug`] and [`home_assistant`] read what devices say about themselves.
-//!
-//! The crate does not depend on MQTT packets, queues or sessions. The broker maps queue names, commands and `$SYS` to
-//! topics before it checks a right.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
-pub mod acl;
 pub mod claim;
 pub mod flapping;
-pub mod grant;
 pub mod home_assistant;
 pub mod limits;
-pub mod login_backoff;
-pub mod passwords;
 pub mod presence;
 pub mod registration;
-pub mod rights;
 pub mod sparkplug;
 pub mod twin;
-
-pub use self::{
-    acl::{Acl, AclError, Client, Reading},
-    grant::{Grant, GrantError, Issuer},
-    login_backoff::{Guess, Guesses, Lane, Source},
-    passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},
-    rights::Rights,
-};

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use primer_core::row::{Reader, Writer};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -15,10 +14,6 @@ use subtle::ConstantTimeEq;
 use crate::limits::{DEVICE_ID_BYTES_MAX, DEVICE_LABELS_MAX, DEVICE_TEXT_BYTES_MAX};
 
 const VERSION: u64 = 1;
-/// Beginning of every secret, by which the broker keeps secrets out of its log.
-const SECRET_PREFIX: &str = "pd_";
-/// Number of characters of 32 bytes in Base64.
-const SECRET_CHARS: usize = 43;
 
 /// SHA-256 of a secret. A fast hash is enough, because the secrets are random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,19 +37,6 @@ impl SecretHash {
     pub fn prefix(&self) -> &[u8] {
         &self.0[..8]
     }
-}
-
-/// Returns the secret for 32 random bytes.
-#[must_use]
-pub fn secret_of(random: &[u8; 32]) -> String {
-    [SECRET_PREFIX, &URL_SAFE_NO_PAD.encode(random)].concat()
-}
-
-/// Returns true if a text contains a word with the shape of a secret, also with a character too many or too few.
-#[must_use]
-pub fn looks_like_secret(text: &str) -> bool {
-    let mut words = text.split(|char: char| !char.is_ascii_alphanumeric() && !['-', '_'].contains(&char));
-    words.any(|word| word.strip_prefix(SECRET_PREFIX).is_some_and(|rest| rest.len().abs_diff(SECRET_CHARS) <= 1))
 }
 
 /// Progress of a device that has come by a claim.
@@ -161,6 +143,8 @@ fn is_text(text: &str, bytes_max: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use primer_access::device_secret::secret_of;
+
     use super::*;
 
     #[test]
@@ -181,7 +165,5 @@ mod tests {
         for len in 0..row.len() {
             assert_eq!(Registration::decode(&row[..len]).secret, Some(SecretHash([0; 32])), "{len}");
         }
-        assert!([format!("\"{secret}\""), format!("{secret}?v=1"), secret].iter().all(|one| looks_like_secret(one)));
-        assert!(!looks_like_secret("pd_7") && !looks_like_secret(&format!("hostapd_{:043}", 0)));
     }
 }

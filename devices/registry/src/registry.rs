@@ -5,12 +5,13 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::face::KeyedTable;
+use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
 use primer_core::packed::PackedMap;
-use primer_devices::registration::{Registration, SecretHash, Stage, looks_like_secret, secret_of};
+use primer_devices::registration::{Registration, SecretHash, Stage};
 use ring::rand::{SystemRandom, generate};
 
 use crate::{limits::share, saver::Saver};

@@ -4,17 +4,21 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use primer::{cluster::Confirmation, face::RetainedPage};
+use primer_access::device_secret::looks_like_secret;
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},
     devices::{Departure, DeviceHost, DeviceLogin, DeviceService, Handling, Take, Totals},
 };
-use primer_core::{address::DEVICE, commit::Refused};
+use primer_core::{
+    address::{DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE, SHADOW},
+    commit::Refused,
+};
 use primer_devices::{
-    claim::{self, ClaimError, REQUEST_TOPIC, RESPONSE_TOPIC},
+    claim::{self, ClaimError},
     flapping::Flapping,
     presence::Link,
-    registration::{is_id, looks_like_secret},
-    sparkplug, twin,
+    registration::is_id,
+    sparkplug,
 };
 
 use crate::{
@@ -55,8 +59,8 @@ impl Service {
     /// Returns the beginnings of the topics that the service handles.
     pub(crate) fn prefixes(&self) -> Vec<&'static str> {
         let of_sparkplug = self.sparkplug.iter().flat_map(|_| [sparkplug::TOPIC_PREFIX, sparkplug::CERTIFICATE_PREFIX]);
-        let of_twins = self.twins.iter().map(|_| twin::TOPIC_PREFIX);
-        [DEVICE, REQUEST_TOPIC, RESPONSE_TOPIC].into_iter().chain(of_twins).chain(of_sparkplug).collect()
+        let of_twins = self.twins.iter().map(|_| SHADOW);
+        [DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE].into_iter().chain(of_twins).chain(of_sparkplug).collect()
     }
 
     /// Answers a request for credentials, once the registration is durable.
@@ -75,7 +79,7 @@ impl Service {
             let failure = || Err(ClaimError::Failed("the broker's disk takes no writes: ask again later".to_owned()));
             let result = if is_durable { result } else { failure() };
             let response = claim::response(result.as_ref().map(|(name, credentials)| (&**name, &**credentials)));
-            host.send_to(&client_id, RESPONSE_TOPIC, &response);
+            host.send_to(&client_id, PROVISION_RESPONSE, &response);
             confirmed.confirm(Ok(()));
             Vec::new()
         };
@@ -155,14 +159,14 @@ impl DeviceService for Service {
     fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> Handling {
         let stranger = by.filter(|by| by.is_provisioning());
         match (stranger, &self.twins, &self.sparkplug) {
-            (Some(stranger), ..) if topic == REQUEST_TOPIC => self.provision(stranger, payload),
+            (Some(stranger), ..) if topic == PROVISION_REQUEST => self.provision(stranger, payload),
             (Some(_), ..) => Handling::Refused(Refused::NotAuthorized),
-            (_, Some(twins), _) if topic.starts_with(twin::TOPIC_PREFIX) => twins.handle_publish(topic, payload),
+            (_, Some(twins), _) if topic.starts_with(SHADOW) => twins.handle_publish(topic, payload),
             (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
                 aware.handle_publish(&self.presences, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
             }
             // Without claims, these are ordinary topics, which a bridge may take to a ThingsBoard.
-            _ if topic.starts_with('/') && (topic != RESPONSE_TOPIC || self.claims.table.is_empty()) => {
+            _ if topic.starts_with('/') && (topic != PROVISION_RESPONSE || self.claims.table.is_empty()) => {
                 Handling::Pass(None)
             }
             _ => Handling::Refused(Refused::NotAuthorized),

@@ -42,6 +42,12 @@ pub const SHARE: &str = "$share/";
 pub const SYS: &str = "$SYS/";
 /// Prefix of the topics with the presence of devices.
 pub const DEVICE: &str = "$device/";
+/// Prefix of the topics of device shadows, as in AWS IoT.
+pub const SHADOW: &str = "$aws/things/";
+/// Topic on which a new device asks for credentials, as in ThingsBoard.
+pub const PROVISION_REQUEST: &str = "/provision/request";
+/// Topic of the answers to [`PROVISION_REQUEST`].
+pub const PROVISION_RESPONSE: &str = "/provision/response";
 
 /// Destination that a topic name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

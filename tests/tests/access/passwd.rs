@@ -5,7 +5,7 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
 };
 
-use primer_devices::Passwords;
+use primer_access::Passwords;
 use primer_harness::{Launch, peers, ran, ran::Ran};
 
 use crate::place::Place;

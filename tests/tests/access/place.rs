@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use primer_devices::Passwords;
+use primer_access::Passwords;
 use primer_harness::ScratchDir;
 
 /// Temporary folder with password files.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use primer_devices::passwords::{Hash, Kind};
+use primer_access::passwords::{Hash, Kind};
 use primer_harness::{Broker, Client, Launch};
 
 use crate::place::Place;

@@ -23,8 +23,9 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-storage", These(&[])),
     ("primer", These(&["primer-core", "primer-mesh", "primer-storage"])),
     ("primer-mapping", These(&["primer", "primer-core"])),
-    ("primer-devices", These(&["primer-core"])),
-    ("primer-broker", These(&["primer", "primer-core", "primer-devices", "primer-mapping", "primer-mqtt"])),
+    ("primer-access", These(&["primer-core"])),
+    ("primer-devices", These(&["primer-access", "primer-core"])),
+    ("primer-broker", These(&["primer", "primer-access", "primer-core", "primer-mapping", "primer-mqtt"])),
     ("primer-bridge", These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt"])),
     (
         "primer-admin",
@@ -34,8 +35,8 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-bench", These(&["primer-mqtt"])),
     ("primer-dial", These(&[])),
     ("primer-client", These(&["primer-core", "primer-dial", "primer-mqtt"])),
-    ("primer-fleet", These(&["primer", "primer-broker", "primer-core", "primer-devices"])),
-    ("primer-login", These(&["primer", "primer-broker", "primer-devices", "primer-dial"])),
+    ("primer-fleet", These(&["primer", "primer-access", "primer-broker", "primer-core", "primer-devices"])),
+    ("primer-login", These(&["primer", "primer-access", "primer-broker", "primer-dial"])),
     (
         "primer-config",
         These(&[

@@ -1,7 +1,7 @@
 //! Meaning of the status and the body that a service returns, for EMQX 5 and for mosquitto-go-auth.
 
 use hyper::StatusCode;
-use primer_devices::{Grant, GrantError, Issuer};
+use primer_access::{Grant, GrantError, Issuer};
 use serde_json::{Map, Value};
 
 use crate::options::HookStyle;

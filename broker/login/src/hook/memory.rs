@@ -16,7 +16,7 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use primer::{Node, Table};
-use primer_devices::{Grant, Hash, Kind, Scratch, limits::ARGON2_SALT_BYTES};
+use primer_access::{Grant, Hash, Kind, Scratch, limits::ARGON2_SALT_BYTES};
 use ring::{
     digest, hmac,
     rand::{self, SystemRandom},

@@ -3,7 +3,7 @@
 use std::{fmt::Debug, pin::Pin, sync::Arc};
 
 use primer::Node;
-use primer_devices::{Grant, Issuer};
+use primer_access::{Grant, Issuer};
 use primer_mqtt::ReasonCode;
 
 use super::Attempt;

@@ -17,10 +17,10 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::Node;
-use primer_core::address::rule_topic;
-use primer_devices::{
+use primer_access::{
     Acl, AclError, Client, Issuer, PasswordFileError, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX,
 };
+use primer_core::address::rule_topic;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 use super::{

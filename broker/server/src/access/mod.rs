@@ -12,8 +12,8 @@ pub use self::{
     guard::{AccessError, AccessOptions, Guard, Loaded},
 };
 use primer::Node;
+pub use primer_access::{Grant, Issuer, Reading};
 use primer_core::address::Address;
-pub use primer_devices::{Grant, Issuer, Reading};
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 /// Identity of a client.

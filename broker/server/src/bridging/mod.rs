@@ -76,7 +76,7 @@ impl Bridging {
     /// Returns true if the broker answers the requests for twins.
     #[must_use]
     pub fn has_twins(&self) -> bool {
-        self.0.devices.serves(primer_devices::twin::TOPIC_PREFIX)
+        self.0.devices.serves(primer_core::address::SHADOW)
     }
 
     /// Replaces all outlets.

@@ -2,7 +2,7 @@
 
 use std::{hash::BuildHasher, io, net::SocketAddr, sync::Arc};
 
-use primer_devices::Guess;
+use primer_access::Guess;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use primer_devices::{registration::looks_like_secret, twin};
+use primer_access::device_secret::looks_like_secret;
+use primer_core::address::SHADOW;
 use primer_mqtt::ReasonCode;
 
 use crate::{
@@ -105,7 +106,7 @@ pub(super) fn without_secret(name: &str) -> &str {
 /// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
 /// also without a name.
 pub(super) fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {
-    match username.split_once("?SDK=").filter(|_| hub.devices.serves(twin::TOPIC_PREFIX)) {
+    match username.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW)) {
         Some((name, _)) => Some(name).filter(|name| !name.is_empty()),
         None => Some(username),
     }

@@ -5,7 +5,7 @@
 use std::{hash::BuildHasher, sync::Arc};
 
 use primer::face::Charge;
-use primer_devices::Guess;
+use primer_access::Guess;
 use primer_mqtt::{
     ReasonCode, Version,
     auth::scram::METHOD,

@@ -1,6 +1,6 @@
 //! Rate limiter for password checks: their number at a time, their order, and the wait before each.
 //!
-//! `primer_devices::Guesses` computes the waits, and this module carries them out. In a lane with few failures, several
+//! `primer_access::Guesses` computes the waits, and this module carries them out. In a lane with few failures, several
 //! attempts are checked at a time. In a lane with many failures, they are checked one by one, in order of arrival.
 //!
 //! A check takes CPU time. Passwords that were correct before do not wait for other passwords. Of the others, the
@@ -18,7 +18,7 @@ use std::{
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::face::Clock;
-use primer_devices::{Guess, Guesses, Lane, limits::FAILURES_FREE};
+use primer_access::{Guess, Guesses, Lane, limits::FAILURES_FREE};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use primer_devices::claim;
+use primer_core::address::{CONTROL, PROVISION_REQUEST, PROVISION_RESPONSE};
 use primer_mqtt::{
     ReasonCode,
     codec::{
@@ -81,8 +81,8 @@ pub(super) fn payload(topic: &str, payload: &[u8]) -> String {
     match std::str::from_utf8(head) {
         _ if len == 0
             || payload.starts_with(br#"{"responses":"#)
-            || topic.starts_with(primer_core::address::CONTROL)
-            || [claim::REQUEST_TOPIC, claim::RESPONSE_TOPIC].contains(&topic) =>
+            || topic.starts_with(CONTROL)
+            || [PROVISION_REQUEST, PROVISION_RESPONSE].contains(&topic) =>
         {
             format!("{len} bytes")
         }

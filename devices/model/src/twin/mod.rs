@@ -34,6 +34,6 @@ pub use self::{
     operation::{ShadowMessage, ShadowOutcome, apply},
     record::ShadowRecordError,
     rejection::ShadowRejection,
-    topic::{DELTA_SUFFIX, ShadowId, ShadowOperation, TOPIC_PREFIX},
+    topic::{DELTA_SUFFIX, ShadowId, ShadowOperation},
     tree::ShadowStamp,
 };

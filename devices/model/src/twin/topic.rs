@@ -1,10 +1,9 @@
 //! Names of shadows and the topics `$aws/things/THING/shadow[/name/SHADOW]/...`.
 
+use primer_core::address::SHADOW;
+
 use super::rejection::ShadowRejection;
 use crate::limits::{SHADOW_NAME_BYTES_MAX, THING_NAME_BYTES_MAX};
-
-/// Start of all shadow topics.
-pub const TOPIC_PREFIX: &str = "$aws/things/";
 
 /// Suffix of the topic for differences between `desired` and `reported`.
 pub const DELTA_SUFFIX: &str = "update/delta";
@@ -63,8 +62,8 @@ impl<'a> ShadowId<'a> {
     /// Returns the topic with a suffix such as `update/accepted`.
     pub fn topic(&self, suffix: &str) -> String {
         match self.name {
-            Some(name) => format!("{TOPIC_PREFIX}{}/shadow/name/{name}/{suffix}", self.thing),
-            None => format!("{TOPIC_PREFIX}{}/shadow/{suffix}", self.thing),
+            Some(name) => format!("{SHADOW}{}/shadow/name/{name}/{suffix}", self.thing),
+            None => format!("{SHADOW}{}/shadow/{suffix}", self.thing),
         }
     }
 
@@ -83,7 +82,7 @@ impl<'a> ShadowId<'a> {
     }
 
     fn split(topic: &'a str) -> Option<(Self, &'a str)> {
-        let (thing, rest) = topic.strip_prefix(TOPIC_PREFIX)?.split_once('/')?;
+        let (thing, rest) = topic.strip_prefix(SHADOW)?.split_once('/')?;
         let rest = rest.strip_prefix("shadow/")?;
         match rest.strip_prefix("name/") {
             Some(named) => named.split_once('/').map(|(name, suffix)| (Self { thing, name: Some(name) }, suffix)),

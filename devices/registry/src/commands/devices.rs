@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer::{Message, face::Fields};
+use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
-use primer_devices::registration::{Registration, Stage, is_id, looks_like_secret};
+use primer_devices::registration::{Registration, Stage, is_id};
 use serde_json::{Value, json};
 
 use super::{list::products, typed, unknown};

@@ -7,7 +7,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
-use primer_devices::{
+use primer_access::{
     limits::{ITERATIONS, ITERATIONS_MAX},
     passwords::{self, Hash, HashError, Kind},
 };

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, os::unix::fs::PermissionsExt};
 
-use primer_devices::passwords::{Hash, Kind};
+use primer_access::passwords::{Hash, Kind};
 use primer_harness::ScratchDir;
 
 use super::*;

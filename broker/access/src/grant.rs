@@ -11,12 +11,10 @@ mod claims;
 
 use std::{collections::BTreeMap, fmt};
 
+use primer_core::address::{PROVISION_REQUEST, PROVISION_RESPONSE};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    claim::{REQUEST_TOPIC, RESPONSE_TOPIC},
-    limits::GRANT_BYTES_MAX,
-};
+use crate::limits::GRANT_BYTES_MAX;
 
 /// Reason for refusing the rights in a token or in the answer of a service. Contains no text of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +54,7 @@ pub struct Grant {
     /// Groups of the ACL file in which the client is a member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// [Revision](crate::registration::Registration::revision) of the client's registration, if the client is a device.
+    /// Revision of the client's registration, if the client is a device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
     /// True if no rule restricts the client.
@@ -120,7 +118,7 @@ impl Grant {
             qos_bits: None,
             retain: None,
         };
-        let rules = vec![allow(Operation::Publish, REQUEST_TOPIC), allow(Operation::Subscribe, RESPONSE_TOPIC)];
+        let rules = vec![allow(Operation::Publish, PROVISION_REQUEST), allow(Operation::Subscribe, PROVISION_RESPONSE)];
         Self {
             expires_unix_s: Some(expires_unix_s),
             rules: Some(rules),

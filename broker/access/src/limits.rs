@@ -1,0 +1,75 @@
+//! Fixed limits of this crate, each with its reason.
+
+/// Maximum size in bytes of a password or ACL file: about a hundred thousand users or rules. Larger
+/// installations use an external service.
+pub const FILE_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Maximum number of PBKDF2 iterations in a password file: about five seconds of CPU time per attempt.
+pub const ITERATIONS_MAX: u32 = 10_000_000;
+
+/// PBKDF2 iterations for new passwords (OWASP's recommendation for SHA-512).
+pub const ITERATIONS: u32 = 210_000;
+
+/// Maximum memory for checking an Argon2 hash in KiB: 1 GiB.
+pub const ARGON2_MEMORY_KIB_MAX: u32 = 1024 * 1024;
+
+/// Maximum number of Argon2 passes.
+pub const ARGON2_PASSES_MAX: u32 = 100;
+
+/// Maximum number of Argon2 lanes, which are computed sequentially.
+pub const ARGON2_LANES_MAX: u32 = 64;
+
+/// Argon2 memory in KiB for new passwords (OWASP's recommendation): 19 MiB, which a small gateway can provide twice.
+pub const ARGON2_MEMORY_KIB: u32 = 19 * 1024;
+/// Argon2 passes for new passwords (OWASP's recommendation).
+pub const ARGON2_PASSES: u32 = 2;
+
+/// Length in bytes of new salts for Argon2 (RFC 9106).
+pub const ARGON2_SALT_BYTES: usize = 16;
+
+/// Length in bytes of new salts for the other hashes: mosquitto 2.0 drops users with any other length.
+pub const MOSQUITTO_SALT_BYTES: usize = 12;
+
+/// Maximum length in bytes of a salt in a file.
+pub const SALT_BYTES_MAX: usize = 128;
+
+/// Minimum length in bytes of an Argon2 hash in a file. With shorter hashes, two passwords could have the same hash.
+pub const ARGON2_HASH_BYTES_MIN: usize = 16;
+/// Maximum length in bytes of an Argon2 hash in a file.
+pub const ARGON2_HASH_BYTES_MAX: usize = 128;
+
+/// Length in bytes of new Argon2 hashes.
+pub const ARGON2_HASH_BYTES: usize = 32;
+
+/// Maximum number of levels in the topic of a rule, as in mosquitto. Limits the recursion depth of a lookup.
+pub const RULE_LEVELS_MAX: usize = 200;
+
+/// Maximum number of rules in a grant. Each publish of the client passes the rules one after another.
+pub const GRANT_RULES_MAX: usize = 256;
+
+/// Maximum size in bytes of a grant. A copy is stored with the session and with each delayed message of the client.
+pub const GRANT_BYTES_MAX: usize = 32 * 1024;
+
+/// Number of failures per address and user name before the address has to wait. Tolerates typing errors, but slows down
+/// devices that retry a wrong password forever.
+pub const FAILURES_FREE: u32 = 5;
+
+/// First wait in milliseconds. Each further failure doubles the wait.
+pub const WAIT_MS_MIN: u64 = 1_000;
+
+/// Maximum wait in milliseconds. Shorter than the CONNECT timeout, so that a client with the correct password connects
+/// after the wait, even if an attacker shares its address. At eight attempts per minute, a password of eight lower-case
+/// letters lasts fifty thousand years.
+pub const WAIT_MS_MAX: u64 = 8_000;
+
+/// Milliseconds without a failure after which the failures of an address are deleted.
+pub const QUIET_MS: u64 = 10 * 60 * 1_000;
+
+/// Maximum number of lanes with failures, about 16 MiB. The lane with the oldest failure is evicted.
+pub const LANES_MAX: usize = 65_536;
+
+/// Maximum number of remembered logins, one per user name and password, about 16 MiB. The oldest login is evicted.
+pub const USERS_MAX: usize = 65_536;
+
+/// Changes of the password for one user after which an address counts as guessing.
+pub const CHANGES_FREE: u32 = 16;
