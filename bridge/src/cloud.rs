@@ -110,7 +110,8 @@ impl Cloud {
 /// Returns a shared access signature for a device of Azure IoT Hub; `None` if the key is not base64.
 pub(crate) fn sas_token(host: &str, device: &str, key: &str, unix_s: u64) -> Option<String> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(key).ok()?);
-    let (resource, expiry) = (percent_encoded(&format!("{host}/devices/{device}"), ""), unix_s + TOKEN_S);
+    let resource = percent_encoded(&format!("{host}/devices/{device}"), "");
+    let expiry = unix_s + TOKEN_S;
     let signature = BASE64_STANDARD.encode(hmac::sign(&key, format!("{resource}\n{expiry}").as_bytes()));
     Some(format!("SharedAccessSignature sr={resource}&sig={}&se={expiry}", percent_encoded(&signature, "")))
 }

@@ -47,7 +47,8 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
         return Err(format!("there is no command `{command}`: it is one of {}", COMMANDS.join(", ")));
     } else if command.starts_with("list") {
         fields.finish()?;
-        let (all, count) = (registry.statuses(|_| true).await, |repeat| registry.around.broker.repeats(repeat));
+        let all = registry.statuses(|_| true).await;
+        let count = |repeat| registry.around.broker.repeats(repeat);
         let repeats =
             json!({"looped": count(Repeat::Looped), "seen": count(Repeat::Seen), "ring": count(Repeat::Ring)});
         let alarms = || json!(all.iter().flat_map(report::alarms).collect::<Vec<_>>());
@@ -166,7 +167,8 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
 /// Ends the pauses of a bridge. Returns the number of dead letters moved back into the lanes.
 async fn retry(bridge: &Bridge, takes_letters: bool) -> usize {
     bridge.orders.send_modify(|orders| orders.retries += 1);
-    let (lanes, mut moved) = (Arc::clone(&bridge.orders.borrow().lanes), 0);
+    let lanes = Arc::clone(&bridge.orders.borrow().lanes);
+    let mut moved = 0;
     for lane in lanes.iter().filter(|_| takes_letters) {
         if let Some(letters) = bridge.broker.node().find_queue(&format!("$dead/{}", lane.queue.name())) {
             moved += letters.move_to(Some(&lane.queue), usize::MAX).await.moved;

@@ -159,12 +159,16 @@ impl Caller<'_> {
 
     /// Tries dialects in turn. The flag is true if a better dialect was left only because the remote had hung up.
     async fn descend(self, dialects: &[Dialect], known: Option<Dialect>) -> Result<(Opened, bool), String> {
-        let (mut last, mut was_closed) = (String::new(), false);
+        let mut last = String::new();
+        let mut was_closed = false;
         for dialect in dialects {
             match self.greet(*dialect).await {
                 Ok(opened) => return Ok((opened, was_closed)),
                 Err(Rebuff::Version(why)) => last = why,
-                Err(Rebuff::Closed(why)) if known != Some(*dialect) => (last, was_closed) = (why, true),
+                Err(Rebuff::Closed(why)) if known != Some(*dialect) => {
+                    last = why;
+                    was_closed = true;
+                }
                 Err(Rebuff::Closed(why) | Rebuff::Other(why)) => return Err(why),
             }
         }
@@ -211,7 +215,8 @@ impl Caller<'_> {
 
     async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, String> {
         let Self { bridge, plan, endpoint: Endpoint { server, cloud, .. }, client_id, keeps_session, has_will } = self;
-        let (definition, unix_s) = (&plan.definition, bridge.broker.node().clock().unix_ms() / 1000);
+        let definition = &plan.definition;
+        let unix_s = bridge.broker.node().clock().unix_ms() / 1000;
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
         let password = password(plan).await?.or(token);
         let of_hub = *cloud == Cloud::IOT_HUB || definition.sas_key.is_some();
@@ -219,7 +224,8 @@ impl Caller<'_> {
         // Before 5.0, a password needs a user name [MQTT-3.1.2-22].
         let username =
             definition.username.clone().or(made).or((password.is_some() && !version.is_v5()).then(String::new));
-        let (mut properties, name) = (PropertiesBuf::new(), bridge.broker.name());
+        let mut properties = PropertiesBuf::new();
+        let name = bridge.broker.name();
         let expiry_s = u32::try_from(definition.session_expiry.ms().div_ceil(1000)).unwrap_or(u32::MAX);
         let all = [
             keeps_session.then_some(Property::SessionExpiry(expiry_s)),
@@ -293,7 +299,9 @@ impl Caller<'_> {
     }
 
     fn terms(self, ack: &ConnAck<'_>, dialect: Dialect) -> Result<RemoteTerms, Rebuff> {
-        let (definition, told, cloud) = (&self.plan.definition, ack.properties, self.endpoint.cloud);
+        let definition = &self.plan.definition;
+        let told = ack.properties;
+        let cloud = self.endpoint.cloud;
         let name = told.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
         if name == Some(self.bridge.broker.name()) {
             return Err(Rebuff::Other(
@@ -324,7 +332,8 @@ fn foreign_name(server: &Server) -> BrokerName {
     let is_private =
         [".local", ".lan", ".internal", ".home", ".arpa", ".box", ".localdomain"].iter().any(|end| host.ends_with(end));
     let is_public = host.contains('.') && !is_private && host.parse::<std::net::IpAddr>().is_err();
-    let (host, machine) = (host.replace("localhost", "127.0.0.1"), if is_public { "" } else { &MACHINE });
+    let host = host.replace("localhost", "127.0.0.1");
+    let machine = if is_public { "" } else { &MACHINE };
     BrokerName::of_foreign(&[host.as_bytes(), &server.port().to_le_bytes(), machine.as_bytes()])
 }
 

@@ -73,7 +73,8 @@ pub(crate) struct Poster<'p> {
 
 impl<'p> Poster<'p> {
     pub(crate) fn new((bridge, index): (&'p Bridge, usize), orders: &Orders, address: usize, slowness: u32) -> Self {
-        let (plan, lanes) = (Arc::clone(&orders.plan), Lanes::new(&orders.lanes, 2 * orders.plan.definition.batch));
+        let plan = Arc::clone(&orders.plan);
+        let lanes = Lanes::new(&orders.lanes, 2 * orders.plan.definition.batch);
         let (pace, connection, batches, posting) = Default::default();
         Self {
             bridge,
@@ -105,7 +106,10 @@ impl<'p> Poster<'p> {
     pub(crate) async fn run(&mut self) -> Failure {
         if !self.has_connected {
             match connect(&self.bridge.dialer, &self.plan.endpoints[self.address]).await {
-                Ok(connection) => (self.connection, self.has_connected) = (Some(connection), true),
+                Ok(connection) => {
+                    self.connection = Some(connection);
+                    self.has_connected = true;
+                }
                 Err(why) => return (why, Duration::ZERO),
             }
             self.bridge.counters.lock().connects += 1;
@@ -147,7 +151,8 @@ impl<'p> Poster<'p> {
             self.posting = Some((self.post(), Instant::now()));
         }
         let Some((posting, begun)) = &mut self.posting else { return Ok(()) };
-        let (result, took) = (posting.await, begun.elapsed());
+        let result = posting.await;
+        let took = begun.elapsed();
         self.posting = None;
         let patience = self.plan.definition.ack_timeout.0;
         if took >= patience && result.is_err() {
@@ -157,7 +162,8 @@ impl<'p> Poster<'p> {
         }
         let Answer { status, retry_after, text, connection } = result.map_err(|why| (why, Duration::ZERO))?;
         self.connection = connection;
-        let (reason, why) = (format!("http_{}", status.as_u16()), format!("the remote answers {status}: {text}"));
+        let reason = format!("http_{}", status.as_u16());
+        let why = format!("the remote answers {status}: {text}");
         // A login or a proxy that fails says nothing about the messages.
         if !status.is_success() && !status.is_client_error() || matches!(status.as_u16(), 401 | 407 | 408 | 429) {
             self.bridge.count_refusal(&reason);
@@ -185,12 +191,13 @@ impl<'p> Poster<'p> {
     }
 
     fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<Delivery>> {
-        let (definition, now) = (&self.plan.definition, Instant::now());
+        let definition = &self.plan.definition;
+        let now = Instant::now();
         let by_rate = definition.rate.map_or(usize::MAX, |rate| rate.ceil() as usize);
         let count =
             if definition.body == Body::Payload { 1 } else { (definition.batch.min(by_rate) >> self.slowness).max(1) };
-        let (mut batch, mut room) =
-            (Vec::new(), definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.slowness);
+        let mut batch = Vec::new();
+        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.slowness;
         while batch.len() < count
             && let Some((delivery, _)) = self.lanes.next(cx, now, |_| false)
         {
@@ -210,18 +217,24 @@ impl<'p> Poster<'p> {
 
     /// Returns the request for the first batch.
     fn post(&mut self) -> Posting {
-        let (batch, plan, address) =
-            (self.batches.front().map_or(&[][..], Vec::as_slice), Arc::clone(&self.plan), self.address);
+        let batch = self.batches.front().map_or(&[][..], Vec::as_slice);
+        let plan = Arc::clone(&self.plan);
+        let address = self.address;
         let (body, content_type) = body(&plan, batch);
         let topic = batch.first().map(|first| percent_encoded(&plan.map_out(first.topic()).0, "/")).unwrap_or_default();
         let rates =
             (plan.definition.rate.map(|rate| rate / batch.len() as f64), plan.definition.rate_bytes.map(|size| size.0));
-        let (held, mut counters) = (self.pace.spend(Instant::now(), rates, body.len()), self.bridge.counters.lock());
-        (counters.sent, counters.held_s) = (counters.sent + batch.len() as u64, counters.held_s + held.as_secs_f64());
-        let (known, dialer, body) = (self.connection.take(), Arc::clone(&self.bridge.dialer), Bytes::from(body));
+        let held = self.pace.spend(Instant::now(), rates, body.len());
+        let mut counters = self.bridge.counters.lock();
+        counters.sent += batch.len() as u64;
+        counters.held_s += held.as_secs_f64();
+        let known = self.connection.take();
+        let dialer = Arc::clone(&self.bridge.dialer);
+        let body = Bytes::from(body);
         let patience = plan.definition.ack_timeout.0 * (1 << self.slowness);
         Box::pin(async move {
-            let (endpoint, password) = (&plan.endpoints[address], greeting::password(&plan).await?);
+            let endpoint = &plan.endpoints[address];
+            let password = greeting::password(&plan).await?;
             let request = || request(&plan, endpoint, (&topic, password.as_deref()), &content_type, body.clone());
             // A server closes an idle connection at any time.
             if let Some(known) = known.filter(|known| !known.is_closed()) {
@@ -239,7 +252,9 @@ impl<'p> Poster<'p> {
             if state.phase != Phase::Connected {
                 tracing::info!("Bridge {}: connected to {}", self.bridge.name, state.address);
             }
-            (state.phase, state.error, state.window) = (Phase::Connected, None, self.plan.definition.batch);
+            state.phase = Phase::Connected;
+            state.error = None;
+            state.window = self.plan.definition.batch;
             state.ack_ms = took.map(|took| took.as_secs_f64() * 1e3);
             state.logged.clear();
         });
@@ -350,7 +365,8 @@ fn body(plan: &Plan, batch: &[Delivery]) -> (Vec<u8>, String) {
 }
 
 fn object(plan: &Plan, delivery: &Delivery) -> Value {
-    let (topic, sent) = (plan.map_out(delivery.topic()).0, delivery.sent());
+    let topic = plan.map_out(delivery.topic()).0;
+    let sent = delivery.sent();
     let mut all = json!({"topic": topic, "time_ms": delivery.time_unix_ms(), "qos": sent.qos, "retain": sent.retain});
     match delivery.text() {
         Some(text) => all["payload"] = text.into(),

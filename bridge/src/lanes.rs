@@ -58,7 +58,8 @@ pub(crate) fn prepare(
     plan: &Plan,
 ) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
     let main = format!("bridge/{bridge}");
-    let (node, mut lanes) = (broker.node(), Vec::<LaneSpec>::new());
+    let node = broker.node();
+    let mut lanes = Vec::<LaneSpec>::new();
     let mut lane_of = |(lane, priority): (Option<&str>, u8)| -> Result<LaneSpec, QueueError> {
         let name = lane.map_or_else(|| main.clone(), |lane| format!("{main}/{lane}"));
         if let Some(known) = lanes.iter().find(|known| known.queue.name() == name) {
@@ -72,7 +73,8 @@ pub(crate) fn prepare(
     lane_of((None, plan.of_lane(None).find_map(|one| one.priority).unwrap_or(PRIORITY_DEFAULT)))?;
     let mut routes = Vec::new();
     for route in &plan.out {
-        let (lane, mapping) = (lane_of(plan.lane_of(route))?, &route.mapping);
+        let lane = lane_of(plan.lane_of(route))?;
+        let mapping = &route.mapping;
         routes.push(OutletRoute {
             filter: mapping.topic.clone(),
             except: mapping.except.clone(),
@@ -94,7 +96,8 @@ pub(crate) fn prepare(
 }
 
 fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) -> Definition {
-    let (bridge, options) = (&plan.definition, broker.options());
+    let bridge = &plan.definition;
+    let options = broker.options();
     let memory = options.node.memory_bytes_max;
     let disk = options.data.as_ref().filter(|_| lane != Some(LIVE)).map(|data| data.store.budget_bytes);
     let bytes = plan.of_lane(lane).find_map(|one| one.bytes_max).or(bridge.bytes_max).unwrap_or(Size(OUTBOX_BYTES));
@@ -121,10 +124,12 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
 
 fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {
     // A remote that refuses everything must not cost more messages than an outage.
-    let (dead, Definition { messages_max, bytes_max, .. }) = (format!("{DEAD}{name}"), &definition);
+    let dead = format!("{DEAD}{name}");
+    let Definition { messages_max, bytes_max, .. } = &definition;
     if node.defined_as(&dead) == Definition::dead_letters() {
         let usual = Definition::dead_letters();
-        let (messages_max, bytes_max) = (usual.messages_max.max(*messages_max), usual.bytes_max.max(*bytes_max));
+        let messages_max = usual.messages_max.max(*messages_max);
+        let bytes_max = usual.bytes_max.max(*bytes_max);
         node.define(&dead, Definition { messages_max, bytes_max, ..usual })?;
         node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.defined_as(&dead)))?;
     }

@@ -31,7 +31,8 @@ impl Pace {
             return Duration::ZERO;
         }
         let seconds = rate.map_or(0.0, f64::recip).max(rate_bytes.map_or(0.0, |rate| bytes as f64 / rate as f64));
-        let (cost, before) = (Duration::from_secs_f64(seconds), self.paid_at.map_or(now, |paid_at| paid_at.max(now)));
+        let cost = Duration::from_secs_f64(seconds);
+        let before = self.paid_at.map_or(now, |paid_at| paid_at.max(now));
         self.paid_at = Some(before + cost);
         (before + cost).saturating_duration_since(before.max(now + BURST))
     }

@@ -93,7 +93,8 @@ impl Plan {
         check_numbers(&definition)?;
         check_texts(&definition)?;
         let endpoints = addresses.iter().map(|one| Endpoint::new(one, &definition)).collect::<Result<_, _>>()?;
-        let (out, inward) = (routes("out", &definition.out)?, routes("in", &definition.inward)?);
+        let out = routes("out", &definition.out)?;
+        let inward = routes("in", &definition.inward)?;
         let plan = Self { definition, endpoints, out, inward, former: OnceLock::new() };
         plan.check_lanes()?;
         plan.endpoints.iter().try_for_each(|endpoint| plan.check_remote(endpoint))?;
@@ -192,7 +193,8 @@ impl Plan {
     }
 
     fn check_remote(&self, Endpoint { cloud, http_target, .. }: &Endpoint) -> Result<(), DefinitionError> {
-        let (definition, name) = (&self.definition, cloud.name);
+        let definition = &self.definition;
+        let name = cloud.name;
         require(http_target.is_some() == self.is_http(), "address", "all addresses are brokers, or all are HTTP")?;
         require(!self.is_http() || self.inward.is_empty(), "in", "a bridge to HTTP only sends")?;
         let why = format!("{name} takes {} filters", cloud.filters_max.1);
@@ -218,7 +220,9 @@ impl Plan {
 }
 
 fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
-    let (zero, ms, second) = (Duration::ZERO, Duration::from_millis(1), Duration::from_secs(1));
+    let zero = Duration::ZERO;
+    let ms = Duration::from_millis(1);
+    let second = Duration::from_secs(1);
     within("keep_alive", Some(definition.keep_alive), zero..=second * u16::MAX.into())?;
     within("ack_timeout", Some(definition.ack_timeout), 100 * ms..=DAY)?;
     within("dead_after", definition.dead_after, second..=DAY)?;
@@ -286,7 +290,8 @@ impl Endpoint {
         } else if !url.host.contains(':') && !is_host(&url.host) {
             return Err(fault("it names no valid host"));
         }
-        let (is_http, port) = (url.scheme.starts_with("http"), url.port.unwrap_or(port));
+        let is_http = url.scheme.starts_with("http");
+        let port = url.port.unwrap_or(port);
         let cloud = if is_http { Cloud::NONE } else { Cloud::of(&url.host) };
         let path = url.path.map(|path| format!("/{path}"));
         if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {

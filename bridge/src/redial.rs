@@ -34,19 +34,23 @@ impl Redial {
 
     /// Begins again at the first address.
     pub(crate) const fn reset(&mut self) {
-        (self.address, self.failures, self.pause) = (0, 0, Duration::ZERO);
+        self.address = 0;
+        self.failures = 0;
+        self.pause = Duration::ZERO;
     }
 
     /// Chooses the next address, and returns the pause. All addresses are tried between two pauses, which
     /// grow with decorrelated jitter (Brooker, "Exponential Backoff and Jitter", 2015).
     pub(crate) fn handle(&mut self, setback: Setback, definition: &BridgeDefinition) -> Duration {
-        let (times, addresses) = (&definition.retry, definition.address.0.len());
+        let times = &definition.retry;
+        let addresses = definition.address.0.len();
         let first = times.first().map_or(Duration::from_secs(1), |time| time.0);
         let longest =
             times.get(1).map_or(if times.is_empty() { Duration::from_secs(60) } else { first }, |time| time.0);
         match setback {
             Setback::Interrupted => {
-                (self.failures, self.pause) = (0, Duration::ZERO);
+                self.failures = 0;
+                self.pause = Duration::ZERO;
                 self.between(first / 2, first)
             }
             Setback::TakenOver => self.between(longest / 2, longest),
@@ -57,7 +61,8 @@ impl Redial {
                 self.between(Duration::ZERO, first)
             }
             Setback::Failed | Setback::Lost(_) => {
-                (self.address, self.failures) = ((self.address + 1) % addresses, (self.failures + 1) % addresses);
+                self.address = (self.address + 1) % addresses;
+                self.failures = (self.failures + 1) % addresses;
                 if self.failures > 0 {
                     return Duration::ZERO;
                 }

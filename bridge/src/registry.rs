@@ -99,7 +99,9 @@ impl Registry {
 
     pub(crate) fn reconfigure(&self, configured: Vec<(String, BridgeDefinition)>) {
         let mut state = self.state.lock();
-        (state.configured, state.read_at, state.is_shared) = (configured.into_iter().collect(), None, false);
+        state.configured = configured.into_iter().collect();
+        state.read_at = None;
+        state.is_shared = false;
         self.tick(&mut state);
     }
 
@@ -265,8 +267,11 @@ impl Registry {
     fn retire(&self, name: &str, Running { mut supervisor, mut report, .. }: Running) {
         tracing::info!("Bridge {name}: removed");
         report.publish(&self.around.broker, None);
-        let (tasks, lanes) = (supervisor.end(Wish::Remove), supervisor.orders().lanes);
-        let (node, name, me) = (self.node().clone(), name.to_owned(), self.me.clone());
+        let tasks = supervisor.end(Wish::Remove);
+        let lanes = supervisor.orders().lanes;
+        let node = self.node().clone();
+        let name = name.to_owned();
+        let me = self.me.clone();
         tokio::spawn(async move {
             for task in tasks {
                 let _it_ends_by_itself = timeout(2 * DRAIN, task).await;

@@ -52,12 +52,15 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn new() -> Self {
-        let (now, rates, published) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
+        let now = Instant::now();
+        let rates = BTreeMap::new();
+        let published = BTreeMap::new();
         Self { rates, sampled_at: now, connection: (false, now), published, published_at: now }
     }
 
     pub(crate) fn tick(&mut self, supervisor: &Supervisor) {
-        let (now, is_connected) = (Instant::now(), supervisor.presence.is_connected);
+        let now = Instant::now();
+        let is_connected = supervisor.presence.is_connected;
         if is_connected != self.connection.0 {
             self.connection = (is_connected, now);
         }
@@ -67,7 +70,8 @@ impl Report {
         let seconds = (now - std::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
         let mut before = std::mem::take(&mut self.rates);
         for lane in &*supervisor.orders().lanes {
-            let (counts, mut rates) = (lane.queue.info().counts, before.remove(lane.queue.name()).unwrap_or_default());
+            let counts = lane.queue.info().counts;
+            let mut rates = before.remove(lane.queue.name()).unwrap_or_default();
             if let Some((pushed, acked)) = rates.last.replace((counts.pushed, counts.acked)) {
                 // Devices publish in bursts, and a drain begins at once.
                 rates.pushed += (counts.pushed.saturating_sub(pushed) as f64 / seconds - rates.pushed) / 8.0;
@@ -80,7 +84,8 @@ impl Report {
 
     /// Returns the status without the age of the backlog, which may need the disk.
     pub(crate) fn status(&self, supervisor: &Supervisor, is_configured: bool) -> BridgeStatus {
-        let (bridge, Orders { plan, lanes, wish, .. }) = (&supervisor.bridge, supervisor.orders());
+        let bridge = &supervisor.bridge;
+        let Orders { plan, lanes, wish, .. } = supervisor.orders();
         let links = bridge.links.lock().clone();
         let worst = links.values().min_by_key(|link| link.phase).cloned().unwrap_or_default();
         let known = [&worst.address, &supervisor.presence.address, &plan.endpoints[0].shown];
@@ -120,11 +125,15 @@ impl Report {
     }
 
     fn add_lane(&self, status: &mut BridgeStatus, lane: &LaneSpec) {
-        let (info, rates) = (lane.queue.info(), self.rates.get(lane.queue.name()).copied().unwrap_or_default());
+        let info = lane.queue.info();
+        let rates = self.rates.get(lane.queue.name()).copied().unwrap_or_default();
         let dead = lane.queue.node().find_queue(&format!("{DEAD}{}", info.name));
-        (status.backlog, status.backlog_bytes) = (status.backlog + info.messages, status.backlog_bytes + info.bytes);
-        (status.in_rate, status.out_rate) = (status.in_rate + rates.pushed, status.out_rate + rates.acknowledged);
-        let (growth, each) = (rates.pushed - rates.acknowledged, info.bytes / info.messages.max(1));
+        status.backlog += info.messages;
+        status.backlog_bytes += info.bytes;
+        status.in_rate += rates.pushed;
+        status.out_rate += rates.acknowledged;
+        let growth = rates.pushed - rates.acknowledged;
+        let each = info.bytes / info.messages.max(1);
         if growth > 0.001 && info.messages > status.in_flight {
             let capacity = (info.definition.bytes_max / each.max(1)).min(info.definition.messages_max);
             let has_dropped = info.definition.overflow == Full::DropOldest && info.counts.trimmed > 0;
@@ -195,7 +204,8 @@ impl Report {
 
 /// Returns the mappings that the ACL keeps from working.
 fn denials(supervisor: &Supervisor) -> Vec<String> {
-    let (bridge, plan) = (&supervisor.bridge, supervisor.orders().plan);
+    let bridge = &supervisor.bridge;
+    let plan = supervisor.orders().plan;
     let reads = plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), Action::Read, "read"));
     let locals = plan.inward.iter().filter(|route| route.mapping.to.is_some() || !route.mapping.topic.starts_with('$'));
     let locals = locals

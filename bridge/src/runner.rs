@@ -51,7 +51,8 @@ impl Runner {
         let mut changes = bridge.orders.subscribe();
         let orders = changes.borrow_and_update().clone();
         let redial = Redial::new(foldhash::quality::FixedState::with_seed(seed).hash_one((&bridge.name, index)));
-        let (bridge, memory) = (Arc::clone(bridge), Memory::default());
+        let bridge = Arc::clone(bridge);
+        let memory = Memory::default();
         Self { bridge, index, changes, orders, redial, memory, dialects: Vec::new(), failback: FAILBACK.0, slowness: 0 }
     }
 
@@ -85,9 +86,11 @@ impl Runner {
     /// Connects and runs until the connection ends. Returns the reason, and the least pause that the remote asks for.
     async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(String, Setback, Duration)> {
         self.await_messages(plan).await?;
-        let (bridge, endpoint) = (Arc::clone(&self.bridge), &plan.endpoints[self.redial.address]);
+        let bridge = Arc::clone(&self.bridge);
+        let endpoint = &plan.endpoints[self.redial.address];
         bridge.show(self.index, |state| {
-            (state.phase, state.retry_at) = (Phase::Connecting, None);
+            state.phase = Phase::Connecting;
+            state.retry_at = None;
             state.address.clone_from(&endpoint.shown);
         });
         if plan.is_http() {
@@ -120,14 +123,18 @@ impl Runner {
         client_id: &str,
         opened: Opened,
     ) -> (Option<(String, Setback)>, Option<Opened>) {
-        let (bridge, address, terms, begun) =
-            (Arc::clone(&self.bridge), self.redial.address, opened.terms, Instant::now());
+        let bridge = Arc::clone(&self.bridge);
+        let address = self.redial.address;
+        let terms = opened.terms;
+        let begun = Instant::now();
         let shown = &plan.endpoints[address].shown;
         self.dialects[address] = Some(terms.dialect);
         tracing::info!("Bridge {}: connected to {shown} as {client_id:?}: {terms}", bridge.name);
         bridge.counters.lock().connects += 1;
         bridge.show(self.index, |state| {
-            let (address, version, window) = (shown.clone(), Some(terms.dialect.version), terms.window.into());
+            let address = shown.clone();
+            let version = Some(terms.dialect.version);
+            let window = terms.window.into();
             *state = LinkState {
                 phase: state.phase,
                 address,
@@ -143,7 +150,9 @@ impl Runner {
         });
         let is_wanted = address > 0 && plan.definition.prefer_first;
         let returning = await_first(self.caller(&bridge, plan, 0, client_id), self.dialects[0], self.failback);
-        let (mut returning, mut first, mut is_closing) = (std::pin::pin!(returning), None, false);
+        let mut returning = std::pin::pin!(returning);
+        let mut first = None;
+        let mut is_closing = false;
         let mut link =
             Link::new((&bridge, self.index), &self.orders, opened, format!("{shown} {client_id}"), &mut self.memory);
         let ending = loop {
@@ -174,7 +183,8 @@ impl Runner {
 
     /// Sends to an HTTP remote until a request fails.
     async fn post(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
-        let (bridge, begun) = (Arc::clone(&self.bridge), Instant::now());
+        let bridge = Arc::clone(&self.bridge);
+        let begun = Instant::now();
         let mut poster = Poster::new((&bridge, self.index), &self.orders, self.redial.address, self.slowness);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
@@ -197,15 +207,17 @@ impl Runner {
     }
 
     async fn back_off(&mut self, plan: &Plan, why: String, setback: Setback, least: Duration) {
-        let (shown, pause) =
-            (&plan.endpoints[self.redial.address].shown, self.redial.handle(setback, &plan.definition));
+        let shown = &plan.endpoints[self.redial.address].shown;
+        let pause = self.redial.handle(setback, &plan.definition);
         let retry_at = Instant::now() + pause.max(least);
         self.bridge.show(self.index, |state| {
             state.problems.clear();
             if state.logged.insert(shown.clone(), why.clone()).as_ref() != Some(&why) {
                 tracing::warn!("Bridge {}: {shown}: {why}. The bridge tries again", self.bridge.name);
             }
-            (state.phase, state.error, state.retry_at) = (Phase::Disconnected, Some(why), Some(retry_at));
+            state.phase = Phase::Disconnected;
+            state.error = Some(why);
+            state.retry_at = Some(retry_at);
         });
         while self.orders.wish == Wish::Run && plan.connects_like(&self.orders.plan) {
             tokio::select! {
@@ -262,7 +274,8 @@ impl Runner {
     }
 
     fn caller<'c>(&self, bridge: &'c Bridge, plan: &'c Plan, address: usize, client_id: &'c str) -> Caller<'c> {
-        let (endpoint, is_first) = (&plan.endpoints[address], self.index == 0);
+        let endpoint = &plan.endpoints[address];
+        let is_first = self.index == 0;
         Caller { bridge, plan, endpoint, client_id, keeps_session: plan.keeps_session(is_first), has_will: is_first }
     }
 }

@@ -107,7 +107,8 @@ impl Supervisor {
 
     /// Applies a plan. The caller hands the new outlet to the broker.
     pub(crate) fn apply(&mut self, plan: Arc<Plan>, is_local: bool) -> Result<(), QueueError> {
-        let (bridge, definition) = (&self.bridge, &plan.definition);
+        let bridge = &self.bridge;
+        let definition = &plan.definition;
         let (lanes, mut routes) = lanes::prepare(&bridge.broker, &bridge.name, &plan)?;
         routes.retain(|_| definition.enabled);
         if !definition.enabled {
@@ -115,7 +116,8 @@ impl Supervisor {
         }
         let earlier = if lanes::backlog(&lanes) > 0 { bridge.recall(MAPPINGS) } else { Vec::new() };
         bridge.remember(MAPPINGS, &plan.inherit(earlier));
-        let (identity, state) = (Arc::clone(&bridge.identity), Arc::clone(&bridge.outlet));
+        let identity = Arc::clone(&bridge.identity);
+        let state = Arc::clone(&bridge.outlet);
         self.outlet = Arc::new(Outlet { identity, routes, hold_ms: definition.hold.ms(), state });
         let is_same_group = self
             .orders()
@@ -124,7 +126,9 @@ impl Supervisor {
             .zip(lanes.first())
             .is_some_and(|(old, new)| old.group.name() == new.group.name());
         self.candidate.take_if(|candidate| !is_same_group || candidate.is_deleted());
-        (self.is_local, self.is_synced, self.applied_at) = (is_local, false, Instant::now());
+        self.is_local = is_local;
+        self.is_synced = false;
+        self.applied_at = Instant::now();
         bridge.orders.send_modify(|orders| (orders.plan, orders.lanes) = (plan, lanes.into()));
         Ok(())
     }
@@ -205,7 +209,8 @@ impl Supervisor {
     /// Ends the pause of the elected node after a split, in which the other side has taken the session at the remote.
     fn retry_after_heal(&mut self) {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return };
-        let (nodes, now) = (cluster.peers().into_iter().filter(Peer::is_steady).count(), Instant::now());
+        let nodes = cluster.peers().into_iter().filter(Peer::is_steady).count();
+        let now = Instant::now();
         if nodes > std::mem::replace(&mut self.nodes, nodes) {
             self.retries_at = HEAL_RETRIES.map(|delay| now + delay).into();
         }
@@ -240,7 +245,8 @@ impl Supervisor {
         if self.is_synced || self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let (plan, known) = (self.orders().plan, self.bridge.recall::<BTreeSet<String>>(SYNCED));
+        let plan = self.orders().plan;
+        let known = self.bridge.recall::<BTreeSet<String>>(SYNCED);
         let mappings = plan
             .out
             .iter()
@@ -261,7 +267,8 @@ impl Supervisor {
                 self.bridge.remember(SYNCED, &done);
             };
         }
-        let (bridge, outlet) = (Arc::clone(&self.bridge), Arc::clone(&self.outlet));
+        let bridge = Arc::clone(&self.bridge);
+        let outlet = Arc::clone(&self.outlet);
         self.syncing = Some(tokio::spawn(async move {
             if copy_retained(&bridge, &outlet, new).await.is_some() {
                 bridge.remember(SYNCED, &done);

@@ -17,9 +17,11 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(24);
 
 pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
-    let (plan, mut steps) = (bridge.orders.borrow().plan.clone(), Vec::new());
+    let plan = bridge.orders.borrow().plan.clone();
+    let mut steps = Vec::new();
     for endpoint in &plan.endpoints {
-        let (mut texts, until) = (Vec::new(), Instant::now() + PATIENCE / plan.endpoints.len() as u32);
+        let mut texts = Vec::new();
+        let until = Instant::now() + PATIENCE / plan.endpoints.len() as u32;
         let tried = timeout_at(until, try_one(bridge, &plan, endpoint, &mut texts)).await;
         let fault = tried.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
         let all = texts.into_iter().map(|text| (true, text)).chain(fault.map(|text| (false, text)));
@@ -62,7 +64,8 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
         .values()
         .find(|link| link.phase == Phase::Connected && link.address == endpoint.shown)
         .cloned();
-    let (own, is_in_use) = (bridge.client_id(plan, 0), bridge.outlet.is_connected.load(Ordering::Relaxed));
+    let own = bridge.client_id(plan, 0);
+    let is_in_use = bridge.outlet.is_connected.load(Ordering::Relaxed);
     let (client_id, keeps_session) =
         if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
     steps.push(match live {

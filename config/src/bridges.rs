@@ -66,7 +66,8 @@ pub(crate) fn read(
     };
     let mut rules = Vec::new();
     for (name, fields) in bridges {
-        let (origin, name) = (origin(name.span().start), name.get_ref().as_ref());
+        let origin = origin(name.span().start);
+        let name = name.get_ref().as_ref();
         let reader = BridgeReader { file, text, table: table_key("bridges", name), places: BTreeMap::new(), problems };
         rules.extend(reader.read(name, fields.get_ref(), origin).map(|rule| (name.to_owned(), rule)));
     }
@@ -75,9 +76,11 @@ pub(crate) fn read(
 
 impl BridgeReader<'_> {
     fn read(mut self, name: &str, fields: &DeValue<'_>, origin: Origin) -> Option<BridgeRule> {
-        let (faults, mut all) = (self.problems.faults.len(), Map::new());
+        let faults = self.problems.faults.len();
+        let mut all = Map::new();
         for (key, value) in fields.as_table()? {
-            let (place, key) = (self.origin(key.span().start), key.get_ref().as_ref());
+            let place = self.origin(key.span().start);
+            let key = key.get_ref().as_ref();
             let read = if DIRECTIONS.contains(&key) {
                 self.mappings(key, value.get_ref())
             } else {
@@ -107,13 +110,17 @@ impl BridgeReader<'_> {
 
     /// Reads the mappings of one direction, and reports the faults of their keys.
     fn mappings(&mut self, direction: &str, list: &DeValue<'_>) -> Result<Value, String> {
-        let (table, mut all) = (format!("{}.{direction}", self.table), Vec::new());
+        let table = format!("{}.{direction}", self.table);
+        let mut all = Vec::new();
         let wrong = || format!("each mapping is a table in double brackets, [[{table}]], with topic = \"FILTER\"");
         for (index, mapping) in list.as_array().ok_or_else(wrong)?.iter().enumerate() {
-            let (fields, place) = (mapping.get_ref().as_table().ok_or_else(wrong)?, self.origin(mapping.span().start));
-            let (faults, mut one) = (self.problems.faults.len(), Map::new());
+            let fields = mapping.get_ref().as_table().ok_or_else(wrong)?;
+            let place = self.origin(mapping.span().start);
+            let faults = self.problems.faults.len();
+            let mut one = Map::new();
             for (key, value) in fields {
-                let (place, key) = (self.origin(key.span().start), key.get_ref().as_ref());
+                let place = self.origin(key.span().start);
+                let key = key.get_ref().as_ref();
                 match plain(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
                     Ok(value) => one.extend([(key.to_owned(), value)]),
                     Err(why) => self.problems.fault(&place, format!("{table}.{key}"), why),
@@ -195,7 +202,8 @@ fn in_words(error: &serde_json::Error) -> String {
 /// Returns the keys that differ from their defaults as the tables of a TOML file, with the secrets of `definition`.
 #[must_use]
 pub fn to_toml(name: &str, definition: &BridgeDefinition) -> String {
-    let (table, mut keys) = (table_key("bridges", name), definition.to_keys());
+    let table = table_key("bridges", name);
+    let mut keys = definition.to_keys();
     let lists = DIRECTIONS.map(|direction| (direction, keys.remove(direction).unwrap_or_default()));
     let mut text = format!("[{table}]\n{}", lines(&keys));
     for (direction, list) in &lists {
@@ -223,7 +231,8 @@ fn lines(keys: &Map<String, Value>) -> String {
 
 /// Returns the names of the keys with different values.
 pub(crate) fn changed_keys(old: &BridgeDefinition, new: &BridgeDefinition) -> Vec<String> {
-    let (old, new) = (old.to_keys(), new.to_keys());
+    let old = old.to_keys();
+    let new = new.to_keys();
     let added = new.keys().filter(|key| !old.contains_key(*key));
     let mut keys: Vec<_> = old.keys().filter(|key| old.get(*key) != new.get(*key)).chain(added).cloned().collect();
     keys.sort_unstable();

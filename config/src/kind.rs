@@ -245,7 +245,8 @@ impl Kind {
         (min, max): (u64, u64),
         value: impl FnOnce(u64) -> Value,
     ) -> Result<Value, String> {
-        let (shown, allowed) = (self.shown(given), self.allowed());
+        let shown = self.shown(given);
+        let allowed = self.allowed();
         match number {
             None => Err(format!("{shown} is not {allowed}")),
             Some(number) if number < i128::from(min) => Err(format!("{shown} is too little: it is {allowed}")),

@@ -59,7 +59,10 @@ pub(crate) fn read(
     };
     let mut rules = Vec::new();
     for (name, fields) in logs {
-        let (at, name, mut all, mut given) = (name.span().start, name.get_ref().as_ref(), Table::new(), Vec::new());
+        let at = name.span().start;
+        let name = name.get_ref().as_ref();
+        let mut all = Table::new();
+        let mut given = Vec::new();
         for (field, value) in fields.get_ref().as_table().into_iter().flatten() {
             let value =
                 Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().to_owned());

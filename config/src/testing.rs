@@ -28,7 +28,8 @@ impl Imagined {
 
     /// Sets the free bytes of the disk, and the total size of the files in any folder.
     pub(crate) const fn disk(mut self, free: u64, used: u64) -> Self {
-        (self.free, self.used) = (Some(free), used);
+        self.free = Some(free);
+        self.used = used;
         self
     }
 

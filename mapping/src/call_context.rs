@@ -64,7 +64,8 @@ impl CallContext {
 pub(crate) fn call(rule: &Rule, message: &Msg, state: &mut RuleState, how: How) -> Called {
     let failed = |failure, ran: Option<Ran>| {
         let (took, operations, trace) = ran.map_or_else(Default::default, |ran| (ran.took, ran.operations, ran.trace));
-        let (outputs, changes) = (Vec::new(), Vec::new());
+        let outputs = Vec::new();
+        let changes = Vec::new();
         Called { result: Err(failure), message: message.clone(), outputs, changes, took, operations, trace }
     };
     let origin = &message.content().origin;
@@ -132,7 +133,8 @@ fn run(rule: &Rule, context: &mut CallContext, message: &Msg, how: How) -> Ran {
     let guard = meter::enter(rule.limits.operations, rule.limits.wall, begun);
     let ended = catch_unwind(AssertUnwindSafe(|| evaluate(rule, context, &mut global)));
     let prints = if how.is_traced { guard.prints() } else { Vec::new() };
-    let (operations, over) = (guard.operations(), guard.over());
+    let operations = guard.operations();
+    let over = guard.over();
     drop(guard);
     context.tag = std::mem::take(&mut global.tag);
     let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });

@@ -69,7 +69,9 @@ impl Edges {
     pub(crate) fn places(&self, function: &str) -> BTreeSet<Destination> {
         let mut seen = BTreeSet::new();
         let mut open = vec![function];
-        let (mut places, mut given, mut publishes) = (BTreeSet::new(), BTreeSet::new(), false);
+        let mut places = BTreeSet::new();
+        let mut given = BTreeSet::new();
+        let mut publishes = false;
         while let Some(name) = open.pop() {
             let Some(doing) = self.0.get(name).filter(|_| seen.insert(name)) else { continue };
             places.extend(doing.places.iter().cloned());

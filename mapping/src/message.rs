@@ -105,7 +105,9 @@ impl std::fmt::Display for Msg {
         let content = self.content();
         let payload = &content.payload[..content.payload.len().min(SHOWN_BYTES_MAX)];
         let ellipsis = if payload.len() < content.payload.len() { "..." } else { "" };
-        let (topic, qos, bytes) = (&content.topic, content.qos, content.payload.len());
+        let topic = &content.topic;
+        let qos = content.qos;
+        let bytes = content.payload.len();
         write!(f, "{topic} (QoS {qos}, {bytes} bytes): {}{ellipsis}", payload.escape_ascii())
     }
 }

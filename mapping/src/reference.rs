@@ -97,7 +97,8 @@ fn put_limits(page: &mut String, host: &Host) {
          are discarded, and `on_error` decides what happens to the message.\n\n\
          | Limit | Reason | `group` | `ingress` |\n|---|---|---|---|\n",
     );
-    let (group, ingress) = (host.limits_of(Stage::Group), host.limits_of(Stage::Ingress));
+    let group = host.limits_of(Stage::Group);
+    let ingress = host.limits_of(Stage::Ingress);
     let mut row = |name: &str, reason: &str, of: &dyn Fn(&Limits) -> String| {
         put(page, format_args!("| {name} | `{reason}` | {} | {} |\n", of(group), of(ingress)));
     };

@@ -37,7 +37,8 @@ impl Ruleset {
     pub fn load<N: AsRef<str>, T: AsRef<str>>(host: &Host, files: &[(N, T)]) -> Result<Self, LoadErrors> {
         let mut files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_ref(), text.as_ref())).collect();
         files.sort_unstable();
-        let (mut compiled, mut errors) = (Vec::new(), Vec::new());
+        let mut compiled = Vec::new();
+        let mut errors = Vec::new();
         for (name, text) in &files {
             match script::compile(host, name, text) {
                 Ok(rules) => compiled.extend(rules.into_iter().map(|rule| (*text, rule))),
@@ -225,7 +226,8 @@ fn overlap(one: &str, other: &str) -> bool {
     if is_wild(one) && other.starts_with('$') || is_wild(other) && one.starts_with('$') {
         return false;
     }
-    let (one, other): (Vec<&str>, Vec<&str>) = (one.split('/').collect(), other.split('/').collect());
+    let one: Vec<&str> = one.split('/').collect();
+    let other: Vec<&str> = other.split('/').collect();
     let mut at = 0;
     loop {
         match (one.get(at), other.get(at)) {

@@ -55,7 +55,8 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let (declared, constants) = evaluate(engine, &ast).map_err(|(at, message)| vec![error(at, message)])?;
     let edges = Edges::of(&ast);
     let file_name: Arc<str> = file.into();
-    let (mut compiled, mut errors) = (Vec::new(), Vec::new());
+    let mut compiled = Vec::new();
+    let mut errors = Vec::new();
     for one in declared {
         let at = one.at;
         match rule(host, &ast, &file_name, constants.as_ref(), one) {

@@ -102,7 +102,8 @@ fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
     let kept = state.get(&format!("{HEARD}{topic}"))?;
     let (_, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
         minicbor::decode::<Heard<'_>>(kept).ok()?;
-    let (client, user) = (client.map(Arc::from), user.map(Arc::from));
+    let client = client.map(Arc::from);
+    let user = user.map(Arc::from);
     let origin = Origin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..Origin::default() };
     Some(Msg::new(Content {
         topic: topic.into(),
@@ -150,8 +151,10 @@ fn listen(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> R
         return Err(format!("the topic has more than {} bytes", TABLE_KEY_BYTES_MAX - HEARD.len()));
     }
     let Content { payload, qos, retain, properties, origin, .. } = message.content();
-    let (payload, properties): (&ByteSlice, &ByteSlice) = (payload[..].into(), properties[..].into());
-    let (client, user) = (origin.client.as_deref(), origin.user.as_deref());
+    let payload: &ByteSlice = payload[..].into();
+    let properties: &ByteSlice = properties[..].into();
+    let client = origin.client.as_deref();
+    let user = origin.user.as_deref();
     let heard: Heard<'_> =
         (running_ms, origin.time_unix_ms, origin.hops, *qos, *retain, payload, properties, client, user);
     let value = minicbor::to_vec(heard).map_err(|error| error.to_string())?;

@@ -28,7 +28,8 @@ impl Bench {
     }
 
     pub(crate) fn with_state(state: RuleState) -> Self {
-        let (mut engine, lookups) = (Engine::new(), Arc::new(Lookups::default()));
+        let mut engine = Engine::new();
+        let lookups = Arc::new(Lookups::default());
         engine.set_max_string_size(1000).set_max_array_size(1000).set_max_map_size(1000).set_max_expr_depths(64, 64);
         values::register(&mut engine);
         for (_, module) in functions::modules() {

@@ -138,7 +138,8 @@ impl Writer {
     }
 
     fn append(&self, prepared: &Prepared) -> Result<(), SegmentError> {
-        let (active, tail) = (self.active()?, self.journal.tail.read());
+        let active = self.active()?;
+        let tail = self.journal.tail.read();
         // A checkpoint that has failed may be in the file nevertheless.
         let present = if tail.is_empty() { None } else { active.last()?.map(|(last, _)| last) };
         let needed = needed(&tail, &self.ledger, true).filter(|(sequence, _)| Some(*sequence) > present);
@@ -166,7 +167,8 @@ impl Writer {
             next_queue: self.shared.next_queue().max(self.state.next_id()),
             damaged: self.suspects.values().sum(),
         };
-        let (number, base) = (about.number, about.base);
+        let number = about.number;
+        let base = about.base;
         if self.retry_at.is_none()
             && let Err(error) = self.active().and_then(Segment::make_reopen_quick)
         {
@@ -188,7 +190,8 @@ impl Writer {
         self.unlearn_room();
         self.active_bytes = snapshot.iter().map(|body| row_cost(body.len())).sum();
         self.begun_bytes = self.active_bytes;
-        (self.is_superseded, self.is_doubtful) = (false, false);
+        self.is_superseded = false;
+        self.is_doubtful = false;
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         self.on_checkpoint(prepared);
         tracing::debug!(number, base, "a segment begins");

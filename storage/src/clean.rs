@@ -49,7 +49,8 @@ impl Cleaning {
         state: &StoreState,
         stands_here: impl Fn(u64) -> bool,
     ) -> Result<Step, SegmentError> {
-        let (mut moving, mut damaged): (Vec<Moving>, u64) = (Vec::new(), 0);
+        let mut moving: Vec<Moving> = Vec::new();
+        let mut damaged: u64 = 0;
         let mut bytes = 0;
         // The rows of a record are adjacent: chunks belong to the head before them.
         let mut takes_chunks = false;

@@ -53,7 +53,8 @@ impl Prepared {
     pub(crate) fn new(mut drafts: Vec<Draft>, first: u64, seal: Seal, state: &mut StoreState) -> Self {
         let mut prepared = Self::empty(first);
         prepared.syncs_soon = drafts.iter().any(|draft| draft.syncs_soon && draft.is_wanted());
-        let (mut changes, mut moves) = (Vec::new(), Gathered::default());
+        let mut changes = Vec::new();
+        let mut moves = Gathered::default();
         drafts.iter_mut().for_each(|draft| moves.take(draft));
         moves.release_within(&drafts);
         for draft in &mut drafts {

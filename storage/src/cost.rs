@@ -22,7 +22,8 @@ pub(crate) fn row_cost(len: usize) -> u64 {
 /// Returns the bytes of a file that a record of `len` bytes takes.
 pub(crate) fn record_cost(len: u32) -> u64 {
     let longest = HEADER_BYTES + PART_BYTES;
-    let (full, rest) = (len as usize / longest, len as usize % longest);
+    let full = len as usize / longest;
+    let rest = len as usize % longest;
     full as u64 * row_cost(longest) + if rest > 0 { row_cost(rest) } else { 0 }
 }
 

@@ -71,7 +71,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
 /// blocks for zeros or compress repeated data.
 pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<()> {
     let file = disk.open(name, true)?;
-    let (mut page, mut word) = ([0; PAGE_BYTES as usize], 0x9E37_79B9_7F4A_7C15_u64);
+    let mut page = [0; PAGE_BYTES as usize];
+    let mut word = 0x9E37_79B9_7F4A_7C15_u64;
     let mut fill = || {
         file.set_len(0)?;
         // One page at a time: after a larger write, the kernel would cache the file in larger units.

@@ -18,14 +18,17 @@ impl Intervals {
 
     /// Adds the numbers from `first` to `last`. A `last` below `first` counts as `first`.
     pub fn insert(&mut self, first: u64, last: u64) {
-        let (mut first, mut last) = (first, last.max(first));
+        let mut last = last.max(first);
+        let mut first = first;
         if let Some((before, end)) = self.last_by_first.range(..first).next_back()
             && end.saturating_add(1) >= first
         {
-            (first, last) = (*before, last.max(*end));
+            first = *before;
+            last = last.max(*end);
         }
         while let Some((next, end)) = self.last_by_first.range(first..=last.saturating_add(1)).next() {
-            let (next, end) = (*next, *end);
+            let next = *next;
+            let end = *end;
             self.last_by_first.remove(&next);
             last = last.max(end);
         }
@@ -36,7 +39,8 @@ impl Intervals {
     /// Removes all numbers below `floor`.
     pub(crate) fn cut_below(&mut self, floor: u64) {
         while let Some(entry) = self.last_by_first.first_entry() {
-            let (first, last) = (*entry.key(), *entry.get());
+            let first = *entry.key();
+            let last = *entry.get();
             if first >= floor {
                 return;
             }

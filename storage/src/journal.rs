@@ -69,7 +69,8 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Replayed::default()),
         opened => opened?,
     };
-    let (len, found) = (file.len()?, salvage(&*file, salt)?);
+    let len = file.len()?;
+    let found = salvage(&*file, salt)?;
     file.close()?;
     if found.unreadable_pages > 0 && found.unreadable_pages >= len.div_ceil(PAGE_BYTES) {
         return Err(io::Error::other("none of its pages can be read"));
@@ -89,7 +90,9 @@ fn cut_torn_end(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
         VarintReader::new(row.body).number()
     };
     let durable = rows.iter().filter_map(|(sequence, bytes)| synced_at(*sequence, bytes)).max().unwrap_or(0);
-    let (mut previous, mut end, mut holes) = (covered, durable.max(covered), 0);
+    let mut previous = covered;
+    let mut end = durable.max(covered);
+    let mut holes = 0;
     for (sequence, bytes) in rows.iter() {
         if *sequence > previous + 1 {
             holes += u64::from(previous < durable);
@@ -228,7 +231,8 @@ impl Journal {
         self.settle();
         // The writes go round the whole file, but wrap only here, where no row of the file is needed.
         if self.offset > JOURNAL_BYTES / 4 * 3 {
-            (self.offset, self.synced_offset) = (0, 0);
+            self.offset = 0;
+            self.synced_offset = 0;
         }
     }
 

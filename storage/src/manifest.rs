@@ -84,7 +84,8 @@ impl Manifest {
         let turn = self.turn + 1;
         match self.put(disk, turn, &encode(turn, next_sequence, numbers, salt)) {
             Ok(()) => {
-                (self.turn, self.is_there) = (turn, true);
+                self.turn = turn;
+                self.is_there = true;
                 return Ok(());
             }
             Err(error) => tracing::debug!(%error, "the list of the segments cannot be written"),
@@ -129,7 +130,8 @@ fn encode(turn: u64, next_sequence: u64, numbers: &[u64], salt: u64) -> Vec<u8> 
 /// Encodes the list. The oldest segments are usually removed first, so nearly all remaining numbers are consecutive. If
 /// the runs do not fit into a page, the last ones are left out.
 fn encode_list(numbers: &[u64]) -> Vec<u8> {
-    let (mut list, mut next) = (Vec::new(), 0);
+    let mut list = Vec::new();
+    let mut next = 0;
     for stretch in numbers.chunk_by(|a, b| a + 1 == *b) {
         let before = list.len();
         let first = stretch.first().copied().unwrap_or(next);
@@ -153,7 +155,8 @@ fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<Listed> {
     if !bytes.starts_with(MAGIC) || bytes[8] > FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
         return None;
     }
-    let (mut numbers, mut next) = (Vec::new(), 0_u64);
+    let mut numbers = Vec::new();
+    let mut next = 0_u64;
     let mut reader = VarintReader::new(&bytes[HEAD_BYTES..end]);
     while !reader.is_empty() {
         let first = next.checked_add(reader.number()?)?;

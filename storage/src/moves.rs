@@ -80,7 +80,8 @@ impl Gathered {
 
     /// Encodes the moves, after all other changes of the commit were applied. Leaves out messages already removed.
     pub(crate) fn condense(self, state: &StoreState) -> Moves {
-        let (mut moves, mut bodies) = (Moves::default(), Bodies::default());
+        let mut moves = Moves::default();
+        let mut bodies = Bodies::default();
         let mut gone = BTreeSet::new();
         for (queue, position, at) in self.gone {
             if state.holds(queue, position) && gone.insert((queue, position)) {

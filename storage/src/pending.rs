@@ -164,7 +164,8 @@ impl Pending {
     /// Returns the number of drafts from the front that fit into one commit. A large draft has a commit of its own, so
     /// that its delay or failure affects no other draft.
     fn fitting(&self) -> usize {
-        let (mut bytes, mut messages) = (0, 0);
+        let mut bytes = 0;
+        let mut messages = 0;
         for (index, one) in self.drafts.iter().enumerate() {
             let is_full = bytes + one.draft.weight() > GROUP_BYTES_MAX || messages >= GROUP_MESSAGES_MAX;
             if index > 0 && (is_full || one.is_alone || self.drafts[0].is_alone) {

@@ -144,7 +144,8 @@ impl Seal {
     }
 
     fn checksum(self, row: &[u8]) -> u32 {
-        let (head, tail) = (row.get(..4).unwrap_or_default(), row.get(8..).unwrap_or_default());
+        let head = row.get(..4).unwrap_or_default();
+        let tail = row.get(8..).unwrap_or_default();
         crc32c::crc32c_append(crc32c::crc32c_append(self.0, head), tail)
     }
 }

@@ -309,7 +309,8 @@ const SEGMENT_SLACK_BYTES: u64 = 1 << 20;
 
 /// Returns the number and the cost of the records that are written in one step.
 fn next_records(records: &[Record<'_>]) -> (usize, u64) {
-    let (mut taken, mut cost) = (0, 0);
+    let mut taken = 0;
+    let mut cost = 0;
     while let Some(record) = records.get(taken).filter(|_| cost < CLEAN_BYTES as u64) {
         cost += record.iter().map(|(_, row)| row_cost(row.len())).sum::<u64>();
         taken += 1;
@@ -370,7 +371,8 @@ impl Recovered {
             let Some(left) = room.checked_sub(cost) else { break };
             let (some, others) = rest.split_at(taken);
             segment.append(Rows { stream: none(), kept: some.iter().flatten().copied() }).map_err(unwritable)?;
-            (rest, room) = (others, left);
+            rest = others;
+            room = left;
         }
         self.segments.insert(number, Arc::new(segment));
         Ok(rest.to_vec())

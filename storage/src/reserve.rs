@@ -70,7 +70,12 @@ impl Reserve {
             return;
         }
         match folder::make_filled(disk, NAME, RESERVE_BYTES) {
-            Ok(()) => (self.is_there, self.lacks_room, self.try_at, self.pause) = (true, false, None, RETRY_PAUSE),
+            Ok(()) => {
+                self.is_there = true;
+                self.lacks_room = false;
+                self.try_at = None;
+                self.pause = RETRY_PAUSE;
+            }
             Err(error) => {
                 tracing::debug!(%error, "there is no room for the reserve");
                 self.lacks_room = matches!(of_io(&error), SegmentError::DiskFull);

@@ -92,7 +92,8 @@ impl Held<'_> {
             && let Some(sum) = self.sums.get_mut(at)
         {
             let cost = record_cost(len);
-            (sum.bytes, sum.largest) = (sum.bytes + cost, cost.max(sum.largest));
+            sum.bytes += cost;
+            sum.largest = cost.max(sum.largest);
         }
     }
 

@@ -106,7 +106,8 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
 fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<u64> {
     let longest = HEADER_BYTES + BODY_BYTES_MAX;
     let len = file.len()?;
-    let (mut at, mut unreadable_pages) = (0, 0);
+    let mut at = 0;
+    let mut unreadable_pages = 0;
     while at < len {
         let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(WINDOW + longest);
         let mut window = vec![0; size];
@@ -133,7 +134,8 @@ fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8]) -> u6
     if file.read(at, window).is_ok() {
         return 0;
     }
-    let (mut from, mut unreadable) = (0, 0);
+    let mut from = 0;
+    let mut unreadable = 0;
     while from < window.len() {
         // Pages are aligned to the file, not to the window, which may begin anywhere.
         let inside = ((at + from as u64) % PAGE as u64) as usize;

@@ -80,7 +80,8 @@ impl About {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = vec![FORMAT];
         body.extend_from_slice(&self.salt.to_le_bytes());
-        let (parts, next_queue) = (u64::from(self.parts), u64::from(self.next_queue));
+        let parts = u64::from(self.parts);
+        let next_queue = u64::from(self.next_queue);
         for number in [self.number, self.base, parts, self.incarnation, next_queue, self.damaged] {
             varint::put(&mut body, number);
         }

@@ -170,7 +170,8 @@ impl<'s> Show<'s> {
             self.kept(moved, &segment);
             has_moved = moved == sequence;
         }
-        let (row, number) = (segment.seal.read(bytes, sequence), segment.about.number);
+        let row = segment.seal.read(bytes, sequence);
+        let number = segment.about.number;
         match row {
             Some(row) if row.kind == Kind::Chunk => self.chunk(number, &row),
             Some(row) if !has_moved => self.partial = self.begin(number, &row),

@@ -230,7 +230,8 @@ impl Writer {
     }
 
     fn next_work(&mut self, waker: &Waker) -> Work {
-        let (shared, now) = (Arc::clone(&self.shared), self.now);
+        let shared = Arc::clone(&self.shared);
+        let now = self.now;
         if self.making_room_until.is_some_and(|until| now >= until) {
             self.set_making_room(None);
         }
@@ -344,7 +345,8 @@ impl Writer {
         }
         let mut prepared = Prepared::new(drafts, self.next_sequence, self.seal, &mut self.state);
         Stats::add(&self.shared.stats.skipped, prepared.skipped);
-        let (messages, has_rows) = (prepared.messages(), !prepared.is_empty());
+        let messages = prepared.messages();
+        let has_rows = !prepared.is_empty();
         self.shared.stats.set_cause(match (must_sync, messages) {
             (false, _) => Cause::Unawaited,
             (true, _) if !has_rows => Cause::Unawaited, // only earlier commits are synced

@@ -69,7 +69,8 @@ enum LexerState {
 /// Returns the code and the comments of a file, each with the lines of the file.
 fn separate(text: &str) -> (String, String) {
     let chars: Vec<char> = text.chars().collect();
-    let (mut code, mut comment) = (String::new(), String::new());
+    let mut code = String::new();
+    let mut comment = String::new();
     let mut state = LexerState::Code;
     let mut at = 0;
     while let Some(&char) = chars.get(at) {

@@ -28,7 +28,8 @@ pub(super) struct Exchanges {
 
 impl Exchanges {
     pub(super) fn new(node: &Node, (bridge, index): (&str, usize), address: &str, keeps_session: bool) -> Self {
-        let (own, remote) = (format!("{bridge}/{index}/"), BrokerName::of_foreign(&[address.as_bytes()]));
+        let own = format!("{bridge}/{index}/");
+        let remote = BrokerName::of_foreign(&[address.as_bytes()]);
         let is_stored = keeps_session && node.journal().is_some() && node.cluster().is_none();
         Self {
             node: node.clone(),
@@ -58,7 +59,8 @@ impl Exchanges {
 
     /// Stores or removes an exchange.
     pub(super) fn set(&mut self, way: Way, id: PacketId, value: Option<u64>) {
-        let (key, value) = (self.key(way, id), value.map(u64::to_le_bytes));
+        let key = self.key(way, id);
+        let value = value.map(u64::to_le_bytes);
         let value = value.as_ref().map(|value| &value[..]);
         if let Some(table) = self.table().filter(|table| table.get(&key).as_deref() != value) {
             self.is_dirty |= table.set(&key, value).is_ok();
@@ -67,7 +69,9 @@ impl Exchanges {
 
     /// Returns the change for storing a received exchange in the commit of the message.
     pub(super) fn note_received(&mut self, id: PacketId, fingerprint: u32) -> Option<Move> {
-        let (table, key, value) = (self.table()?, self.key(Way::In, id), u64::from(fingerprint).to_le_bytes());
+        let table = self.table()?;
+        let key = self.key(Way::In, id);
+        let value = u64::from(fingerprint).to_le_bytes();
         table.take_in(&key, Some(&value));
         self.is_dirty = true;
         table.moves(&key, Some(&value))

@@ -158,7 +158,9 @@ impl<'l> Link<'l> {
         session: String,
         memory: &'l mut Memory,
     ) -> Self {
-        let (Opened { stream, rest, terms }, plan, now) = (opened, &orders.plan, Instant::now());
+        let Opened { stream, rest, terms } = opened;
+        let plan = &orders.plan;
+        let now = Instant::now();
         let mut exchanges = Exchanges::new(bridge.broker.node(), (&bridge.name, index), &session, terms.keeps_session);
         exchanges.tidy(terms.is_resumed);
         if memory.session.as_ref() != Some(&session) {
@@ -345,7 +347,8 @@ impl<'l> Link<'l> {
             return silent("acknowledged a packet");
         }
         let keep_alive = self.terms.keep_alive;
-        let (ping, is_alive) = (self.ping, !keep_alive.is_zero() && !self.has_said_goodbye);
+        let ping = self.ping;
+        let is_alive = !keep_alive.is_zero() && !self.has_said_goodbye;
         match ping {
             Some((_, since)) if self.is_time(now, since.max(self.times.heard) + patience) => {
                 return silent("answered PINGREQ");
@@ -360,11 +363,14 @@ impl<'l> Link<'l> {
             _ => {}
         }
         if !self.memory.window.flights().is_empty() && self.is_time(now, self.times.review) {
-            (self.times.review, self.wake_at) = (now + REVIEW, now);
+            self.times.review = now + REVIEW;
+            self.wake_at = now;
             self.lanes.review();
         }
         if now >= self.times.upkeep {
-            (self.times.upkeep, self.wake_at, self.subscriptions.is_due) = (now + UPKEEP, now, true);
+            self.times.upkeep = now + UPKEEP;
+            self.wake_at = now;
+            self.subscriptions.is_due = true;
             self.memory.window.forget_unfinished().into_iter().for_each(|id| self.release(now, id));
         }
         let idle_at = self.plan.definition.lazy.map(|lazy| self.times.message + lazy.idle.0);
@@ -394,7 +400,8 @@ impl<'l> Link<'l> {
                 reason: ReasonCode::SUCCESS,
                 properties: properties.as_properties(),
             }));
-            (self.has_said_goodbye, self.closing) = (true, Some(Closing { until: now + 2 * LINGER, ..closing }));
+            self.has_said_goodbye = true;
+            self.closing = Some(Closing { until: now + 2 * LINGER, ..closing });
             self.wake_at = now;
         }
         Ok(())
@@ -415,7 +422,8 @@ impl<'l> Link<'l> {
         self.bridge.show(self.index, |state| {
             state.in_flight = self.memory.window.flights().len();
             if self.subscriptions.is_ready {
-                (state.phase, state.error) = (Phase::Connected, None);
+                state.phase = Phase::Connected;
+                state.error = None;
             }
         });
     }

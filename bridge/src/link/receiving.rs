@@ -62,7 +62,8 @@ impl Receiver {
         terms: &RemoteTerms,
         received: impl Iterator<Item = (PacketId, Option<u32>)>,
     ) -> Self {
-        let (mut session, version) = (Session::default(), terms.dialect.version);
+        let mut session = Session::default();
+        let version = terms.dialect.version;
         // Twice the announced window, for brokers that count their repetitions apart.
         let receive_maximum = greeting::window(plan, version).saturating_mul(2).max(1_000);
         let options = ServerOptions {
@@ -129,7 +130,8 @@ impl Link<'_> {
     pub(super) fn read(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
         let inlet = &self.receiver.inlet;
         if inlet.is_congested() || inlet.open() >= OPEN_PUBLISHES_MAX {
-            (self.times.heard, self.times.waiting) = (now, now); // the remote's answers cannot be seen
+            self.times.heard = now;
+            self.times.waiting = now; // the remote's answers cannot be seen
             return Ok(false);
         }
         let packet_bytes_max = self.bridge.broker.options().protocol.packet_bytes_max;
@@ -143,11 +145,14 @@ impl Link<'_> {
         self.times.heard = now;
         let rules =
             Rules { role: Role::Client, version: Some(self.terms.dialect.version), max_packet_size: packet_bytes_max };
-        let (mut input, mut used, mut publishes) = (std::mem::take(&mut self.wire.input), 0, Vec::new());
+        let mut input = std::mem::take(&mut self.wire.input);
+        let mut used = 0;
+        let mut publishes = Vec::new();
         let was_skipping = self.receiver.skipping > 0;
         let result = loop {
             let skipped = self.receiver.skipping.min(self.wire.filled - used);
-            (used, self.receiver.skipping) = (used + skipped, self.receiver.skipping - skipped);
+            used += skipped;
+            self.receiver.skipping -= skipped;
             let rest = &input[used..self.wire.filled];
             match codec::decode(rest, &rules) {
                 Ok(Decoded::Packet { packet, len }) => {
@@ -174,7 +179,8 @@ impl Link<'_> {
         if used > 0 {
             input.copy_within(used..self.wire.filled, 0);
         }
-        (self.wire.input, self.wire.filled) = (input, self.wire.filled - used);
+        self.wire.input = input;
+        self.wire.filled -= used;
         result
     }
 
@@ -205,7 +211,10 @@ impl Link<'_> {
             Packet::PubRec(ack) if !self.has_said_goodbye => self.handle_ack(now, &ack, Awaits::PubRec),
             Packet::PubComp(ack) => drop(self.take_answered(now, ack.packet_id, Awaits::PubComp)),
             Packet::SubAck(ack) | Packet::UnsubAck(ack) => self.handle_suback(now, &ack),
-            Packet::PingResp => (self.ping, self.is_proven) = (None, true),
+            Packet::PingResp => {
+                self.ping = None;
+                self.is_proven = true;
+            }
             Packet::Disconnect(outcome) => return Err(told(outcome.reason, outcome.properties.reason_string())),
             _ if self.has_said_goodbye => {}
             Packet::Publish(_) | Packet::PubRel(_) => {
@@ -232,7 +241,8 @@ impl Link<'_> {
         incoming: Incoming<'a>,
         token: Option<PublishToken>,
     ) -> Option<Entering<'a>> {
-        (self.receiver.received_at, self.times.message) = (Some(now), now);
+        self.receiver.received_at = Some(now);
+        self.times.message = now;
         let is_resent_later = self.receiver.stall.is_some() || self.closing.is_some() && self.terms.keeps_session;
         if let Some(token) = token.filter(|_| is_resent_later) {
             self.receiver.session.abandon(token);
@@ -245,12 +255,15 @@ impl Link<'_> {
 
     /// Returns a message in the local form, with true for a message of a queue; `None` for a dropped message.
     fn localize<'a>(&mut self, now: Instant, mut incoming: Incoming<'a>) -> Option<(Incoming<'a>, bool)> {
-        let (broker, mut counters) = (&self.bridge.broker, self.bridge.counters.lock());
+        let broker = &self.bridge.broker;
+        let mut counters = self.bridge.counters.lock();
         counters.received += 1;
         if !self.terms.dialect.version.is_v5() {
-            let (mut echoes, key) = (self.bridge.echoes.lock(), hash((&*incoming.topic, incoming.payload)));
+            let mut echoes = self.bridge.echoes.lock();
+            let key = hash((&*incoming.topic, incoming.payload));
             if let Some(owed) = echoes.get(broker.node().clock().now_ms(), key).filter(|owed| **owed > 0) {
-                (*owed, counters.echo) = (*owed - 1, counters.echo + 1);
+                *owed -= 1;
+                counters.echo += 1;
                 return None;
             }
         }

@@ -113,9 +113,11 @@ impl Link<'_> {
             return false;
         }
         self.own = self.bridge.broker.name();
-        let (node, window) =
-            (self.bridge.broker.node(), greeting::window(&self.plan, self.terms.dialect.version).into());
-        let (mut taken, unstored, now_ms) = (0, self.memory.unstored.count(node), node.clock().now_ms());
+        let node = self.bridge.broker.node();
+        let window = greeting::window(&self.plan, self.terms.dialect.version).into();
+        let mut taken = 0;
+        let unstored = self.memory.unstored.count(node);
+        let now_ms = node.clock().now_ms();
         while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
             if flights.len() + unstored >= window {
@@ -161,8 +163,10 @@ impl Link<'_> {
         delivery: &Delivery,
         is_live: bool,
     ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
-        let (message, version) = (delivery.message(), self.terms.dialect.version);
-        let ((topic, qos_max), mark) = (self.plan.map_out(message.topic()), Mark::of(message.properties()));
+        let message = delivery.message();
+        let version = self.terms.dialect.version;
+        let (topic, qos_max) = self.plan.map_out(message.topic());
+        let mark = Mark::of(message.properties());
         let mark = mark.filter(|mark| mark.ends_with(self.own));
         self.check(now, delivery, &topic, mark, now_ms)?;
         let qos =
@@ -189,7 +193,8 @@ impl Link<'_> {
             forward: self.properties_of(delivery, mark.is_some(), &mut own_properties),
             payload: message.payload(),
         };
-        let (len, max) = (frame.encoded_len(version), self.terms.packet_bytes_max);
+        let len = frame.encoded_len(version);
+        let max = self.terms.packet_bytes_max;
         if len == 0 || len > max {
             return Err(Obstacle::Never(
                 "too_large",
@@ -199,11 +204,15 @@ impl Link<'_> {
         let identified = (qos != QoS::AtMostOnce)
             .then(|| self.memory.window.identify(key, qos).ok_or(Obstacle::Wait))
             .transpose()?;
-        (frame.packet_id, frame.dup) = (identified.map(|(id, _)| id), identified.is_some_and(|(_, is_again)| is_again));
+        frame.packet_id = identified.map(|(id, _)| id);
+        frame.dup = identified.is_some_and(|(_, is_again)| is_again);
         match if len + 8 <= max { self.aliases.choose(&topic) } else { AliasUse::None } {
             AliasUse::None => {}
             AliasUse::Set(alias) => frame.topic_alias = Some(alias),
-            AliasUse::Known(alias) => (frame.topic, frame.topic_alias) = ("", Some(alias)),
+            AliasUse::Known(alias) => {
+                frame.topic = "";
+                frame.topic_alias = Some(alias);
+            }
         }
         frame.encode(version, &mut self.wire.output);
         if is_two_way && self.expects_echoes() {
@@ -211,8 +220,9 @@ impl Link<'_> {
         }
         let held = self.memory.pace.spend(now, rates(&self.plan, &self.terms), len);
         let mut counters = self.bridge.counters.lock();
-        (counters.sent, counters.held_s, self.times.message) =
-            (counters.sent + 1, counters.held_s + held.as_secs_f64(), now);
+        counters.sent += 1;
+        counters.held_s += held.as_secs_f64();
+        self.times.message = now;
         self.properties = own_properties;
         let Some((id, _)) = identified else { return Ok(None) };
         if qos == QoS::ExactlyOnce {
@@ -272,7 +282,8 @@ impl Link<'_> {
 
     /// Returns the properties to send: with a mark, and with the time if the bridge stamps.
     fn properties_of<'p>(&self, delivery: &'p Delivery, is_marked: bool, own: &'p mut Vec<u8>) -> &'p [u8] {
-        let (message, stamps) = (delivery.message(), self.plan.definition.stamp && delivery.header(TIME).is_none());
+        let message = delivery.message();
+        let stamps = self.plan.definition.stamp && delivery.header(TIME).is_none();
         if is_marked && !stamps {
             return message.properties();
         }
@@ -363,7 +374,8 @@ impl Link<'_> {
 
     fn finish(&mut self, delivery: Delivery) {
         self.bridge.counters.lock().acknowledged += 1;
-        (self.finished, self.memory.timeouts) = (self.finished + 1, 0);
+        self.finished += 1;
+        self.memory.timeouts = 0;
         self.memory.poison.handle_acceptance(&delivery);
         self.recover(&delivery);
         self.acknowledged.push(delivery);
@@ -401,7 +413,9 @@ impl Link<'_> {
         let qos = qos.min(self.terms.qos_max);
         let packet_id =
             (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
-        let (retain, topic_alias, expiry) = (self.terms.retains, None, None);
+        let retain = self.terms.retains;
+        let topic_alias = None;
+        let expiry = None;
         let frame = PublishFrame {
             dup: false,
             qos,

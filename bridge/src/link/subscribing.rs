@@ -98,7 +98,8 @@ impl Link<'_> {
             *qos = route.qos.max(*qos).min(self.terms.cloud.qos_max);
         }
         let Subscriptions { known, is_checking, is_due, backlog, .. } = &mut self.subscriptions;
-        (*is_due, *backlog) = (false, None);
+        *is_due = false;
+        *backlog = None;
         if self.index == 0 && self.bridge.wants_replay.swap(false, Ordering::Relaxed) {
             known.values_mut().for_each(|qos| *qos = None);
         }
@@ -151,7 +152,8 @@ impl Link<'_> {
     /// Sends SUBSCRIBE for filters with a QoS, or UNSUBSCRIBE for filters without.
     fn ask(&mut self, now: Instant, filters: &[(String, Option<QoS>)]) {
         let Some((packet_id, _)) = self.memory.window.identify(None, QoS::AtLeastOnce) else { return };
-        let (subscribes, is_v5) = (filters.iter().all(|(_, qos)| qos.is_some()), self.terms.dialect.version.is_v5());
+        let subscribes = filters.iter().all(|(_, qos)| qos.is_some());
+        let is_v5 = self.terms.dialect.version.is_v5();
         let mut list = if subscribes { FiltersBuf::subscribe() } else { FiltersBuf::unsubscribe() };
         for (filter, qos) in filters {
             let plain = SubscribeOptions::from_qos(qos.unwrap_or(QoS::AtMostOnce));
@@ -162,8 +164,8 @@ impl Link<'_> {
             let of_bridge = SubscribeOptions { no_local, retain_as_published: true, retain_handling, ..plain };
             list.push(filter, if is_v5 && subscribes { of_bridge } else { plain });
         }
-        let (mut properties, subscription_id) =
-            (PropertiesBuf::new(), (!self.terms.name.is_foreign()).then_some(WANTS_MARKS));
+        let mut properties = PropertiesBuf::new();
+        let subscription_id = (!self.terms.name.is_foreign()).then_some(WANTS_MARKS);
         properties.extend(subscription_id.map(Property::SubscriptionId));
         self.send(&match (subscribes, list.as_filters()) {
             (true, filters) => Packet::Subscribe(Subscribe {

@@ -80,7 +80,8 @@ const fn is_of_exchange(id: u16) -> bool {
 impl<M> Window<M> {
     /// Begins a connection. Returns the identifiers for which the caller has to send PUBREL.
     pub(super) fn begin(&mut self, is_resumed: bool, has_exchanges: bool) -> Vec<PacketId> {
-        (self.is_resumed, self.used) = (is_resumed, vec![0; (1 << 16) / 64]);
+        self.is_resumed = is_resumed;
+        self.used = vec![0; (1 << 16) / 64];
         let released = std::mem::take(&mut self.released);
         if !is_resumed {
             self.sweeps = 0;
@@ -158,7 +159,8 @@ impl<M> Window<M> {
     /// Only the oldest message gets a strike. After two strikes without progress, each goes alone: the culprit may
     /// be a later message, because a reset can destroy acknowledgements on the way.
     pub(super) fn end(&mut self, is_hang_up: bool, key: impl Fn(&M) -> u64) -> (Vec<M>, Option<M>) {
-        let (mut flights, is_resumed) = (std::mem::take(&mut self.flights), self.is_resumed);
+        let mut flights = std::mem::take(&mut self.flights);
+        let is_resumed = self.is_resumed;
         self.exchanges = 0;
         if flights.iter().any(|one| one.message.is_some()) {
             self.unfinished.retain(|(_, id), _| is_resumed && is_of_exchange(*id));
@@ -168,7 +170,8 @@ impl<M> Window<M> {
                 .map(|((key, _), history)| ((key, 0), history))
                 .collect();
         }
-        let (mut culprit, mut are_suspect) = (None, false);
+        let mut culprit = None;
+        let mut are_suspect = false;
         if let Some(oldest) = flights.front_mut().filter(|oldest| is_hang_up && oldest.message.is_some()) {
             oldest.history.strikes = oldest.history.strikes.saturating_add(1);
             are_suspect = oldest.history.strikes >= STRIKES_MAX - 1;

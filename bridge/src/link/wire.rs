@@ -30,7 +30,9 @@ pub(super) struct Wire {
 
 impl Wire {
     pub(super) fn new(stream: primer_dial::Link, input: Vec<u8>) -> Self {
-        let (filled, output, writing) = (input.len(), Vec::new(), Vec::new());
+        let filled = input.len();
+        let output = Vec::new();
+        let writing = Vec::new();
         Self { stream, input, filled, output, writing, done: 0, gate: None, is_unflushed: false, written: 0 }
     }
 
@@ -89,8 +91,9 @@ impl Wire {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.writing[self.done..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => {
-                    (self.done, self.written, self.is_unflushed) =
-                        (self.done + count, self.written + count as u64, true);
+                    self.done += count;
+                    self.written += count as u64;
+                    self.is_unflushed = true;
                 }
             }
         }

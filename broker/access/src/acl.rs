@@ -201,7 +201,8 @@ impl Pattern {
     fn of(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
         let is_grant = self.access != Access::Deny;
         let mut text = Cow::Borrowed(&*self.text);
-        let (has_id, has_user) = (text.contains("%c"), text.contains("%u"));
+        let has_id = text.contains("%c");
+        let has_user = text.contains("%u");
         let username = if has_user { client.username? } else { "" };
         if is_grant && ((has_id && client.client_id.contains(WIDE)) || (has_user && username.contains(WIDE))) {
             return None;

@@ -102,8 +102,11 @@ impl Grant {
     /// Returns a grant without groups, rules and expiry.
     #[must_use]
     pub fn new(issuer: Issuer) -> Self {
-        let (groups, attributes) = (Vec::new(), BTreeMap::new());
-        let (expires_unix_s, revision, rules) = (None, None, None);
+        let groups = Vec::new();
+        let attributes = BTreeMap::new();
+        let expires_unix_s = None;
+        let revision = None;
+        let rules = None;
         Self { issuer, expires_unix_s, groups, revision, is_superuser: false, rules, is_complete: false, attributes }
     }
 
@@ -158,7 +161,8 @@ impl Grant {
             _ => attributes.get(name.strip_prefix(claims::ATTRIBUTE)?).map(String::as_str),
         };
         let Some(rules) = self.rules.take() else { return Ok(self) };
-        let (mut bound, mut room) = (Vec::with_capacity(rules.len()), GRANT_BYTES_MAX);
+        let mut bound = Vec::with_capacity(rules.len());
+        let mut room = GRANT_BYTES_MAX;
         for rule in rules {
             if let Some(topic) = rule.bound_topic(value_of, room)? {
                 room = room.saturating_sub(topic.len());
@@ -218,7 +222,8 @@ impl GrantRule {
         if self.is_literal {
             return Ok(Some(self.topic.clone()));
         }
-        let (mut topic, mut rest) = (String::new(), &*self.topic);
+        let mut topic = String::new();
+        let mut rest = &*self.topic;
         while let Some((before, name, after)) = claims::placeholder(rest) {
             let Some(value) = value_of(name).filter(|value| !self.allows || !value.contains(crate::acl::WIDE)) else {
                 return Ok(None);
@@ -252,7 +257,8 @@ impl fmt::Display for GrantRule {
             Operation::Subscribe => "subscribe",
             Operation::All => "all",
         };
-        let (permission, eq) = (if self.allows { "allow" } else { "deny" }, if self.is_literal { "eq " } else { "" });
+        let permission = if self.allows { "allow" } else { "deny" };
+        let eq = if self.is_literal { "eq " } else { "" };
         write!(f, "{permission} {action} {eq}{}", self.topic.escape_debug())
     }
 }

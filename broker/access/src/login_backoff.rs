@@ -98,7 +98,9 @@ impl Guesses {
     /// Records the arrival of an attempt, and returns the lane.
     pub fn begin(&mut self, ip: IpAddr, guess: Guess, now_ms: u64) -> Lane {
         self.changes.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
-        let (lane, key, password) = (self.lane(ip, guess), (Source::of(ip), guess.user), guess.password as u16);
+        let lane = self.lane(ip, guess);
+        let key = (Source::of(ip), guess.user);
+        let password = guess.password as u16;
         let last = self.changes.entries.get(&key);
         if !lane.is_known() && last.is_none_or(|last| last.password != password) {
             let failures = last.map_or(0, |last| last.failures.saturating_add(1));

@@ -45,7 +45,9 @@ impl Rights<'_> {
         }
         let by_file = |acl: &Acl| acl.reading(self.client, filter);
         let Some(rules) = &self.grant.rules else { return self.acl.map(by_file) };
-        let (mut is_any_allowed, mut is_any_denied, mut rest) = (false, false, None);
+        let mut is_any_allowed = false;
+        let mut is_any_denied = false;
+        let mut rest = None;
         for rule in rules.iter().filter(|rule| rule.action != Operation::Publish) {
             if covers_subscription(rule, filter) {
                 rest = Some(if rule.allows { Reading::All } else { Reading::None });
@@ -70,7 +72,8 @@ impl Rights<'_> {
         if self.acl.is_some_and(|acl| acl.undenied(self.client, topic) == Reading::None) {
             return None;
         }
-        let (issuer, verb) = (self.grant.issuer, if is_write { "write" } else { "read" });
+        let issuer = self.grant.issuer;
+        let verb = if is_write { "write" } else { "read" };
         let decides = |rule: &&GrantRule| match is_write {
             true => matches_publish(rule, topic, 0, false),
             false => rule.action != Operation::Publish && covers_subscription(rule, topic),

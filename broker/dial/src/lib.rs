@@ -223,7 +223,8 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
 
 /// Connects to the first address that accepts.
 async fn connect(host: &str, port: u16, server: &Server) -> Result<TcpStream, LinkError> {
-    let (bind, patience) = (server.bind, server.patience.unwrap_or(CONNECT_PATIENCE));
+    let bind = server.bind;
+    let patience = server.patience.unwrap_or(CONNECT_PATIENCE);
     let name = |why: String| LinkError::Name { host: host.to_owned(), why };
     let found = timeout(patience, lookup_host((host, port))).await;
     let found = found.map_err(|_| name(format!("the name server has not answered in {} s", patience.as_secs())))?;

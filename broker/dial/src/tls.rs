@@ -68,7 +68,8 @@ fn make(tls: &Tls) -> Result<ClientConfig, String> {
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match (&tls.cert, &tls.key) {
         (Some(cert), Some(key)) => {
-            let (chain, private) = (certificates(cert, "--cert")?, private_key(key)?);
+            let chain = certificates(cert, "--cert")?;
+            let private = private_key(key)?;
             let made = builder.with_client_auth_cert(chain, private);
             made.map_err(|error| words::own(&error, cert, key))?
         }

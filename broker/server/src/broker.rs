@@ -212,7 +212,8 @@ impl Broker {
         hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let mut tasks = vec![tokio::spawn(housekeeper::supervise(Arc::clone(&hub)))];
         let front = Arc::new(Front::new(Arc::clone(&hub)));
-        let (mut addresses, mut entrances) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut entrances = Vec::new();
         let all = bound.iter().map(|(_, listener)| listener).chain(awaited.iter().map(|(_, listener)| listener));
         let listeners: Vec<Arc<Listener>> = all.cloned().collect();
         tasks.push(tokio::spawn(listener::watch_certificates(Arc::clone(&hub), listeners.clone())));
@@ -443,7 +444,9 @@ type Opened = (Vec<(Listening, Arc<Listener>)>, Vec<(Bind, Arc<Listener>)>);
 /// Reads the files of all listeners and binds the listeners; an error closes all of them. A missing address is an error
 /// only if no other listener can serve: at boot, an address may appear a little later than the broker.
 fn open_listeners(hub: &Hub) -> Result<Opened, StartError> {
-    let (mut opened, mut awaited, mut absent) = (Vec::new(), Vec::new(), None);
+    let mut opened = Vec::new();
+    let mut awaited = Vec::new();
+    let mut absent = None;
     let mut port = None;
     for options in &hub.options.listeners {
         let name = || options.name.clone();
@@ -477,7 +480,9 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let folder = || Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }));
     let disk = hub.options.ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
-    let (mut found, mut queues, mut rows) = (Found::default(), FoundQueues::default(), 0);
+    let mut found = Found::default();
+    let mut queues = FoundQueues::default();
+    let mut rows = 0;
     let opened = Journal::open(disk, store.clone(), clock, &mut |state, stored| {
         rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
         if !queues.take(clock, state, &stored) {

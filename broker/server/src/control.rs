@@ -54,7 +54,8 @@ pub(crate) fn take_in(
     let commands = handler(hub, publication.topic).ok_or(Refused::InvalidTopic)?;
     let hub = hub.me().ok_or(Refused::Stopping)?;
     let answering = Answering::new(&hub, session, publication);
-    let (len, max) = (publication.payload.len(), commands.request_bytes_max());
+    let len = publication.payload.len();
+    let max = commands.request_bytes_max();
     if len > max {
         let why = format!("the request has {len} bytes, and may have {max}");
         answering.send(&[face::refuse(&why)]);
@@ -66,7 +67,8 @@ pub(crate) fn take_in(
         return Ok(());
     };
     tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
-    let (body, identity) = (publication.payload.to_vec(), identity.clone());
+    let body = publication.payload.to_vec();
+    let identity = identity.clone();
     tokio::spawn(async move {
         let rights = || Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone() }) as Arc<dyn Caller>;
         let caller = hub.decider.restricts(&identity).then(rights);
@@ -137,7 +139,8 @@ impl Answering {
 
     fn send(&self, answers: &[Value]) {
         let mut response = json!({"responses": answers}).to_string();
-        let (len, max) = (self.topic.len() + self.properties.len() + response.len(), self.direct.packet_bytes_max());
+        let len = self.topic.len() + self.properties.len() + response.len();
+        let max = self.direct.packet_bytes_max();
         if len.saturating_add(FRAME_BYTES_MAX) > max {
             let why = format!(
                 "it was carried out, and its answer of {len} bytes is more than your maximum packet size of {max} \

@@ -54,7 +54,9 @@ impl DeviceHost {
     /// Returns false if a publish to the topic would certainly reach nobody.
     #[must_use]
     pub fn has_audience(&self, topic: &str) -> bool {
-        let (hub, node, mut is_routed) = (&self.0, self.node(), false);
+        let hub = &self.0;
+        let node = self.node();
+        let mut is_routed = false;
         hub.plane.routes.read().matching(topic, |_| is_routed = true);
         is_routed
             || node.has_subscribers()

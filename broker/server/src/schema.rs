@@ -238,7 +238,9 @@ pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Op
 #[must_use]
 pub fn read_bookmark(value: &[u8]) -> Option<Bookmark> {
     let mut reader = ValueReader(value.last_chunk::<17>()?);
-    let (log, kind, number) = (reader.u64()?, reader.u8()?, reader.u64()?);
+    let log = reader.u64()?;
+    let kind = reader.u8()?;
+    let number = reader.u64()?;
     Some(Bookmark {
         log: (log != 0).then_some(log),
         start: *[Start::Earliest, Start::Offset(number), Start::Time(number), Start::Last].get(usize::from(kind))?,
@@ -361,7 +363,8 @@ pub fn read_note(note: &[u8]) -> Option<Note> {
         note.ids = Ids::from_slice(&ids?);
     }
     if flags & HAS_SHARE != 0 {
-        let (group, filter) = (reader.text()?, reader.text()?);
+        let group = reader.text()?;
+        let filter = reader.text()?;
         note.share = Some(Arc::new(Share { group: group.into(), filter: filter.into() }));
     }
     Some(note)
@@ -578,7 +581,8 @@ pub fn will(terms: &WillTerms, message: &Message) -> Box<[u8]> {
 pub fn read_will(value: &[u8]) -> Option<(WillTerms, Message)> {
     let mut reader = ValueReader(value);
     let flags = reader.u8()?;
-    let (delay_s, expiry_s) = (reader.u32()?, reader.u32()?);
+    let delay_s = reader.u32()?;
+    let expiry_s = reader.u32()?;
     let expiry_s = (flags & HAS_EXPIRY != 0).then_some(expiry_s);
     let terms = WillTerms { qos: qos_of(flags)?, retain: flags & RETAIN != 0, delay_s, expiry_s };
     Some((terms, message(reader.0, primer_core::message::NEVER_MS)?))

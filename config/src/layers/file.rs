@@ -152,7 +152,8 @@ impl<'a> FileReader<'a> {
         at: &Spanned<std::borrow::Cow<'_, str>>,
         value: &Spanned<DeValue<'_>>,
     ) {
-        let (kind, listener) = (transport.name(), at.get_ref().as_ref());
+        let kind = transport.name();
+        let listener = at.get_ref().as_ref();
         let table = format!("listeners.{kind}.{listener}");
         let Some(values) = value.get_ref().as_table() else {
             let says = if transport.keys().any(|key| key.name == listener) {

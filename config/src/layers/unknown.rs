@@ -62,7 +62,8 @@ pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> 
     let encrypted = if transport == Transport::Ws { Transport::Wss } else { Transport::Ssl };
     for (other, what) in [(encrypted, "TLS"), (Transport::Ws, "WebSocket"), (Transport::Unix, "a Unix socket")] {
         if other.keys().any(|key| key.name == name) {
-            let (own, other) = (transport.name(), place(other));
+            let own = transport.name();
+            let other = place(other);
             return format!("a listener of `{own}` has no {name}: it is for {what}, [{other}]");
         }
     }

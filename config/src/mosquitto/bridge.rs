@@ -124,7 +124,8 @@ impl<'c> Connection<'c> {
     /// Converts an option about the remote, the login or the session.
     fn of_session(&mut self, line: &Line, has_tls: bool) -> Result<(), String> {
         let has_user_timeout = self.get(&["bridge_tcp_user_timeout"]).is_some_and(|line| line.value != "0");
-        let (definition, value) = (&mut self.definition, line.value.as_str());
+        let definition = &mut self.definition;
+        let value = line.value.as_str();
         match line.word.as_str() {
             "address" | "addresses" => definition.address.0 = tokens(value).map(|one| url(one, has_tls)).collect(),
             "remote_clientid" | "clientid" => definition.client_id = Some(value.to_owned()),
@@ -174,7 +175,8 @@ impl<'c> Connection<'c> {
 
     /// Converts an option about TLS.
     fn of_tls(&mut self, line: &Line) -> Result<(), String> {
-        let (definition, value) = (&mut self.definition, line.value.as_str());
+        let definition = &mut self.definition;
+        let value = line.value.as_str();
         let mut path = || {
             if Path::new(value).is_relative() {
                 line.note(Other, self.report, "a relative path is taken from the folder of the primer.toml");
@@ -220,7 +222,8 @@ impl<'c> Connection<'c> {
     fn topic(&mut self, line: &Line) -> Result<(), String> {
         let (out, inward) = mappings(&line.value)?;
         let mut alone = BridgeDefinition { out: Vec::from_iter(out), ..BridgeDefinition::default() };
-        (alone.address.0, alone.inward) = (vec!["mqtt://remote".to_owned()], Vec::from_iter(inward));
+        alone.address.0 = vec!["mqtt://remote".to_owned()];
+        alone.inward = Vec::from_iter(inward);
         alone.check("alone").map_err(|error| error.why)?;
         self.definition.out.extend(alone.out);
         self.definition.inward.extend(alone.inward);
@@ -228,7 +231,8 @@ impl<'c> Connection<'c> {
     }
 
     fn start_type(&mut self) {
-        let (start, mut lazy) = (self.get(&["start_type"]), Lazy::default());
+        let start = self.get(&["start_type"]);
+        let mut lazy = Lazy::default();
         let is_lazy = start.is_some_and(|line| line.value == "lazy");
         for line in self.lines.iter().filter(|line| matches!(&*line.word, "threshold" | "idle_timeout")) {
             match number::<u32>(&line.value) {
@@ -253,7 +257,8 @@ impl<'c> Connection<'c> {
     /// Converts the options about the state of the bridge. Only an explicit option makes the bridge tell the remote.
     fn notifications(&mut self) {
         const HERE: &str = "this broker always has the state in $SYS/broker/connection/CLIENT_ID/state";
-        let (is_on, topic) = (self.switch("notifications"), self.get(&["notification_topic"]));
+        let is_on = self.switch("notifications");
+        let topic = self.get(&["notification_topic"]);
         let said = topic.or(self.get(&["notifications", "notifications_local_only"]));
         if is_on == Some(false) || self.switch("notifications_local_only") == Some(true) {
             let group = if topic.is_some() { Other } else { Needless };
@@ -291,8 +296,10 @@ fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
     let in_quotes = value.strip_prefix('"').and_then(|rest| rest.split_once('"'));
     let (pattern, rest) = in_quotes.or(value.split_once(char::is_whitespace)).unwrap_or((value, ""));
     let mut rest = tokens(rest).map(|token| if token == "\"\"" { "" } else { token });
-    let (direction, qos) = (rest.next().unwrap_or("out").to_ascii_lowercase(), rest.next().unwrap_or("0"));
-    let (local, remote) = (rest.next().unwrap_or_default(), rest.next().unwrap_or_default());
+    let direction = rest.next().unwrap_or("out").to_ascii_lowercase();
+    let qos = rest.next().unwrap_or("0");
+    let local = rest.next().unwrap_or_default();
+    let remote = rest.next().unwrap_or_default();
     if pattern.is_empty() && (local.is_empty() || remote.is_empty()) {
         return Err("the pattern \"\" needs a local and a remote prefix".to_owned());
     } else if !matches!(&*direction, "out" | "in" | "both") {
@@ -300,7 +307,8 @@ fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
     }
     let qos = number::<u8>(qos)?;
     let mapping = |from: &str, to: &str| {
-        let (topic, to) = (format!("{from}{pattern}"), (from != to).then(|| format!("{to}{pattern}")));
+        let topic = format!("{from}{pattern}");
+        let to = (from != to).then(|| format!("{to}{pattern}"));
         Mapping::deserialize(json!({"topic": topic, "to": to, "qos": qos})).ok()
     };
     Ok((mapping(local, remote).filter(|_| direction != "in"), mapping(remote, local).filter(|_| direction != "out")))

@@ -167,7 +167,8 @@ impl Settings {
     /// are not listed, although a reload reads them again.
     #[must_use]
     pub fn differences(&self, new: &Self) -> Vec<Difference> {
-        let (old, new) = (&self.effective, &new.effective);
+        let old = &self.effective;
+        let new = &new.effective;
         let mut differences = Vec::new();
         for (name, entry) in new.entries() {
             let Some(before) = old.get(&name) else { continue };

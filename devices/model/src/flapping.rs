@@ -46,7 +46,8 @@ impl Flapping {
         if contest.is_over(now_ms) {
             *contest = fresh();
         }
-        (contest.addresses, contest.last_ms) = (addresses, now_ms);
+        contest.addresses = addresses;
+        contest.last_ms = now_ms;
         if now_ms < contest.until_ms {
             return false;
         }

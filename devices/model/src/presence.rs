@@ -57,7 +57,8 @@ impl Presence {
         if self.number == 0 {
             self.first_seen_ms = unix_ms;
         }
-        (self.link, self.last_seen_ms) = (link, unix_ms);
+        self.link = link;
+        self.last_seen_ms = unix_ms;
         self.reason.clear();
         self.turn(true, unix_ms)
     }
@@ -65,7 +66,8 @@ impl Presence {
     /// Records that the device has been gone since `unix_ms`. Returns true if the number has changed.
     pub fn disconnect(&mut self, unix_ms: u64, reason: &str) -> bool {
         if self.is_online {
-            (self.last_seen_ms, self.reason) = (self.last_seen_ms.max(unix_ms), reason.to_owned());
+            self.last_seen_ms = self.last_seen_ms.max(unix_ms);
+            self.reason = reason.to_owned();
         }
         self.turn(false, self.last_seen_ms)
     }
@@ -73,7 +75,9 @@ impl Presence {
     fn turn(&mut self, is_online: bool, unix_ms: u64) -> bool {
         let is_change = self.is_online != is_online;
         if is_change {
-            (self.is_online, self.since_ms, self.number) = (is_online, unix_ms, self.number.saturating_add(1));
+            self.is_online = is_online;
+            self.since_ms = unix_ms;
+            self.number = self.number.saturating_add(1);
         }
         is_change
     }
@@ -94,7 +98,8 @@ impl Presence {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Link { node, address, level, user } = &self.link;
-        let (mut row, port) = (Writer::default(), address.map_or(0, |address| address.port()));
+        let mut row = Writer::default();
+        let port = address.map_or(0, |address| address.port());
         row.number(VERSION).number(self.number).number(self.is_online.into()).number(self.since_ms);
         row.number(self.first_seen_ms).number(self.last_seen_ms).number(*node).number((*level).into());
         row.number(port.into());
@@ -112,9 +117,15 @@ impl Presence {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut row = Reader(bytes);
         row.number().filter(|version| *version == VERSION)?;
-        let (number, is_online, since_ms) = (row.number()?, row.number()? == 1, row.number()?);
-        let (first_seen_ms, last_seen_ms, node) = (row.number()?, row.number()?, row.number()?);
-        let (level, port, ip) = (row.number()?.try_into().ok()?, row.number()?.try_into().ok()?, row.bytes()?);
+        let number = row.number()?;
+        let is_online = row.number()? == 1;
+        let since_ms = row.number()?;
+        let first_seen_ms = row.number()?;
+        let last_seen_ms = row.number()?;
+        let node = row.number()?;
+        let level = row.number()?.try_into().ok()?;
+        let port = row.number()?.try_into().ok()?;
+        let ip = row.bytes()?;
         let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
         let link = Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.text_if_any()? };
         Some(Self { number, is_online, since_ms, first_seen_ms, last_seen_ms, link, reason: row.text()?.to_owned() })

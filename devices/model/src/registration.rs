@@ -118,13 +118,16 @@ impl Registration {
     fn try_decode(bytes: &[u8]) -> Option<Self> {
         let mut row = Reader(bytes);
         row.number().filter(|version| *version == VERSION)?;
-        let (revision, created_s, stage) = (row.number()?.try_into().ok()?, row.number()?, row.number()?);
+        let revision = row.number()?.try_into().ok()?;
+        let created_s = row.number()?;
+        let stage = row.number()?;
         let stage = [Stage::Active, Stage::Pending, Stage::Unused].into_iter().find(|one| *one as u64 == stage)?;
         let secret = match row.bytes()? {
             [] => None,
             hash => Some(SecretHash(hash.try_into().ok()?)),
         };
-        let (user, claim) = (row.text_if_any()?, row.text_if_any()?);
+        let user = row.text_if_any()?;
+        let claim = row.text_if_any()?;
         let groups = (0..row.number()?).map(|_| row.text().map(str::to_owned)).collect::<Option<_>>()?;
         let tags = (0..row.number()?).map(|_| Some((row.text()?.to_owned(), row.text()?.to_owned())));
         Some(Self { revision, created_s, stage, secret, user, claim, groups, tags: tags.collect::<Option<_>>()? })

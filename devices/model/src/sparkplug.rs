@@ -49,7 +49,10 @@ impl<'a> SparkplugTopic<'a> {
     /// Parses the topic of an NBIRTH, NDEATH, DBIRTH or DDEATH. Returns `None` for all other topics.
     pub fn parse(topic: &'a str) -> Option<Self> {
         let mut levels = topic.strip_prefix(TOPIC_PREFIX)?.split('/');
-        let (group, kind, node, device) = (levels.next()?, levels.next()?, levels.next()?, levels.next());
+        let group = levels.next()?;
+        let kind = levels.next()?;
+        let node = levels.next()?;
+        let device = levels.next();
         let lifecycle = match (kind, device) {
             ("NBIRTH", None) | ("DBIRTH", Some(_)) => Lifecycle::Birth,
             ("NDEATH", None) | ("DDEATH", Some(_)) => Lifecycle::Death,

@@ -48,7 +48,8 @@ impl CertificateAuthority {
         let read = |path| std::fs::read_to_string(path).map_err(|error| fault(path, &error));
         let key = KeyPair::from_pem(&read(keyfile)?)
             .map_err(|_| fault(keyfile, &"no private key in PKCS #8; `openssl pkey -in FILE` converts a key"))?;
-        let (text, no_certificate) = (read(certfile)?, || fault(certfile, &"no certificate in PEM"));
+        let text = read(certfile)?;
+        let no_certificate = || fault(certfile, &"no certificate in PEM");
         let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| no_certificate())?;
         let certificate = pem.parse_x509().map_err(|_| no_certificate())?;
         if certificate.public_key().subject_public_key.data != key.der_bytes() {

@@ -35,7 +35,8 @@ pub(crate) struct Claims {
 
 impl Claims {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, authority: Option<CertificateAuthority>) -> Self {
-        let (table, hurries) = (host.node().keyed_table("devices/claims"), Arc::clone(saver));
+        let table = host.node().keyed_table("devices/claims");
+        let hurries = Arc::clone(saver);
         table.share(move |_, _, _| hurries.hurry());
         Self { host: host.clone(), saver: Arc::clone(saver), table, authority, turn: Mutex::default() }
     }
@@ -67,7 +68,8 @@ impl Claims {
             None if claim.is_manual => return Err(ClaimError::Failed("the claim needs a deviceName".to_owned())),
             None => claim.names.replace('*', &hexadecimal(&random().map_err(ClaimError::Failed)?[..8])),
         };
-        let (unix_ms, _turn) = (self.host.node().clock().unix_ms(), self.turn.lock());
+        let unix_ms = self.host.node().clock().unix_ms();
+        let _turn = self.turn.lock();
         let known = registry.get(&name);
         let stage = claim.judge(unix_ms, (key, registry.claimed(key)), (&name, known.as_ref()))?;
         let is_in_use = || self.host.knows_user(&name) || registry.knows_user(&name) || presences.get(&name).is_some();

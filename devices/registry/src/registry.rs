@@ -65,10 +65,13 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
-        let (table, index) = (host.node().keyed_table("devices/registry"), Arc::<Mutex<Index>>::default());
-        let (observed, saver) = (Arc::clone(&index), Arc::clone(saver));
+        let table = host.node().keyed_table("devices/registry");
+        let index = Arc::<Mutex<Index>>::default();
+        let observed = Arc::clone(&index);
+        let saver = Arc::clone(saver);
         table.share(move |id, before, after| {
-            let (before, after) = (before.map(Registration::decode), after.map(Registration::decode));
+            let before = before.map(Registration::decode);
+            let after = after.map(Registration::decode);
             let mut index = observed.lock();
             index.change(id, before.as_ref(), after.as_ref());
             if before.map(|one| one.revision) != after.as_ref().map(|one| one.revision) {
@@ -120,7 +123,8 @@ impl Registry {
         id: &str,
         change: impl FnOnce(Option<Registration>) -> Result<Option<Registration>, E>,
     ) -> Result<Option<Registration>, E> {
-        let (mut result, mut revision) = (Ok(None), None);
+        let mut result = Ok(None);
+        let mut revision = None;
         self.table.update(id, |row| {
             let before = row.map(Registration::decode);
             revision = before.as_ref().map(|before| before.revision);
@@ -169,7 +173,8 @@ impl Registry {
             return Some(Err(WRONG_SECRET));
         }
         let mut grant = Grant::new(Issuer::Registry);
-        (grant.groups, grant.revision) = (known.groups, Some(known.revision));
+        grant.groups = known.groups;
+        grant.revision = Some(known.revision);
         let user = known.user.map_or_else(|| Arc::clone(&id), Arc::from);
         Some(Ok(DeviceLogin { names: Some((id, user)), grant }))
     }

@@ -73,8 +73,11 @@ impl Service {
             Ok((name, _)) => tracing::info!("The device {name:?} at {} has got credentials by a claim", identity.peer),
             Err(error) => self.host.note_refusal(identity, &format_args!("claim: {error}")),
         }
-        let (host, client_id, confirmation) = (self.host.clone(), Arc::clone(&identity.client_id), Confirmation::of(1));
-        let (confirmed, has_changed) = (Arc::clone(&confirmation), result.is_ok());
+        let host = self.host.clone();
+        let client_id = Arc::clone(&identity.client_id);
+        let confirmation = Confirmation::of(1);
+        let confirmed = Arc::clone(&confirmation);
+        let has_changed = result.is_ok();
         let answer = move |is_durable: bool| {
             let failure = || Err(ClaimError::Failed("the broker's disk takes no writes: ask again later".to_owned()));
             let result = if is_durable { result } else { failure() };

@@ -61,7 +61,8 @@ impl Sparkplug {
 
     /// Returns the product in the last birth of an edge node or a device.
     pub(crate) fn product(&self, id: &str) -> Option<Product> {
-        let (SparkplugFacts { manufacturer, model, firmware, .. }, topic) = (self.facts(id)?, certificate_topic(id)?);
+        let SparkplugFacts { manufacturer, model, firmware, .. } = self.facts(id)?;
+        let topic = certificate_topic(id)?;
         Some(Product { name: None, manufacturer, model, firmware, topics: vec![topic] })
     }
 
@@ -74,7 +75,8 @@ impl Sparkplug {
 
     fn retain(&self, id: String, bd_seq: Option<u64>, certificate: Message) {
         self.born.lock().insert(id.clone(), bd_seq);
-        let (born, saver) = (Arc::clone(&self.born), Arc::clone(&self.saver));
+        let born = Arc::clone(&self.born);
+        let saver = Arc::clone(&self.saver);
         self.saver.then(certificate.len(), move |_| {
             // By the end of the next save, the certificate is retained.
             saver.then(0, move |_| {
@@ -97,7 +99,8 @@ impl Sparkplug {
 
 /// Returns the devices of an edge node; none for any other identifier.
 pub(crate) fn devices_of(presences: &Presences, id: &str) -> Vec<String> {
-    let (prefix, mut all) = (format!("{id}/"), Vec::new());
+    let prefix = format!("{id}/");
+    let mut all = Vec::new();
     if certificate_topic(id).is_some() {
         presences.table.scan(Bound::Included(&prefix), |id, _| {
             all.extend(id.starts_with(&prefix).then(|| id.to_owned()));

@@ -44,14 +44,17 @@ impl Pace {
 }
 
 pub(crate) async fn run(service: Arc<Service>) {
-    let (node, presences) = (service.host.node(), &service.presences);
+    let node = service.host.node();
+    let presences = &service.presences;
     if let Some(cluster) = node.cluster() {
         cluster.ready().await; // the events of the last process may have subscribers at other nodes
     }
     let mut ticks = interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.clock().now_ms() };
-    let (mut tidied_ms, mut ban_changes, mut has_doubts_due) = (0, 0, false);
+    let mut tidied_ms = 0;
+    let mut ban_changes = 0;
+    let mut has_doubts_due = false;
     loop {
         let is_tick = tokio::select! {
             biased;
@@ -59,7 +62,8 @@ pub(crate) async fn run(service: Arc<Service>) {
             () = service.saver.work.notified() => false,
             () = tokio::task::yield_now(), if has_doubts_due || presences.has_events() => false,
         };
-        let (now_ms, mut is_due) = (node.clock().now_ms(), false);
+        let now_ms = node.clock().now_ms();
+        let mut is_due = false;
         if is_tick {
             presences.follow_nodes();
             presences.forget(&service.registry);
@@ -114,9 +118,11 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
     /// Maximum number of commits for presence rows that keep changing meanwhile.
     const COMMITS_MAX: usize = 100;
     let node = service.host.node();
-    let (mut left, mut is_durable): (Vec<&KeyedTable>, _) = (tables(service).collect(), true);
+    let mut left: Vec<&KeyedTable> = tables(service).collect();
+    let mut is_durable = true;
     for commits in 1.. {
-        let (mut step, mut saving) = (node.transaction(), Saving::default());
+        let mut step = node.transaction();
+        let mut saving = Saving::default();
         // A draft that the store refuses would fail the messages of publishers in the same commit.
         is_durable = check_disk(&service.host).is_ok();
         let (events, has_all_rows) =

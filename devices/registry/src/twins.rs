@@ -42,8 +42,10 @@ pub(crate) struct Twins {
 
 impl Twins {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, bytes_max: usize) -> Self {
-        let (table, replaced) = (host.node().keyed_table("devices/twins"), Arc::<Mutex<Vec<_>>>::default());
-        let (observed, hurries) = (Arc::clone(&replaced), Arc::clone(saver));
+        let table = host.node().keyed_table("devices/twins");
+        let replaced = Arc::<Mutex<Vec<_>>>::default();
+        let observed = Arc::clone(&replaced);
+        let hurries = Arc::clone(saver);
         table.share(move |key, before, after| {
             observed.lock().extend(before.filter(|_| after.is_some()).map(|before| (key.into(), before.to_vec())));
             hurries.hurry();
@@ -93,10 +95,12 @@ impl Twins {
         payload: &[u8],
         answer: impl FnOnce(ShadowOutcome, bool) -> Vec<ShadowMessage> + Send + 'static,
     ) {
-        let (node, _turn) = (self.host.node(), self.turn.lock());
+        let node = self.host.node();
+        let _turn = self.turn.lock();
         let now = ShadowStamp { unix_ms: node.clock().unix_ms(), node: node.cluster().map_or(0, |one| one.node().0) };
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
-        let (key, room) = (id.check().map_or_else(|_| String::new(), |()| key(id)), self.room());
+        let key = id.check().map_or_else(|_| String::new(), |()| key(id));
+        let room = self.room();
         let is_new = operation == ShadowOperation::Update && self.table.get(&key, |_| Some(())).is_none();
         let may_change = check_disk(&self.host).is_ok() && !(is_new && self.rows_of(id.thing).len() >= SHADOWS_MAX);
         let mut outcome = failure.clone();
@@ -111,7 +115,8 @@ impl Twins {
             outcome = applied;
             new.map(Some)
         });
-        let (base, is_change) = (id.topic(""), outcome.document.is_some());
+        let base = id.topic("");
+        let is_change = outcome.document.is_some();
         let bytes = outcome.messages().map(|one| base.len() + 2 * one.payload.len()).sum();
         self.saver.then(bytes, move |is_durable| {
             let is_fine = is_durable || !is_change;
@@ -138,7 +143,8 @@ impl Twins {
     pub(crate) fn follow_cluster(&self) {
         let replaced = std::mem::take(&mut *self.replaced.lock());
         for (key, before) in replaced {
-            let (_turn, mut delta) = (self.turn.lock(), None);
+            let _turn = self.turn.lock();
+            let mut delta = None;
             self.table.update(&key, |row| {
                 let present = Document::decode(row?).ok()?;
                 let merged =
@@ -161,13 +167,15 @@ impl Twins {
         take: &mut Take<'_>,
     ) -> RetainedPage {
         let thing = filter.split('/').nth(2).filter(|level| !["+", "#"].contains(level)).unwrap_or_default();
-        let (mut last, mut is_paused) = (after.unwrap_or_default().to_owned(), false);
+        let mut last = after.unwrap_or_default().to_owned();
+        let mut is_paused = false;
         let start = after.filter(|after| !after.is_empty()).map_or(Bound::Included(thing), Bound::Excluded);
         self.table.scan(start, |key, row| {
             if !key.starts_with(thing) {
                 return false;
             }
-            let (topic, unix_ms) = (id(key).topic(DELTA_SUFFIX), self.host.node().clock().unix_ms());
+            let topic = id(key).topic(DELTA_SUFFIX);
+            let unix_ms = self.host.node().clock().unix_ms();
             let document = topic::matches(filter, &topic).then(|| Document::decode(row).ok()).flatten();
             let delta = document.and_then(|document| document.delta_message(unix_ms));
             is_paused = *steps == 0 || delta.is_some_and(|delta| !take(message(&topic, &delta)));

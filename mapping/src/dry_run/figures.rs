@@ -149,7 +149,8 @@ const fn name(verdict: &Verdict) -> &'static str {
 
 /// Returns true if a rule has changed the contents of a message.
 fn is_changed(given: &Msg, left: &Msg) -> bool {
-    let (one, other) = (given.content(), left.content());
+    let one = given.content();
+    let other = left.content();
     !given.is_same(left)
         && (one.topic != other.topic
             || one.payload != other.payload

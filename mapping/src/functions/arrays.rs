@@ -39,7 +39,8 @@ fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> O
 /// size counts towards the deadline checks. Without them, the search for an array in itself would copy the array once
 /// per element without any limit.
 fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize) -> Outcome<Option<usize>> {
-    let (bytes, mut pace) = (footprint::bytes(value), Pace(0));
+    let bytes = footprint::bytes(value);
+    let mut pace = Pace(0);
     for (index, item) in array.iter_mut().enumerate().skip(from) {
         pace.go(bytes)?;
         if is_same(ctx, item, &mut value.clone())? {
@@ -71,9 +72,11 @@ fn sorted(mut items: Array, compare: &mut impl FnMut(&Dynamic, &Dynamic) -> Outc
         return Ok(items);
     }
     let right = items.split_off(items.len() / 2);
-    let (left, right) = (sorted(items, compare)?, sorted(right, compare)?);
+    let left = sorted(items, compare)?;
+    let right = sorted(right, compare)?;
     let mut all = Array::with_capacity(left.len() + right.len());
-    let (mut left, mut right) = (left.into_iter().peekable(), right.into_iter().peekable());
+    let mut left = left.into_iter().peekable();
+    let mut right = right.into_iter().peekable();
     while let (Some(one), Some(other)) = (left.peek(), right.peek()) {
         let next = if compare(one, other)? == Ordering::Greater { right.next() } else { left.next() };
         all.extend(next);

@@ -79,7 +79,8 @@ mod number_functions {
         if x.is_int() {
             return Ok(x);
         }
-        let (value, scale) = (number(&ctx, &x)?, FLOAT::powi(10.0, digits));
+        let value = number(&ctx, &x)?;
+        let scale = FLOAT::powi(10.0, digits);
         let rounded = (value * scale).round() / scale;
         Ok((if rounded.is_finite() { rounded } else { value }).into())
     }
@@ -92,7 +93,9 @@ mod number_functions {
     /// Returns the number, limited to the range from `least` to `greatest`.
     #[rhai_fn(return_raw)]
     pub fn clamp(ctx: NativeCallContext, x: Dynamic, least: Dynamic, greatest: Dynamic) -> Outcome<Dynamic> {
-        let (value, low, high) = (number(&ctx, &x)?, number(&ctx, &least)?, number(&ctx, &greatest)?);
+        let value = number(&ctx, &x)?;
+        let low = number(&ctx, &least)?;
+        let high = number(&ctx, &greatest)?;
         if low > high {
             return Err(failed(&ctx, format!("the least is {low} and the greatest {high}; the least comes first")));
         }
@@ -116,8 +119,11 @@ mod number_functions {
         out_min: Dynamic,
         out_max: Dynamic,
     ) -> Outcome<FLOAT> {
-        let (value, from, to) = (number(&ctx, &x)?, number(&ctx, &in_min)?, number(&ctx, &in_max)?);
-        let (first, last) = (number(&ctx, &out_min)?, number(&ctx, &out_max)?);
+        let value = number(&ctx, &x)?;
+        let from = number(&ctx, &in_min)?;
+        let to = number(&ctx, &in_max)?;
+        let first = number(&ctx, &out_min)?;
+        let last = number(&ctx, &out_max)?;
         if from == to {
             return Err(failed(
                 &ctx,

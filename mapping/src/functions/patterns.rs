@@ -141,7 +141,8 @@ mod pattern_functions {
             ));
         }
         let regex = compiled(&ctx, pattern, &text)?;
-        let (mut out, mut end) = (String::new(), 0);
+        let mut out = String::new();
+        let mut end = 0;
         for captures in regex.captures_iter(&text) {
             let found = captures.get_match();
             in_time()?;

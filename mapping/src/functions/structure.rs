@@ -106,7 +106,8 @@ fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Ou
     for (key, value) in over {
         let value = match (base.remove(&key), value) {
             (Some(old), new) if old.is_map() && new.is_map() => {
-                let (old, new) = (old.try_cast().unwrap_or_default(), new.try_cast().unwrap_or_default());
+                let old = old.try_cast().unwrap_or_default();
+                let new = new.try_cast().unwrap_or_default();
                 merged(ctx, old, new, depth + 1)?.into()
             }
             (_, new) => new,
@@ -143,7 +144,8 @@ mod structure_functions {
         if separator.is_empty() {
             return Err(failed(&ctx, "an empty separator; one character or more is needed"));
         }
-        let (mut out, mut made) = (Map::new(), 0);
+        let mut out = Map::new();
+        let mut made = 0;
         for (key, value) in map {
             let mut names = key.split(separator);
             if names.clone().count() > DEPTH_MAX {

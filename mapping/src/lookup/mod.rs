@@ -161,7 +161,8 @@ impl Lookups {
             Err(_) if files.told => return Vec::new(),
             Err(error) => {
                 files.told = true;
-                let (file, table) = (directory.clone(), String::new());
+                let file = directory.clone();
+                let table = String::new();
                 return vec![LookupReload { file, table, result: Err(error.into()) }];
             }
         };

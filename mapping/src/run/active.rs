@@ -193,7 +193,8 @@ impl Active {
 
     fn fail(&mut self, one: &Candidate, why: String, switched: &mut Switched) {
         if let Wish::Text(text, From::File) = &one.wish {
-            let (name, text) = (one.name.clone(), text.clone());
+            let name = one.name.clone();
+            let text = text.clone();
             self.fail_file(&name, &text, &why);
         }
         switched.failed.push((one.name.clone(), why));
@@ -321,7 +322,8 @@ impl Runner {
         let (stop, stopped) = watch::channel(false);
         let task = match place.take(&shared.node) {
             Ok(consumer) => {
-                let (node, own) = (shared.node.clone(), place.clone());
+                let node = shared.node.clone();
+                let own = place.clone();
                 let rule = group::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
                 shared.runtime.spawn(async move {
                     tokio::select! {

@@ -65,17 +65,21 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
             beside(shared, |shared| list(shared)).await
         }
         "getScript" => {
-            let (name, version) = (folder::name(&fields.text("name")?)?, version(&mut fields)?);
+            let name = folder::name(&fields.text("name")?)?;
+            let version = version(&mut fields)?;
             fields.finish()?;
             beside(shared, move |shared| script(shared, &name, version)).await?
         }
         "applyScript" => {
-            let (name, text, is_check) = (fields.text("name")?, fields.text("text")?, fields.flag("check")?);
+            let name = fields.text("name")?;
+            let text = fields.text("text")?;
+            let is_check = fields.flag("check")?;
             fields.finish()?;
             apply(shared, &name, &text, is_check).await
         }
         "rollbackScript" => {
-            let (name, version) = (folder::name(&fields.text("name")?)?, version(&mut fields)?);
+            let name = folder::name(&fields.text("name")?)?;
+            let version = version(&mut fields)?;
             fields.finish()?;
             rollback(shared, name, version).await
         }
@@ -94,7 +98,8 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
             stats(shared, rule.as_deref())
         }
         "history" => {
-            let (rule, last) = (fields.text("rule")?, fields.count("last", 100, history::MESSAGES_MAX)?);
+            let rule = fields.text("rule")?;
+            let last = fields.count("last", 100, history::MESSAGES_MAX)?;
             fields.finish()?;
             history_of(&*shared.member(&rule)?, last, room)
         }
@@ -104,7 +109,8 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
         }
         "listResting" => {
             fields.finish()?;
-            let (members, now_ms) = (shared.members(), shared.node.clock().now_ms());
+            let members = shared.members();
+            let now_ms = shared.node.clock().now_ms();
             let resting: Vec<_> = members.iter().filter(|one| one.breaker.is_on(now_ms)).map(|one| &*one.id).collect();
             Ok(json!({"rules": resting}))
         }
@@ -294,7 +300,8 @@ fn stats(shared: &Shared, rule: Option<&str>) -> Result<Value, String> {
 /// Returns the last messages of a rule, as many as fit into `room` bytes.
 fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, String> {
     let messages = member.history.lock().last(last);
-    let (mut shown, mut bytes) = (Vec::new(), SPARE);
+    let mut shown = Vec::new();
+    let mut bytes = SPARE;
     for message in messages.iter().rev() {
         let one = record::to_json(message);
         bytes += one.to_string().len();
@@ -308,7 +315,8 @@ fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, String
 }
 
 async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<Value, String> {
-    let (rule, filter) = (fields.text_if_any("rule")?, fields.text_if_any("topic")?);
+    let rule = fields.text_if_any("rule")?;
+    let filter = fields.text_if_any("topic")?;
     let calls_max = fields.count("calls", 10, CALLS_MAX)?;
     let seconds = fields.number_if_any("seconds", &(1..=SECONDS_MAX))?.unwrap_or(30);
     fields.finish()?;
@@ -326,7 +334,9 @@ async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<
 fn remembered(member: &Member, room: usize) -> Result<Value, String> {
     let all = member.entries();
     let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
-    let (mut entries, mut bytes, mut left_out) = (Map::new(), SPARE, 0_usize);
+    let mut entries = Map::new();
+    let mut bytes = SPARE;
+    let mut left_out = 0_usize;
     for (key, value) in &all {
         let shown = state::shown(key, value);
         bytes += key.len() + shown.to_string().len();

@@ -120,7 +120,8 @@ pub(crate) fn as_record(source: &Source, mut message: Msg) -> Msg {
         let content = message.content_mut();
         if let Some([offset, unix_ms]) = content.id.take().as_deref().map(|id| id.as_chunks().0) {
             let origin = Arc::make_mut(&mut content.origin);
-            (origin.position, origin.time_unix_ms) = (u64::from_le_bytes(*offset), u64::from_le_bytes(*unix_ms));
+            origin.position = u64::from_le_bytes(*offset);
+            origin.time_unix_ms = u64::from_le_bytes(*unix_ms);
             origin.queue = Some(source.to_string().into());
         }
     }

@@ -43,11 +43,9 @@ pub(super) struct Trial {
 
 impl Trial {
     pub(super) fn read(mut fields: Fields) -> Result<Self, String> {
-        let (name, text, last) = (
-            folder::name(&fields.text("name")?)?,
-            fields.text("text")?,
-            fields.count("last", 500, history::MESSAGES_MAX)?,
-        );
+        let name = folder::name(&fields.text("name")?)?;
+        let text = fields.text("text")?;
+        let last = fields.count("last", 500, history::MESSAGES_MAX)?;
         let given = fields.any("messages").unwrap_or(json!([]));
         let spare = given
             .as_array()
@@ -63,10 +61,11 @@ impl Trial {
     pub(super) fn run(&self, shared: &Shared) -> Result<Value, String> {
         let active = shared.active.lock();
         let candidate = Candidate { name: self.name.clone(), wish: Wish::Text(self.text.clone(), From::Applied) };
-        let (old, new) =
-            (Arc::clone(&active.ruleset), active.check(shared, &[candidate]).map_err(|errors| errors.to_string())?);
+        let old = Arc::clone(&active.ruleset);
+        let new = active.check(shared, &[candidate]).map_err(|errors| errors.to_string())?;
         drop(active);
-        let (end, mut seen) = (Instant::now() + PATIENCE, BTreeSet::new());
+        let end = Instant::now() + PATIENCE;
+        let mut seen = BTreeSet::new();
         let rules =
             old.rules().iter().chain(new.rules()).filter(|rule| rule.file() == self.name && seen.insert(rule.id()));
         let rules: Vec<Value> =
@@ -94,9 +93,13 @@ impl Trial {
 
 fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> Value {
     let mut runs = sets.map(|set| DryRun::new(set, Some(id)));
-    let (mut outcomes, mut cases, mut tried, mut differing) = (BTreeMap::<String, [u64; 2]>::new(), Vec::new(), 0, 0);
+    let mut outcomes = BTreeMap::<String, [u64; 2]>::new();
+    let mut cases = Vec::new();
+    let mut tried = 0;
+    let mut differing = 0;
     for message in messages.into_iter().take_while(|_| Instant::now() < end) {
-        let (given, mut calls) = (Given { message, to: To::Rule(id) }, [Vec::new(), Vec::new()]);
+        let given = Given { message, to: To::Rule(id) };
+        let mut calls = [Vec::new(), Vec::new()];
         for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
             runs[side].is_traced = cases.len() < CASES_MAX;
             runs[side].take(&given, &mut |_, message, called| {

@@ -51,14 +51,16 @@ impl Folder {
             Ok(now) => now,
             Err(_) if self.is_told => return Ok(false),
             Err(error) => {
-                (self.is_told, self.is_taken) = (true, false);
+                self.is_told = true;
+                self.is_taken = false;
                 return Err(error);
             }
         };
         self.is_told = false;
         let is_quiet = now == self.last;
         if !is_quiet {
-            (self.last, self.is_taken) = (now, false);
+            self.last = now;
+            self.is_taken = false;
         }
         self.restless = if is_quiet { 0 } else { self.restless + 1 };
         Ok(!self.is_taken && (is_quiet || self.restless.is_multiple_of(RESTLESS_LOOKS)))

@@ -92,7 +92,9 @@ struct Worked {
 /// Processes the backlog for one time slice and commits the results. Messages left over stay in the backlog. Returns
 /// the pause before the next step.
 async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Delivery>) -> Option<Duration> {
-    let (its_shared, its_member, batch) = (Arc::clone(shared), Arc::clone(member), std::mem::take(backlog));
+    let its_shared = Arc::clone(shared);
+    let its_member = Arc::clone(member);
+    let batch = std::mem::take(backlog);
     let worked = tokio::task::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
         tracing::error!(rule = &*member.id, "a batch ended in a panic: its messages come again");
@@ -102,7 +104,8 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     let mut pause = member.breaker.after(took);
     let mut transaction = shared.node.transaction();
     let mut changes: Vec<StateChange> = Vec::new();
-    let (mut retries, mut outputs) = (Vec::new(), 0);
+    let mut retries = Vec::new();
+    let mut outputs = 0;
     let mut rest = done.into_iter();
     while let Some((delivery, mut called)) = rest.next() {
         let made = std::mem::take(&mut called.changes);
@@ -114,7 +117,8 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
             Ok(CallEnd::Retry(delivery, delay)) => retries.push((delivery, delay)),
             Err((delivery, error)) => {
                 // The calls behind this one have seen its state changes, so they are repeated as well.
-                let (mut undone, mut behind) = (made, Vec::new());
+                let mut undone = made;
+                let mut behind = Vec::new();
                 behind.extend(refused(member, &rule, &mut transaction, delivery, &error));
                 for (delivery, mut called) in rest.by_ref() {
                     undone.append(&mut called.changes);
@@ -162,7 +166,8 @@ fn work(shared: &Shared, member: &Member, batch: Vec<Delivery>) -> Worked {
     let begun = Instant::now();
     let rule = member.rule();
     let mut state = member.state.lock();
-    let (mut done, mut made_bytes) = (Vec::with_capacity(batch.len()), 0);
+    let mut done = Vec::with_capacity(batch.len());
+    let mut made_bytes = 0;
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
         let clock = shared.node.clock();
@@ -228,7 +233,8 @@ fn failed(
     delivery: Delivery,
     failure: &Failure,
 ) -> Result<CallEnd, (Delivery, PublishError)> {
-    let (options, stats) = (rule.options(), &member.stats);
+    let options = rule.options();
+    let stats = &member.stats;
     match options.on_error {
         OnError::Pass => {
             Stats::add(&stats.passed, 1);

@@ -84,7 +84,8 @@ impl Ingress for Gate {
 
     fn dry_run(&self, topic: &str) -> Vec<(bool, String)> {
         let sentence = |member: &Arc<Member>| {
-            let ((passes, what), rule) = (self.try_last(member, topic), member.rule());
+            let (passes, what) = self.try_last(member, topic);
+            let rule = member.rule();
             (passes, format!("the rule {} ({}, line {}) {what}", member.id, rule.file(), rule.line()))
         };
         self.members(topic).iter().map(sentence).collect()
@@ -153,7 +154,8 @@ impl Gate {
     }
 
     fn try_last(&self, member: &Member, topic: &str) -> (bool, String) {
-        let (rule, now_ms) = (member.rule(), self.clock.now_ms());
+        let rule = member.rule();
+        let now_ms = self.clock.now_ms();
         let survives_failure = !matches!(rule.options().on_error, OnError::Refuse | OnError::Drop);
         if member.breaker.is_on(now_ms) {
             return (survives_failure, "rests, because it keeps running into its limits".to_owned());
@@ -218,7 +220,8 @@ impl Gate {
             passing.done.push((Arc::clone(member), called.changes));
         }
         if !called.message.is_same(&passing.message) {
-            (passing.message, passing.is_changed) = (called.message, true);
+            passing.message = called.message;
+            passing.is_changed = true;
         }
         if matches!(verdict, Verdict::Ok) { Step::On } else { Step::End }
     }

@@ -30,7 +30,8 @@ impl LogSource {
     }
 
     async fn feed(&self, node: &Node, queue: &str) -> Option<()> {
-        let (log, queue) = (node.log(&self.log).ok().filter(primer::Log::is_head)?, node.find_queue(queue)?);
+        let log = node.log(&self.log).ok().filter(primer::Log::is_head)?;
+        let queue = node.find_queue(queue)?;
         let group = log.group(&self.group).options(GroupOptions { mode: self.mode, order: Order::Any });
         let mut consumer =
             group.from(if self.from_now { Start::Latest } else { Start::Earliest }).consume(PREFETCH).ok()?;
@@ -57,7 +58,8 @@ impl LogSource {
 
 /// Returns the message for the queue. Its identifier has the offset and the time of the record.
 fn message(record: &Record) -> Message {
-    let (origin, id) = (record.origin(), [record.offset, unix_ms_of(record.time)].map(u64::to_le_bytes).concat());
+    let origin = record.origin();
+    let id = [record.offset, unix_ms_of(record.time)].map(u64::to_le_bytes).concat();
     let message = Message::new(record.payload()).topic(record.topic()).properties(record.message().properties());
     message
         .id(id)

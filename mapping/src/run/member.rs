@@ -50,7 +50,8 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn new(node: &Node, rule: &Arc<Rule>) -> Self {
         let table = node.table(&format!("{STATE}{}", rule.id()));
-        let (read_at, state) = (table.foreign_changes().into(), read_state(&table, rule));
+        let read_at = table.foreign_changes().into();
+        let state = read_state(&table, rule);
         Self {
             id: rule.id().into(),
             earlier_ms: Mutex::new(offset_ms(node, &state)),

@@ -141,7 +141,8 @@ impl RuleQueue {
 }
 
 fn definition(rule: &Rule, filter: &str) -> Definition {
-    let (options, default) = (rule.options(), Definition::default());
+    let options = rule.options();
+    let default = Definition::default();
     let most = |given: Option<u64>, default: usize| given.map_or(default, |most| most.try_into().unwrap_or(usize::MAX));
     Definition {
         messages_max: most(options.messages_max, default.messages_max),

@@ -79,7 +79,8 @@ impl Watch {
             return;
         }
         if !consumer.is_active() {
-            (self.first, self.look_at) = (None, Instant::now() + COUNT_AGAIN);
+            self.first = None;
+            self.look_at = Instant::now() + COUNT_AGAIN;
             return;
         }
         if member.refresh(&shared.node) {
@@ -98,7 +99,8 @@ impl Watch {
 
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.
 async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Duration {
-    let (its_shared, its_member) = (Arc::clone(shared), Arc::clone(member));
+    let its_shared = Arc::clone(shared);
+    let its_member = Arc::clone(member);
     let Ok(Looked { calls, noted, has_more }) =
         tokio::task::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
@@ -106,7 +108,9 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
         return RETRY;
     };
     let mut transaction = shared.node.transaction();
-    let (mut changes, mut outputs, mut pause) = (Vec::new(), 0, LOOK_MAX);
+    let mut changes = Vec::new();
+    let mut outputs = 0;
+    let mut pause = LOOK_MAX;
     // Topics whose calls always fail must not delay the others.
     let goes_on = has_more && calls.iter().any(|called| !called.changes.is_empty());
     let mut calls = calls.into_iter();
@@ -167,7 +171,9 @@ struct Looked {
 
 /// Calls the rule for topics that are due until the time slice is over.
 fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
-    let (begun, clock, rule) = (Instant::now(), shared.node.clock(), member.rule());
+    let begun = Instant::now();
+    let clock = shared.node.clock();
+    let rule = member.rule();
     let mut state = member.state.lock();
     let due = rule.silent(&state, running_ms, BATCH_MAX);
     let mut calls = Vec::with_capacity(due.len());

@@ -119,7 +119,8 @@ pub(crate) fn call(traced: &Traced<'_>) -> Value {
 
 /// Returns the declaration of a rule as JSON.
 pub(crate) fn rule(rule: &Rule) -> Map<String, Value> {
-    let (options, limits) = (rule.options(), rule.limits());
+    let options = rule.options();
+    let limits = rule.limits();
     let is_ingress = rule.stage() == Stage::Ingress;
     Map::from_iter([
         ("id".to_owned(), json!(rule.id())),

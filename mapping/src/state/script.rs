@@ -140,7 +140,8 @@ fn span(window: &Dynamic) -> Result<Span, StateError> {
 /// Adds a value to the window of the current function under the key.
 fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> Outcome<Window> {
     within(ctx, key, |state, now| {
-        let (span, kept_under) = (span(window)?, kept_under(ctx.fn_name(), key));
+        let span = span(window)?;
+        let kept_under = kept_under(ctx.fn_name(), key);
         let mut window = Window::read(state.get(&kept_under), span);
         window.push(number(value)?, now, span);
         state.put(&kept_under, &window.write(span)?)?;
@@ -374,7 +375,8 @@ mod state_functions {
     #[rhai_fn(return_raw, pure)]
     pub fn rate_of(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<Dynamic> {
         within(&ctx, key, |state, now| {
-            let (value, kept_under) = (number(&value)?, kept_under("rate_of", key));
+            let value = number(&value)?;
+            let kept_under = kept_under("rate_of", key);
             let last = super::get(state, &kept_under)?;
             if let Some((time, _)) = last
                 && time >= now
@@ -427,7 +429,8 @@ mod state_functions {
         threshold: Dynamic,
     ) -> Outcome<bool> {
         within(&ctx, key, |state, now| {
-            let (new, threshold) = (number(&value)?, number(&threshold)?);
+            let new = number(&value)?;
+            let threshold = number(&threshold)?;
             let last = super::get(state, key)?.and_then(|(_, last)| as_float(&last));
             if last.is_some_and(|last| (new - last).abs() < threshold) {
                 return Ok(false);
@@ -450,7 +453,8 @@ mod state_functions {
     #[rhai_fn(return_raw, pure)]
     pub fn once(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, length: &str) -> Outcome<bool> {
         within(&ctx, key, |state, now| {
-            let (length, kept_under) = (length_ms(length)?, kept_under("once", key));
+            let length = length_ms(length)?;
+            let kept_under = kept_under("once", key);
             if time_of(state, &kept_under).is_some_and(|time| now.saturating_sub(time) < length) {
                 return Ok(false);
             }

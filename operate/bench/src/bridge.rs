@@ -168,13 +168,20 @@ impl Bridging {
 
     fn load(&self, row: BridgeRow, port: u16) -> Load {
         let mut load = Load { port, publishers: 10, payload_bytes: 200, ..Load::new(Scenario::Pub) };
-        (load.qos, load.messages, load.patience) = (QoS::AtLeastOnce, self.messages, self.patience);
-        (load.warm_up, load.duration, load.stop) = (Duration::ZERO, self.duration, self.stop.clone());
+        load.qos = QoS::AtLeastOnce;
+        load.messages = self.messages;
+        load.patience = self.patience;
+        load.warm_up = Duration::ZERO;
+        load.duration = self.duration;
+        load.stop = self.stop.clone();
         match row {
             BridgeRow::Live | BridgeRow::Durable => {}
             BridgeRow::Drain => load.messages = self.backlog,
             BridgeRow::Far => load.messages = self.messages.min(FAR_MESSAGES_MAX),
-            BridgeRow::Sensors => (load.qos, load.rhythm) = (QoS::AtMostOnce, Loop::Open { rate: SENSOR_RATE }),
+            BridgeRow::Sensors => {
+                load.qos = QoS::AtMostOnce;
+                load.rhythm = Loop::Open { rate: SENSOR_RATE };
+            }
         }
         load
     }
@@ -206,7 +213,8 @@ impl Bridging {
             published
         } else {
             thread::park_timeout(settle);
-            (before, began) = (usage(), Instant::now());
+            before = usage();
+            began = Instant::now();
             let published = publish(&ground)?;
             began += Duration::from_secs_f64(published.connect_seconds);
             published
@@ -216,7 +224,8 @@ impl Bridging {
         thread::park_timeout(settle);
         let after = usage();
         thread::park_timeout(LINGER + delay);
-        let ((arrived, last), faults) = (remote.arrived(), remote.faults(&published.answered));
+        let (arrived, last) = remote.arrived();
+        let faults = remote.faults(&published.answered);
         let seconds = last.map_or(0.0, |last| (last + delay).saturating_duration_since(began).as_secs_f64());
         let cpu_ns = before.0.zip(after.0).map(|(before, after)| after.cpu_ns.saturating_sub(before.cpu_ns));
         Ok(Crossing {

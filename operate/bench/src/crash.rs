@@ -86,7 +86,8 @@ impl Crash {
     #[must_use]
     pub fn new(contestants: Vec<Contestant>) -> Self {
         let mut load = Load::new(Scenario::Away);
-        (load.publishers, load.payload_bytes) = (10, 200);
+        load.publishers = 10;
+        load.payload_bytes = 200;
         load.patience = CRASH_PATIENCE;
         Self { contestants, load, answers: 20_000, rounds: 3 }
     }
@@ -158,7 +159,9 @@ fn answered(published: &Outcome) -> u64 {
 
 fn survival(broker: &str, rounds: Vec<Result<Round, BenchError>>) -> Survival {
     let mut survival = Survival { broker: broker.to_owned(), ..Survival::default() };
-    let (mut rates, mut costs, mut starts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut costs = Vec::new();
+    let mut starts = Vec::new();
     for round in rounds {
         let Round { published, came, seconds_to_serve } = match round {
             Ok(round) => round,

@@ -52,7 +52,8 @@ impl Progress {
         let clients =
             if ready.0 < ready.1 { format!("{} of {} clients ready, ", ready.0, ready.1) } else { String::new() };
         let failures = if failed > 0 { format!(", {failed} clients failed") } else { String::new() };
-        let (sends, receives) = (rate(sent, last.sent), rate(received, last.received));
+        let sends = rate(sent, last.sent);
+        let receives = rate(received, last.received);
         *last = Last { at_ns, sent, received };
         drop(last);
         self.say(&format!("  {stage}: {clients}{sends} sent/s, {receives} received/s{failures}"));

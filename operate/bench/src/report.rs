@@ -162,7 +162,8 @@ impl Report {
 }
 
 fn broker(load: &Load, outcome: &Outcome, process: Process, work: u64) -> Option<Broker> {
-    let (before, after) = (outcome.before?, outcome.after?);
+    let before = outcome.before?;
+    let after = outcome.after?;
     let is_conn = load.scenario == Scenario::Conn;
     let used = if is_conn { outcome.connected? } else { after };
     let cpu_seconds = float(used.cpu_ns.saturating_sub(before.cpu_ns)) / 1e9;

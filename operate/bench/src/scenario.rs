@@ -257,7 +257,8 @@ pub fn run(load: &Load) -> Result<Report, BenchError> {
     let progress = Progress::new(load.progress);
     let ground = load.ground(&progress)?;
     let unstoppable = Stop::default();
-    let (mut report, mut fault) = (None, None);
+    let mut report = None;
+    let mut fault = None;
     for (stage, part) in plans::stages(load, ground.settings.run) {
         // The data of the run is removed even if the run has failed or was stopped.
         let result = match part {

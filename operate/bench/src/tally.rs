@@ -25,7 +25,8 @@ impl Latencies {
 
     /// Sets the measured period. Only messages due in this period count.
     pub(crate) const fn measure(&mut self, from_ns: u64, to_ns: u64) {
-        (self.from_ns, self.to_ns) = (from_ns, to_ns);
+        self.from_ns = from_ns;
+        self.to_ns = to_ns;
     }
 
     #[inline]

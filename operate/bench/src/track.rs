@@ -131,7 +131,8 @@ impl Bits {
     #[inline]
     pub(crate) fn note(&mut self, sequence: u64) -> bool {
         let page = self.pages.entry(sequence / PAGE).or_insert_with(|| Box::new([0; PAGE as usize / 64]));
-        let (word, bit) = (&mut page[(sequence % PAGE / 64) as usize], 1 << (sequence % 64));
+        let word = &mut page[(sequence % PAGE / 64) as usize];
+        let bit = 1 << (sequence % 64);
         let is_new = *word & bit == 0;
         if is_new {
             *word |= bit;

@@ -183,7 +183,8 @@ impl Wearing {
     /// The folder is not on a block device, or a stop was requested.
     pub fn run(&self) -> Result<Wears, BenchError> {
         let device = Device::of(&self.directory)?;
-        let (progress, mut rows) = (Progress::new(self.progress), Vec::new());
+        let progress = Progress::new(self.progress);
+        let mut rows = Vec::new();
         let mut add = |program: &str, row: &WearRow, measure: &dyn Fn() -> Result<Wear, BenchError>| {
             progress.say(&format!("{}: {program}", row.title));
             let failed = |error: BenchError| Wear { failure: Some(error.with_causes()), ..Wear::default() };
@@ -276,7 +277,8 @@ impl Wearing {
         thread::scope(|scope| {
             let start = |(send, number): (Sender<'s>, u32)| {
                 // The sensors take turns, so that no two messages share a sync by chance.
-                let (first, measured) = (began + period / count * number + period / count / 2, &measured);
+                let first = began + period / count * number + period / count / 2;
+                let measured = &measured;
                 scope.spawn(move || self.publish(send, first, period, measured))
             };
             let publishers: Vec<_> = senders.into_iter().zip(0..).map(start).collect();
@@ -308,7 +310,8 @@ impl Wearing {
         period: Duration,
         measured: &std::ops::Range<Instant>,
     ) -> io::Result<(u64, Duration)> {
-        let (mut messages, mut longest) = (0, Duration::ZERO);
+        let mut messages = 0;
+        let mut longest = Duration::ZERO;
         while due.max(Instant::now()) < measured.end && !self.stop.is_asked() {
             self.sleep_until(due);
             let sent = Instant::now();

@@ -133,27 +133,28 @@ impl<'a> Client<'a> {
             }
             let deadline = self.deadline();
             tokio::select! {
-                moved = self.step() => match moved {
-                    Ok(Moved::Read(len)) => {
-                        self.heard = Instant::now();
-                        self.is_asked = false;
-                        self.session.received(self.buffer.get(..len).unwrap_or_default());
-                    }
-                    Ok(Moved::Wrote) => self.sent = Instant::now(),
-                    Err(error) => {
-                        let why = self.why_lost(&error);
-                        return Ok(self.lose(why));
-                    }
-                },
-                () = wait(deadline) => {
-                    if self.is_asked || !self.session.is_connected() {
-                        return Ok(self.lose("the broker does not answer any more".to_owned()));
-                    }
-                    self.session.ping();
-                    self.is_asked = true;
-                    (self.heard, self.sent) = (Instant::now(), Instant::now());
-                }
-            }
+                            moved = self.step() => match moved {
+                                Ok(Moved::Read(len)) => {
+                                    self.heard = Instant::now();
+                                    self.is_asked = false;
+                                    self.session.received(self.buffer.get(..len).unwrap_or_default());
+                                }
+                                Ok(Moved::Wrote) => self.sent = Instant::now(),
+                                Err(error) => {
+                                    let why = self.why_lost(&error);
+                                    return Ok(self.lose(why));
+                                }
+                            },
+                            () = wait(deadline) => {
+                                if self.is_asked || !self.session.is_connected() {
+                                    return Ok(self.lose("the broker does not answer any more".to_owned()));
+                                }
+                                self.session.ping();
+                                self.is_asked = true;
+                                self.heard = Instant::now();
+            self.sent = Instant::now();
+                            }
+                        }
         }
     }
 
@@ -257,8 +258,12 @@ impl<'a> Client<'a> {
             return Ok(());
         };
         self.session.begin()?;
-        (self.link, self.written, self.is_flushed, self.is_asked) = (Some(link), 0, true, false);
-        (self.heard, self.sent) = (Instant::now(), Instant::now());
+        self.link = Some(link);
+        self.written = 0;
+        self.is_flushed = true;
+        self.is_asked = false;
+        self.heard = Instant::now();
+        self.sent = Instant::now();
         Ok(())
     }
 

@@ -159,7 +159,9 @@ fn lost(options: &Options, why: String) -> Stop {
 /// Returns the topics with a retained message, and the number of messages that the broker reports.
 async fn learn(options: &Options) -> Result<(BTreeSet<String>, Option<u64>), Stop> {
     let mut subscriber = Subscriber::connect(options).await?;
-    let (mut topics, mut figures, mut counted) = (BTreeSet::new(), 0, None);
+    let mut topics = BTreeSet::new();
+    let mut figures = 0;
+    let mut counted = None;
     let wants_all = options.topics.iter().any(|filter| filter == "#");
     for pass in 0..RETAINED_PASSES_MAX {
         let known = topics.len();
@@ -268,7 +270,8 @@ impl<'a> Subscriber<'a> {
                     // the connection.
                     self.client.unsubscribe("primer/import")?;
                     self.unanswered += 1;
-                    (is_asked, end) = (true, Instant::now() + primer_dial::CONNECT_PATIENCE);
+                    is_asked = true;
+                    end = Instant::now() + primer_dial::CONNECT_PATIENCE;
                     continue;
                 }
             };

@@ -34,7 +34,8 @@ enum Then {
 /// Returns an error if the first connection fails, or if the broker refuses the client.
 pub(crate) async fn run(options: &Options) -> Result<u8, Failure> {
     let mut client = Client::open(options).await?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut subscriber = Subscriber::new(options);
     let end = options.timeout.map(|timeout| Instant::now() + timeout);
     let mut second = interval(Duration::from_secs(1));

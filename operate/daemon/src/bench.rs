@@ -278,7 +278,10 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
     if let Some(count) = arguments.count {
         match scenario {
             Scenario::Conn | Scenario::Sub | Scenario::FanOut => load.subscribers = count,
-            Scenario::P2p | Scenario::Wildcard => (load.publishers, load.subscribers) = (count, count),
+            Scenario::P2p | Scenario::Wildcard => {
+                load.publishers = count;
+                load.subscribers = count;
+            }
             _ => load.publishers = count,
         }
     }

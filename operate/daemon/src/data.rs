@@ -53,7 +53,8 @@ pub(crate) fn tell(data: &DataOptions, report: &Report, took: Duration) {
         store.budget_bytes >> 20
     );
     let how = if report.was_unclean { "after an unclean stop" } else { "after a clean stop" };
-    let (messages, segments) = (report.messages, report.segments);
+    let messages = report.messages;
+    let segments = report.segments;
     tracing::info!("Recovered {messages} messages from {segments} files {how}, in {} ms", took.as_millis());
     for file in &report.set_aside {
         tracing::error!(

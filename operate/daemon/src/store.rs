@@ -160,7 +160,8 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     }
     println!("sessions       {:>14}  {} subscriptions", survey.sessions, survey.subscriptions);
     println!("queues         {:>14}", survey.named_queues);
-    let (entries, bytes) = (survey.in_named_tables, survey.table_bytes);
+    let entries = survey.in_named_tables;
+    let bytes = survey.table_bytes;
     println!("tables         {:>14}  {entries} entries, {bytes} bytes", survey.named_tables);
     println!("rows           {:>14}", survey.rows);
     println!("messages       {:>14}", survey.messages);
@@ -187,7 +188,8 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         }
     }
     if survey.files_damaged > 0 || survey.records_damaged > 0 {
-        let (files, records) = (survey.files_damaged, survey.records_damaged);
+        let files = survey.files_damaged;
+        let records = survey.records_damaged;
         println!("DAMAGED: {files} files, {records} records; run `primer store check` for details");
     }
     Ok(ExitCode::SUCCESS)
@@ -213,7 +215,8 @@ fn compact(place: &StoreArgs, disk_limit: Option<u64>) -> anyhow::Result<ExitCod
     let done = done?;
     let row_records = row_records.unwrap_or(0);
     let messages = done.records.saturating_sub(row_records);
-    let (before, after) = (done.before, done.after);
+    let before = done.before;
+    let after = done.after;
     if *json {
         let sizes = |sizes: journal::Sizes| json!({ "files": sizes.files, "bytes": sizes.bytes });
         let done = json!({

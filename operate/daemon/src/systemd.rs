@@ -43,7 +43,8 @@ pub(crate) fn give(
         listeners.clear();
     }
     let mut given = Vec::new();
-    let (mut names, mut addresses) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut addresses = Vec::new();
     for (name, bind) in sockets {
         let address = address_of(&bind)?;
         let has_name = |listener: &&ListenerOptions| listener.name.replace(':', ".") == name;

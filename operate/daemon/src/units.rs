@@ -12,7 +12,8 @@ pub(crate) fn bytes(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes} B");
     }
-    let (mut size, mut unit) = (bytes as f64 / 1024.0, 0);
+    let mut size = bytes as f64 / 1024.0;
+    let mut unit = 0;
     while size >= 1023.95 && unit + 1 < UNITS.len() {
         size /= 1024.0;
         unit += 1;

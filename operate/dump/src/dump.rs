@@ -136,7 +136,8 @@ impl<'w> Writer<'w> {
 
     /// Writes all sessions. Returns the number of invalid entries.
     fn sessions(&mut self, state: &StoreState) -> u64 {
-        let (mut left_out, deadlines) = (0, Deadlines::of(state));
+        let mut left_out = 0;
+        let deadlines = Deadlines::of(state);
         for (session, nonsense) in state.queues().filter_map(|(_, queue)| outward::session(queue)) {
             left_out += nonsense;
             self.done.sessions += 1;
@@ -147,7 +148,8 @@ impl<'w> Writer<'w> {
 
     /// Writes all queues. Returns the number of invalid entries.
     fn queues(&mut self, state: &StoreState) -> u64 {
-        let (mut left_out, deadlines) = (0, Deadlines::of(state));
+        let mut left_out = 0;
+        let deadlines = Deadlines::of(state);
         for (queue, nonsense) in queue_outward::queues(state) {
             left_out += nonsense;
             self.done.queues += 1;
@@ -208,17 +210,21 @@ impl<'w> Writer<'w> {
 /// Formats a time as in RFC 3339, in UTC, with milliseconds.
 fn rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let (days, second) = ((since.as_secs() / 86_400) as i64, since.as_secs() % 86_400);
+    let days = (since.as_secs() / 86_400) as i64;
+    let second = since.as_secs() % 86_400;
     // Days to a date, by eras of 400 years that begin on 1 March (H. Hinnant, "chrono-compatible date algorithms").
     let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
+    let era = shifted.div_euclid(146_097);
+    let day_of_era = shifted.rem_euclid(146_097);
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month + 2) / 5 + 1;
     let month = if month < 10 { month + 3 } else { month - 9 };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     let milli = since.subsec_millis();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
 }

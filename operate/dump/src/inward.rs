@@ -95,7 +95,8 @@ impl Inward {
             draft.change(Change::Define { queue, name: name.into() });
             queue
         };
-        let (retained, delayed) = (own(RETAINED), own(DELAYED));
+        let retained = own(RETAINED);
+        let delayed = own(DELAYED);
         Self {
             store,
             draft,
@@ -258,7 +259,8 @@ impl Inward {
 
     /// Adds a record with one destination and no note.
     pub(super) fn record(&mut self, queue: QueueId, position: u64, content: &[u8]) {
-        let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+        let ticket = Arc::new(Ticket::new());
+        let mut destinations = Destinations::default();
         ticket.add();
         destinations.push(queue, position, &[]);
         self.draft.message(ticket, &destinations, None, &[content]);
@@ -364,7 +366,8 @@ fn subscription(one: &Subscription, filter: &str) -> Result<Box<[u8]>, Wrong> {
         2 => RetainHandling::Never,
         other => return Err(wrong(format!("retain_handling {other}"), "0, 1 or 2")),
     };
-    let (no_local, retain_as_published) = (*no_local, *retain_as_published);
+    let no_local = *no_local;
+    let retain_as_published = *retain_as_published;
     let options = SubscribeOptions { qos: qos(one.qos)?, no_local, retain_as_published, retain_handling };
     let start = one.position.map(|position| match position {
         LogPosition::Offset(offset) => Start::Offset(offset),
@@ -389,7 +392,8 @@ pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Wr
     let mut all: Vec<Property<'_>> = Vec::new();
     all.extend(given.payload_format.map(Property::PayloadFormat));
     let text = |given: &'_ Option<Cow<'_, str>>| given.as_ref().map(|given| text::cleaned(given).into_owned());
-    let (content_type, response_topic) = (text(&given.content_type), text(&given.response_topic));
+    let content_type = text(&given.content_type);
+    let response_topic = text(&given.response_topic);
     all.extend(content_type.as_deref().map(Property::ContentType));
     all.extend(response_topic.as_deref().map(Property::ResponseTopic));
     all.extend(given.correlation_data.as_ref().map(|data| Property::CorrelationData(&data.0)));

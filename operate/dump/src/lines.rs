@@ -26,7 +26,8 @@ pub(super) struct Lines<R> {
 impl<R: BufRead> Lines<R> {
     /// Reads the first line.
     pub(super) fn begin(input: R) -> Result<(Self, Header), DumpError> {
-        let (line, progress) = (Vec::new(), Progress::default());
+        let line = Vec::new();
+        let progress = Progress::default();
         let mut lines = Self { input, line, number: 0, crc: 0, progress, left_out: 0, format: 0 };
         if !lines.read()? {
             return Err(DumpError::NoDump { says: "not there: the file is empty".to_owned() });
@@ -48,7 +49,9 @@ impl<R: BufRead> Lines<R> {
             return Ok(None);
         }
         self.count();
-        let (number, format, progress) = (self.number, self.format, &mut self.progress);
+        let number = self.number;
+        let format = self.format;
+        let progress = &mut self.progress;
         let line = serde_json::from_slice(&self.line).map_err(|error| of_json(number, &error))?;
         match &line {
             Line::Session(_) => progress.sessions += 1,
@@ -144,7 +147,8 @@ impl<R: BufRead> Lines<R> {
                 Some(says) => says,
                 None if self.format < since => 0,
                 None => {
-                    let (says, expected) = (format!("missing field `{what}`"), format!("how many {what} there are"));
+                    let says = format!("missing field `{what}`");
+                    let expected = format!("how many {what} there are");
                     return Err(DumpError::Line { line: self.number, says, expected });
                 }
             };

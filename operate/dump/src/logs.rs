@@ -70,7 +70,8 @@ pub(super) fn keep(import: &mut LogImport, log: &mut StoredLog) -> Result<u64, D
         Err(LogError::Exists(_)) if log.header.next_offset == 0 => return Ok(0),
         begun => begun.map_err(|_| DumpError::LogTwice { name: log.header.name.clone() })?,
     }
-    let (mut failed, mut left_out) = (None, 0);
+    let mut failed = None;
+    let mut left_out = 0;
     let missing = log.visit(&mut |record| {
         left_out += u64::from(add(import, &record_line(record)).is_err());
         failed = failed.take().or(write(import, false).err());

@@ -73,7 +73,8 @@ pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) ->
         let number = lines.number + 1;
         let Some(line) = lines.next()? else { return Ok(()) };
         let Line::Message(message) = line else { continue };
-        let (mut retained, mut places) = (None, Vec::new());
+        let mut retained = None;
+        let mut places = Vec::new();
         for to in message.to {
             match to {
                 Destination::Queue(place) => places.push(perused(place)),

@@ -117,15 +117,19 @@ impl Inward {
     pub(super) fn queue(&mut self, queue: &Queue, there: Option<&Queue>) -> Result<(), DumpError> {
         let Some(there) = there else {
             let (id, groups) = self.write_queue(queue)?;
-            let (next, used, wants) = (queue.next, Intervals::default(), wants(queue, &groups));
+            let next = queue.next;
+            let used = Intervals::default();
+            let wants = wants(queue, &groups);
             let target = Target { queue: id, offset: 0, next, used, wants, wants_later: Vec::new() };
             self.queues.insert((*queue.name).into(), target);
             return Ok(());
         };
         let (united, offset) = unite(there, queue);
         let (id, groups) = self.write_queue(&united)?;
-        let (next, used) = (united.next, Intervals::default());
-        let (wants, wants_later) = (wants(queue, &groups), wants(there, &groups));
+        let next = united.next;
+        let used = Intervals::default();
+        let wants_later = wants(there, &groups);
+        let wants = wants(queue, &groups);
         self.queues.insert(united.name.into(), Target { queue: id, offset, next, used, wants, wants_later });
         Ok(())
     }

@@ -156,7 +156,8 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     for log in &mut old_logs {
         restored.left_out += logs::keep(&mut import, log)?;
     }
-    (restored.topics_changed, restored.first_changed) = (inward.cleaned, inward.first_cleaned.take());
+    restored.topics_changed = inward.cleaned;
+    restored.first_changed = inward.first_cleaned.take();
     inward.finish(&mut import)?;
     import.keep();
     drop(existing); // closes the old store before its files are replaced
@@ -189,17 +190,21 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
         return Ok(());
     }
     let sessions = existing.state().queues().filter(|(_, queue)| outward::client_id(queue).is_some()).count() as u64;
-    let (mut queues, mut says_something) = (0, false);
+    let mut queues = 0;
+    let mut says_something = false;
     for (queue, nonsense) in queue_outward::queues(existing.state()) {
         queues += 1;
         says_something |= queue.says_something() || nonsense > 0;
     }
     let tables = tables::tables(existing.state()).count() as u64;
-    let (mut found, mut records, mut rows) = (FoundRows::default(), 0, 0);
+    let mut found = FoundRows::default();
+    let mut records = 0;
+    let mut rows = 0;
     let visited = existing.visit(&mut |state, stored| records += u64::from(found.take(state, &stored)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
     let invalid = keyed::visit(&found, existing.state(), &mut |_| rows += 1);
-    let (rows, messages) = (rows + invalid, existing.report().messages.saturating_sub(records));
+    let rows = rows + invalid;
+    let messages = existing.report().messages.saturating_sub(records);
     if sessions > 0 || says_something || tables > 0 || rows > 0 || messages > 0 {
         return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, rows, messages });
     }

@@ -138,7 +138,9 @@ pub fn survey(
     survey.take_sessions(reading.state());
     let mut queues = survey.take_queues(reading.state());
     survey.take_tables(reading.state(), queues_max, by_messages);
-    let (mut batches, mut rows, mut row_records) = (FoundBatches::default(), FoundRows::default(), 0);
+    let mut batches = FoundBatches::default();
+    let mut rows = FoundRows::default();
+    let mut row_records = 0;
     let visited = reading.visit(&mut |state, stored| {
         let is_row = rows.take(state, &stored);
         row_records += u64::from(is_row);
@@ -235,7 +237,9 @@ impl Survey {
         let mut all = Vec::new();
         for (table, nonsense) in tables::tables(state) {
             self.records_damaged += nonsense;
-            let (name, entries, bytes) = (table.name.to_string(), table.entries.len() as u64, table.bytes() as u64);
+            let name = table.name.to_string();
+            let entries = table.entries.len() as u64;
+            let bytes = table.bytes() as u64;
             self.named_tables += 1;
             self.in_named_tables += entries;
             self.table_bytes += bytes;

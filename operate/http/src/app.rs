@@ -99,7 +99,8 @@ impl App {
         &self,
         work: impl FnOnce(&Console) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        let (permit, console) = (Arc::clone(&self.walks).acquire_owned().await, self.console.clone());
+        let permit = Arc::clone(&self.walks).acquire_owned().await;
+        let console = self.console.clone();
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
             work(&console)

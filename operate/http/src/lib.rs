@@ -62,7 +62,8 @@ impl Admin {
         let entrance = WebEntrance::new(&console, options.bind, options.tls)?;
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
-        let (app, mut tasks) = (Arc::new(App::new(console, entrance, address, policy)), JoinSet::new());
+        let app = Arc::new(App::new(console, entrance, address, policy));
+        let mut tasks = JoinSet::new();
         app.console.node().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
         let _shared_with_a_later_cluster = app.console.node().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));

@@ -68,8 +68,8 @@ impl Connections {
 }
 
 pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
-    let (mut all, mut router) =
-        (Connections { tasks: JoinSet::new(), open: Vec::new(), pressure: (Instant::now(), GRACE) }, None);
+    let mut all = Connections { tasks: JoinSet::new(), open: Vec::new(), pressure: (Instant::now(), GRACE) };
+    let mut router = None;
     loop {
         let Ok((stream, address)) = socket.accept().await else {
             sleep(GRACE).await; // out of file descriptors
@@ -78,7 +78,8 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
         all.make_room().await;
         app.is_crowded.store(all.open.len() >= KEPT_ALIVE_MAX, Relaxed);
         // Built late, so that a broker without visitors has no memory for routes.
-        let (router, peer) = (router.get_or_insert_with(|| api::router(&app)).clone(), Arc::new(Peer::new(address)));
+        let router = router.get_or_insert_with(|| api::router(&app)).clone();
+        let peer = Arc::new(Peer::new(address));
         all.open.push((Arc::clone(&peer), all.tasks.spawn(connect(Arc::clone(&app), router, stream, peer))));
     }
 }

@@ -74,7 +74,8 @@ struct Asset {
 
 impl Asset {
     fn of(plain: Bytes) -> Self {
-        let (mut gzip, text) = (Vec::new(), String::from_utf8_lossy(&plain));
+        let mut gzip = Vec::new();
+        let text = String::from_utf8_lossy(&plain);
         GzEncoder::new(&*plain, Compression::default()).read_to_end(&mut gzip).expect("memory can be read");
         // An import map has to be inline, so the policy names its hash.
         let map = text.split_once(r#"<script type="importmap">"#).and_then(|(_, rest)| rest.split_once("</script>"));
@@ -144,8 +145,8 @@ pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Requ
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        let ((mut from_page, mut to_page), (mut from_broker, mut to_broker)) =
-            (split(TokioIo::new(stream)), split(near));
+        let (mut from_page, mut to_page) = split(TokioIo::new(stream));
+        let (mut from_broker, mut to_broker) = split(near);
         tokio::select! {
             _ = copy(&mut from_page, &mut to_broker) => {}
             _ = copy(&mut from_broker, &mut to_page) => {}

@@ -209,7 +209,8 @@ impl<T: Item> Backlog<T> {
             let (cost, expires_at_ms) = entry.item.as_ref().map_or((0, u64::MAX), |i| (i.cost(), i.expires_at_ms()));
             self.ready_bytes -= cost;
             if now_ms > expires_at_ms {
-                let (position, item) = (Position(entry.position), entry.item.take());
+                let position = Position(entry.position);
+                let item = entry.item.take();
                 self.note_dropped().expired += 1;
                 item.into_iter().for_each(|item| self.leave(position, Left::Item(item)));
                 self.sweep();
@@ -244,7 +245,8 @@ impl<T: Item> Backlog<T> {
         let Some(index) = self.newest_leased() else { return };
         let newest = self.entries.get(index).filter(|entry| entry.position == position.0);
         if let Some(item) = newest.and_then(|entry| entry.item.as_ref()) {
-            let (cost, expires_at_ms) = (item.cost(), item.expires_at_ms());
+            let cost = item.cost();
+            let expires_at_ms = item.expires_at_ms();
             self.entries.drain(index + 1..self.leased_entries); // gaps of messages that had expired before their lease
             self.leased_entries = index;
             self.leased_count -= 1;
@@ -259,7 +261,8 @@ impl<T: Item> Backlog<T> {
         if now_ms <= self.soonest_expiry_ms {
             return;
         }
-        let (before, mut soonest) = (self.len(), u64::MAX);
+        let before = self.len();
+        let mut soonest = u64::MAX;
         self.retain_ready(|expires_at_ms, _| {
             let stays = now_ms <= expires_at_ms;
             if stays {
@@ -277,7 +280,8 @@ impl<T: Item> Backlog<T> {
     /// Removes the messages in memory for which `is` returns true. Returns the leased and the ready ones,
     /// each oldest first.
     pub fn take_out_where(&mut self, is: impl Fn(&T) -> bool) -> (Vec<T>, Vec<T>) {
-        let (mut leased, mut ready) = (Vec::new(), Vec::new());
+        let mut leased = Vec::new();
+        let mut ready = Vec::new();
         for index in 0..self.leased_entries {
             let Some(entry) = self.entries.get_mut(index) else { break };
             if entry.item.as_ref().is_some_and(&is)
@@ -297,7 +301,8 @@ impl<T: Item> Backlog<T> {
             }
             stays
         };
-        let (mut index, first_ready) = (0, self.leased_entries);
+        let mut index = 0;
+        let first_ready = self.leased_entries;
         self.entries.retain_mut(|entry| {
             index += 1;
             index <= first_ready || take(entry)
@@ -326,7 +331,10 @@ impl<T: Item> Backlog<T> {
     /// Removes and returns the leased messages and the ready ones before the first stored message, oldest first.
     /// [`Self::drain_stored`] returns the rest.
     pub fn drain(&mut self) -> impl Iterator<Item = T> {
-        (self.leased_entries, self.leased_count, self.leased_bytes, self.ready_bytes) = (0, 0, 0, 0);
+        self.leased_entries = 0;
+        self.leased_count = 0;
+        self.leased_bytes = 0;
+        self.ready_bytes = 0;
         std::mem::take(&mut self.entries).into_iter().filter_map(|entry| entry.item)
     }
 
@@ -382,7 +390,8 @@ impl<T: Item> Backlog<T> {
         if self.has_room(cost) || overflow == OverflowPolicy::Reject || !fits_beside_leased {
             return self.has_room(cost);
         }
-        let (messages_low, bytes_low) = (Bounds::low(messages_max), Bounds::low(bytes_max));
+        let messages_low = Bounds::low(messages_max);
+        let bytes_low = Bounds::low(bytes_max);
         let mut trimmed = 0;
         while self.len() >= messages_low || self.bytes() + cost > bytes_low {
             if !self.pop_ready() {

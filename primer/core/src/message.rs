@@ -53,7 +53,9 @@ impl Places {
     /// Returns the range from the first to the last byte of the message. A few other bytes are between the parts, such
     /// as a packet identifier or a length.
     fn span(&self) -> Range<usize> {
-        let (topic, properties, payload) = (self.topic.range(), self.properties.range(), self.payload.range());
+        let topic = self.topic.range();
+        let properties = self.properties.range();
+        let payload = self.payload.range();
         let end = topic.end.max(properties.end).max(payload.end);
         topic.start.min(properties.start).min(payload.start)..end
     }
@@ -93,7 +95,8 @@ impl Message {
     /// If the parts together are longer than 4 GiB, which no codec accepts.
     #[must_use]
     pub fn new(parts: &Parts<'_>) -> Self {
-        let (topic_len, properties_len) = (parts.topic.len(), parts.properties.len());
+        let topic_len = parts.topic.len();
+        let properties_len = parts.properties.len();
         // The memory is filled in place: a vector would have to be copied.
         let len = topic_len + properties_len + parts.payload.len();
         let mut memory: Arc<[u8]> = std::iter::repeat_n(0, len).collect();

@@ -33,6 +33,7 @@ pub fn parts(content: &[u8], expires_at_ms: u64) -> Option<Parts<'_>> {
 #[must_use]
 pub fn message(content: &[u8], expires_at_ms: u64) -> Option<Message> {
     let parts = parts(content, expires_at_ms)?;
-    let (topic, properties) = (text::cleaned(parts.topic), properties::cleaned(parts.properties));
+    let topic = text::cleaned(parts.topic);
+    let properties = properties::cleaned(parts.properties);
     Some(Message::new(&Parts { topic: &topic, properties: &properties, ..parts }))
 }

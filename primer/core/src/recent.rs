@@ -42,7 +42,8 @@ impl<V> Recent<V> {
     }
 
     fn rotate(&mut self, now_ms: u64) {
-        (self.old, self.begun_ms) = (std::mem::take(&mut self.young), now_ms);
+        self.old = std::mem::take(&mut self.young);
+        self.begun_ms = now_ms;
     }
 }
 

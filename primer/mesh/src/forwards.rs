@@ -103,7 +103,8 @@ impl<C: Clone> Outgoing<C> {
         self.last += 1;
         self.bytes += parcel.bytes + PARCEL_BYTES;
         let number = self.last;
-        let (audience, content) = (parcel.audience.clone(), parcel.content.clone());
+        let audience = parcel.audience.clone();
+        let content = parcel.content.clone();
         self.waiting.push_back((number, parcel));
         Some(Forward { number, after, oldest: self.oldest(), audience, content })
     }

@@ -29,7 +29,8 @@ impl CongestionWindow {
 
     /// Forgets the speed of the link.
     pub const fn restart(&mut self) {
-        (self.growth, self.base_ms) = (0, None);
+        self.growth = 0;
+        self.base_ms = None;
     }
 
     /// Records bytes that leave.
@@ -44,7 +45,8 @@ impl CongestionWindow {
     pub fn answer(&mut self, now_ms: u64, sent_ms: u64, bytes: usize) {
         let trip_ms = now_ms.saturating_sub(sent_ms);
         let base_ms = *self.base_ms.insert(self.base_ms.map_or(trip_ms, |base_ms| base_ms.min(trip_ms)));
-        (self.unanswered, self.answered_ms) = (self.unanswered.saturating_sub(bytes), now_ms);
+        self.unanswered = self.unanswered.saturating_sub(bytes);
+        self.answered_ms = now_ms;
         if trip_ms > base_ms + CONGESTION_DELAY_MS {
             self.growth = self.growth.saturating_sub(bytes / 2);
         } else if self.used_ms >= Some(sent_ms) {

@@ -154,7 +154,8 @@ impl Journal {
             stamp_of(&state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
         }
         store.note(draft);
-        let (queue, stamped) = (retained.id, clock.clone());
+        let queue = retained.id;
+        let stamped = clock.clone();
         store.on_commit(move || stamp(queue, stamped.stamp()));
         let stamped = Mutex::new(clock.stamp());
         let is_damaged = report.files_damaged() > 0 || report.damaged > 0;
@@ -223,7 +224,8 @@ impl Journal {
     /// Records in the store that the wall clock was set, because the next process uses the recorded time. Call this
     /// every few seconds.
     pub fn look_at_clock(&self) {
-        let (now, mut last) = (self.clock.stamp(), self.stamped.lock());
+        let now = self.clock.stamp();
+        let mut last = self.stamped.lock();
         if now.is_set_since(std::mem::replace(&mut *last, now)) {
             self.note_time(now);
         }

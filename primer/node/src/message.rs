@@ -285,7 +285,8 @@ impl Message {
         let mut wishes = Wishes::of(built, self.publisher.as_ref(), definition);
         wishes.priority = self.priority.unwrap_or(wishes.priority);
         wishes.delay_ms = self.delay.map_or(wishes.delay_ms, millis);
-        (wishes.extra.user, wishes.extra.sent) = (self.user.clone(), self.sent);
+        wishes.extra.user = self.user.clone();
+        wishes.extra.sent = self.sent;
         if let Some(id) = &self.id {
             wishes.extra.id = Some(id.as_slice().into());
         }
@@ -301,7 +302,8 @@ impl Message {
     /// Sets the client identifier and the user name on whose behalf the message is sent.
     #[must_use]
     pub fn sent_by(mut self, publisher: Option<Arc<str>>, user: Option<Arc<str>>) -> Self {
-        (self.publisher, self.user) = (publisher, user);
+        self.publisher = publisher;
+        self.user = user;
         self
     }
 

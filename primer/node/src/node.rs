@@ -140,7 +140,8 @@ impl Builder {
             node.define(&pattern, definition)?;
         }
         if let Some(data) = self.data {
-            let (opening, store) = (node.clone(), self.store);
+            let opening = node.clone();
+            let store = self.store;
             let opened = tokio::task::spawn_blocking(move || opening.open(data, store));
             opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
         }
@@ -332,11 +333,13 @@ impl Node {
             opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
         self.inner.keep_in(journal);
         self.restore(found, &state);
-        let (directory, messages) = (directory.display(), report.messages);
+        let directory = directory.display();
+        let messages = report.messages;
         let queues = self.inner.registry.all().len();
         tracing::info!(%directory, queues, messages, was_unclean = report.was_unclean, "the data directory is open");
         if report.files_damaged() > 0 || report.damaged > 0 {
-            let (missing, set_aside) = (&report.missing, report.set_aside.len());
+            let missing = &report.missing;
+            let set_aside = report.set_aside.len();
             tracing::error!(%directory, ?missing, set_aside, damaged_messages = report.damaged, "messages may be lost");
         }
         Ok(())

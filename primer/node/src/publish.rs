@@ -224,9 +224,11 @@ impl Node {
     /// # Errors
     /// Returns the first refusal of the face, after all messages were offered.
     pub(crate) fn show(&self, messages: &[(Stored, Sent)], mut along: Option<&mut Along>) -> Result<bool, Refused> {
-        let (inner, unix_ms) = (&self.inner, self.inner.clock.unix_ms());
+        let inner = &self.inner;
+        let unix_ms = self.inner.clock.unix_ms();
         let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
-        let (mut reached, mut wakers) = (false, Vec::new());
+        let mut reached = false;
+        let mut wakers = Vec::new();
         let cluster = self.cluster().filter(|cluster| cluster.has_routes());
         for (message, sent) in messages {
             if is_answer(message) {

@@ -74,7 +74,8 @@ pub struct RetainedStore {
 
 impl RetainedStore {
     pub(crate) fn new(topics_max: usize) -> Self {
-        let (topics, deadlines) = (Retained::new(), Deadlines::new());
+        let topics = Retained::new();
+        let deadlines = Deadlines::new();
         Self {
             state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: Charge::default() }),
             topics_max,
@@ -99,7 +100,8 @@ impl RetainedStore {
         }
         let message = message.compact();
         let new = RetainedMessage { message: message.clone(), ..new };
-        let (expires_at_ms, bytes) = (message.expires_at_ms(), cost(&new));
+        let expires_at_ms = message.expires_at_ms();
+        let bytes = cost(&new);
         let mut state = self.state.write();
         let (accepted, old) = state.topics.keep(message.topic(), new, self.topics_max)?;
         state.bytes += bytes;

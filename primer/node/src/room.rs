@@ -60,13 +60,15 @@ fn split_off_large(all: Vec<Box<dyn Holder>>) -> (Holders, Holders) {
     let mut parties: HashMap<usize, Party> = HashMap::new();
     for (party, bytes) in &sizes {
         let party = parties.entry(*party).or_default();
-        (party.bytes, party.largest) = (party.bytes + bytes, party.largest.max(*bytes));
+        party.bytes += bytes;
+        party.largest = party.largest.max(*bytes);
     }
     let most = parties.values().map(|party| party.bytes).max().unwrap_or(0);
     let is_large = |(party, bytes): &(usize, usize)| {
         parties.get(party).is_some_and(|party| party.bytes >= most / 2 && *bytes >= party.largest / 2)
     };
-    let (mut large, mut rest) = (Vec::new(), Vec::new());
+    let mut large = Vec::new();
+    let mut rest = Vec::new();
     for (holder, size) in all.into_iter().zip(&sizes) {
         if is_large(size) { large.push(holder) } else { rest.push(holder) }
     }

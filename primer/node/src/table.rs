@@ -135,7 +135,8 @@ impl Tables {
             return Arc::clone(known);
         }
         let id = inner.journal().map(|journal| {
-            let (queue, mut draft) = (journal.store().new_queue(), Draft::default());
+            let queue = journal.store().new_queue();
+            let mut draft = Draft::default();
             draft.change(Change::Define { queue, name: table_name(name) });
             journal.store().note(draft);
             queue
@@ -244,7 +245,8 @@ impl Table {
     /// Returns the store's change for an entry; `None` for a node in memory.
     #[must_use]
     pub fn change(&self, key: &str, value: Option<&[u8]>) -> Option<Change> {
-        let (queue, key) = (self.shared.id?, key.as_bytes().into());
+        let queue = self.shared.id?;
+        let key = key.as_bytes().into();
         Some(match value {
             Some(value) => Change::Put { queue, key, value: value.into() },
             None => Change::Remove { queue, key },
@@ -255,7 +257,8 @@ impl Table {
     /// memory.
     #[must_use]
     pub fn moves(&self, key: &str, value: Option<&[u8]>) -> Option<Move> {
-        let (queue, key) = (self.shared.id?, key.as_bytes().into());
+        let queue = self.shared.id?;
+        let key = key.as_bytes().into();
         Some(match value {
             Some(value) => Move::Put { queue, key, value: value.into() },
             None => Move::Remove { queue, key },
@@ -316,7 +319,8 @@ impl Table {
         else {
             return;
         };
-        let (mut draft, stamp) = (Draft::default(), value.as_ref().map(|_| stamp));
+        let mut draft = Draft::default();
+        let stamp = value.as_ref().map(|_| stamp);
         if content.entries.get(key) != value.as_ref() {
             content.set(key, value.as_deref());
             content.foreign_changes += 1;

@@ -128,7 +128,9 @@ impl Node {
     /// Creates an empty transaction.
     #[must_use]
     pub fn transaction(&self) -> Transaction {
-        let (acked, pushed, published) = (Vec::new(), Vec::new(), Vec::new());
+        let acked = Vec::new();
+        let pushed = Vec::new();
+        let published = Vec::new();
         Transaction {
             node: self.clone(),
             along: Along::default(),
@@ -378,7 +380,8 @@ impl Drop for Transaction {
     /// Reverts a transaction that was not committed.
     fn drop(&mut self) {
         if !self.pushed.is_empty() {
-            let (along, pushed) = (std::mem::take(&mut self.along), std::mem::take(&mut self.pushed));
+            let along = std::mem::take(&mut self.along);
+            let pushed = std::mem::take(&mut self.pushed);
             Step { along, pushed, ended: 0 }.take_back(&self.node);
         }
     }

@@ -100,14 +100,18 @@ pub(super) fn read_index(log: u64, file: &dyn StorageBackend) -> io::Result<Opti
 /// Finds the blocks of a file without an index. Also returns true if the file has nothing else.
 pub(super) fn scan(log: u64, file: &dyn StorageBackend) -> io::Result<(Vec<Header>, bool)> {
     const SEARCH_BYTES: u64 = 64 << 10;
-    let (len, mut at, mut blocks, mut is_clean) = (file.len()?, 0, Vec::new(), true);
+    let len = file.len()?;
+    let mut at = 0;
+    let mut blocks = Vec::new();
+    let mut is_clean = true;
     while at + HEADER_BYTES as u64 <= len {
         let bytes = read(file, at, if is_clean { HEADER_BYTES as u64 } else { SEARCH_BYTES.min(len - at) })?;
         let header_at = |(at, bytes)| {
             Header::decode(log, bytes).filter(|header| header.position == at && header.first < header.end)
         };
         let Some(header) = (at..).zip(bytes.windows(HEADER_BYTES)).find_map(header_at) else {
-            (at, is_clean) = (at + (bytes.len() - HEADER_BYTES + 1) as u64, false);
+            at += (bytes.len() - HEADER_BYTES + 1) as u64;
+            is_clean = false;
             continue;
         };
         at = header.next_position();

@@ -84,7 +84,8 @@ impl History {
         while let Some(mut end) = blocks.first().map(|block| block.offsets.start) {
             let open = self.files.iter().find(|(_, file)| file.is_open && file.end == end);
             let (number, len) = open.map_or((self.next_number, 0), |(number, file)| (*number, file.len));
-            let (mut bytes, mut headers) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut headers = Vec::new();
             while let [block, rest @ ..] = blocks
                 && block.offsets.start == end
                 && (bytes.is_empty()
@@ -92,12 +93,14 @@ impl History {
                         && ((bytes.len() + block.body.len()) as u64) < UNSYNCED_BYTES_MAX * 9 / 10)
             {
                 headers.push(Header::write_block(self.log, len, block, &mut bytes));
-                (blocks, end) = (rest, block.offsets.end);
+                blocks = rest;
+                end = block.offsets.end;
             }
             self.next_number = self.next_number.max(number.saturating_add(1));
             let file = self.extend(number, &bytes)?;
             file.blocks.extend(headers);
-            (file.end, file.is_open) = (end, true);
+            file.end = end;
+            file.is_open = true;
             if file.len >= file_bytes || self.locate(end).is_some() {
                 self.close(number)?;
             }
@@ -234,8 +237,10 @@ impl History {
 
     /// Appends durable bytes to a file, which is not open afterwards.
     fn extend(&mut self, number: u64, bytes: &[u8]) -> io::Result<&mut HistoryFile> {
-        let (name, known) = (self.name(number), self.files.entry(number).or_default());
-        let (at, disk) = (known.len, &self.disk);
+        let name = self.name(number);
+        let known = self.files.entry(number).or_default();
+        let at = known.len;
+        let disk = &self.disk;
         known.is_open = false;
         let written = disk.open(&name, at == 0).and_then(|file| {
             let written = file

@@ -83,7 +83,8 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
         Ok(Identity::Newer(found)) => return Err(newer(identity::NAME, found)),
         Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
     };
-    let (stats, len_max) = (Arc::new(Stats::default()), Options::default().segment_bytes());
+    let stats = Arc::new(Stats::default());
+    let len_max = Options::default().segment_bytes();
     let opener = Opener { disk: Arc::clone(&view), stats, len_max, salt: salt.unwrap_or_default() };
     let mut checked = Checked::default();
     let names = view.list().map_err(OpenError::Disk)?;
@@ -92,14 +93,16 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
     checked.unfinished = names.iter().filter(|name| is_unfinished(name)).cloned().collect();
     let is_aside = |name: &&String| name.split_once(".damaged-").is_some_and(|(name, _)| number_of(name).is_some());
     checked.set_aside = names.iter().filter(is_aside).cloned().collect();
-    let (mut last_base, mut salts) = (None, salt.into_iter().collect::<Vec<_>>());
+    let mut last_base = None;
+    let mut salts = salt.into_iter().collect::<Vec<_>>();
     let mut last = None;
     for number in numbers {
         let mut file = FileCheck { name: name_of(number), ..FileCheck::default() };
         match check_file(&opener, number, last_base, &mut file) {
             Ok(segment) => {
                 let of = segment.about.salt;
-                (last_base, last) = (Some(segment.about.base), Some(last_row(&segment)));
+                last_base = Some(segment.about.base);
+                last = Some(last_row(&segment));
                 salts.push(of);
                 if salt.is_some_and(|salt| salt != of) {
                     file.problem("it belongs to another store");
@@ -153,7 +156,8 @@ fn check_file(
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
     opener.disk.probe(&file.name).map_err(SegmentError::Failed)?;
     let mut segment = opener.open(number, READ_CACHE_BYTES)?;
-    let (says, base) = (segment.about.number, segment.about.base);
+    let says = segment.about.number;
+    let base = segment.about.base;
     if says != number {
         file.problem(format!("it says that it is segment {says}"));
     }
@@ -244,7 +248,8 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
                 return;
             };
             open.left = u16::from_le_bytes(*count);
-            (open.head, open.next) = (row.sequence, row.sequence + 1);
+            open.head = row.sequence;
+            open.next = row.sequence + 1;
             open.body.clear();
             open.body.extend_from_slice(first);
             true

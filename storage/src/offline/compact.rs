@@ -114,7 +114,9 @@ pub fn compact(directory: &Path, probe: Option<Probe>, options: &Options) -> Res
         lens: Vec::new(),
     };
     copy.all(&places)?;
-    let (records, live_bytes, after) = (copy.records, copy.live_bytes, sizes(copy.lens.iter().copied()));
+    let records = copy.records;
+    let live_bytes = copy.live_bytes;
+    let after = sizes(copy.lens.iter().copied());
     drop(copy);
     let report = recovered.report.clone();
     drop(recovered); // closes the old files

@@ -100,7 +100,8 @@ impl Drop for Building {
 
 /// Completes an interrupted replacement. Removes a store whose construction was interrupted.
 pub(crate) fn finish(directory: &Path) -> io::Result<()> {
-    let (next, moving) = (directory.join(NEXT), directory.join(MOVING));
+    let next = directory.join(NEXT);
+    let moving = directory.join(MOVING);
     remove_all(&directory.join(BUILDING))?;
     if is_folder(&next) && !is_store(&next)? {
         tracing::warn!(place = %next.display(), "a folder of somebody's own is left alone; a restore needs its name");
@@ -127,7 +128,8 @@ fn is_folder(path: &Path) -> bool {
 
 /// Returns true if the folder contains a store. A user may have created an unrelated folder with the same name.
 fn is_store(directory: &Path) -> io::Result<bool> {
-    let (mut has_identity, mut has_segment) = (false, false);
+    let mut has_identity = false;
+    let mut has_segment = false;
     each_file(directory, |name, path| {
         has_identity |= name == identity::NAME && path.is_file();
         has_segment |= number_of(name).is_some() && path.is_file();

@@ -155,7 +155,8 @@ impl Overlay {
         let mut written = sheet.written.lock();
         if written.len.is_none() {
             let len = inner.as_ref().map_or(Ok(0), |inner| inner.len())?;
-            (written.len, written.real_len) = (Some(len), len);
+            written.len = Some(len);
+            written.real_len = len;
         }
         drop(written);
         Ok(Self { inner, sheet, is_sealed: Arc::default() })
@@ -180,7 +181,8 @@ fn pages(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     let first = offset / page_bytes;
     let last = end.div_ceil(page_bytes);
     (first..last).map(move |number| {
-        let (from, to) = (offset.max(number * page_bytes), end.min((number + 1) * page_bytes));
+        let from = offset.max(number * page_bytes);
+        let to = end.min((number + 1) * page_bytes);
         (number, (from - number * page_bytes) as usize, (to - from) as usize)
     })
 }

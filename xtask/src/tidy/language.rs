@@ -84,7 +84,8 @@ impl Language {
         let checked =
             [(openings, self.openings_share(), limits.openings), (pronouns, self.pronouns_share(), limits.pronouns)];
         let findings = checked.into_iter().filter_map(|((what, key), share, limit)| {
-            let (share_shown, limit_shown) = (percent(share), percent(limit));
+            let share_shown = percent(share);
+            let limit_shown = percent(limit);
             let says = if share > limit {
                 format!("{what}: {share_shown}, {limit_shown} at most: name the thing (docs/CONTRIBUTING.md, Language)")
             } else if share + SLACK < limit {
@@ -107,7 +108,8 @@ impl Language {
 
     /// Returns a summary line for the log.
     pub(super) fn summary(&self) -> String {
-        let (openings, pronouns) = (percent(self.openings_share()), percent(self.pronouns_share()));
+        let openings = percent(self.openings_share());
+        let pronouns = percent(self.pronouns_share());
         format!(
             "{} doc comments: {openings} open without a name, {pronouns} of their words are pronouns",
             self.comments

@@ -59,7 +59,8 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let ratchet = workspace.read(sizes::RATCHET)?;
     let mut sizes = sizes::Sizes::new(&ratchet)?;
-    let (mut language, mut rings) = (language::Language::default(), rings::Rings::default());
+    let mut language = language::Language::default();
+    let mut rings = rings::Rings::default();
     for file in workspace.files_ending(".rs") {
         let source = RustSource::new(&workspace.read(file)?);
         findings.extend(names::check(file));

@@ -13,7 +13,8 @@ pub(crate) fn overlap(one: &str, other: &str) -> bool {
     if is_apart(one, other) || is_apart(other, one) {
         return false;
     }
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    let mut one = one.split('/');
+    let mut other = other.split('/');
     loop {
         match (one.next(), other.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
@@ -28,7 +29,8 @@ pub(crate) fn covers(rule: &str, filter: &str) -> bool {
     if is_apart(rule, filter) {
         return false;
     }
-    let (mut rule, mut filter) = (rule.split('/'), filter.split('/'));
+    let mut rule = rule.split('/');
+    let mut filter = filter.split('/');
     loop {
         match (rule.next(), filter.next()) {
             (Some("#"), _) | (None, None) => return true,

@@ -198,7 +198,9 @@ impl fmt::Debug for Hash {
 fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
     let rest = rest.strip_prefix("v=19$").ok_or(HashError::Damaged("it is not of Argon2's version 19"))?;
     let (numbers, rest) = rest.split_once('$').ok_or(HashError::Damaged("it ends too early"))?;
-    let (mut memory_kib, mut passes, mut lanes) = (None, None, None);
+    let mut memory_kib = None;
+    let mut passes = None;
+    let mut lanes = None;
     for part in numbers.split(',') {
         let (place, text, what, max) = match part.split_once('=') {
             Some(("m", text)) => (&mut memory_kib, text, "KiB of memory", ARGON2_MEMORY_KIB_MAX),

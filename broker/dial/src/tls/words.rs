@@ -29,7 +29,8 @@ pub(crate) fn words(error: &Error) -> String {
 
 /// Describes why `--cert` and `--key` cannot be used.
 pub(super) fn own(error: &Error, cert: &Path, key: &Path) -> String {
-    let (cert, key) = (cert.display(), key.display());
+    let cert = cert.display();
+    let key = key.display();
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
             format!("--key {key}: it is not the key of the certificate --cert {cert}")

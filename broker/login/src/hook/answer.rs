@@ -24,7 +24,8 @@ pub(super) enum Answer {
 impl Answer {
     pub(super) fn read(style: HookStyle, status: StatusCode, body: &[u8]) -> Self {
         let object = serde_json::from_slice::<Map<String, Value>>(body).unwrap_or_default();
-        let (result, is_ok) = (object.get("result").and_then(Value::as_str), object.get("ok").and_then(Value::as_bool));
+        let result = object.get("result").and_then(Value::as_str);
+        let is_ok = object.get("ok").and_then(Value::as_bool);
         let allow_if = |is_allowed| if is_allowed { Self::Allow(Grant::new(Issuer::Hook)) } else { Self::Deny };
         let lacks = |field| Self::Unusable(format!("the answer is no JSON object with a valid `{field}`"));
         let is_refusal = status.is_client_error() && !matches!(status.as_u16(), 407 | 408 | 429);

@@ -105,7 +105,8 @@ impl HookMemory {
 
     fn jobs(&self, node: &Node) -> Option<&Jobs> {
         let start = || {
-            let (mut keeper, (sender, mut jobs)) = (Keeper::new(node)?, mpsc::channel(JOBS_MAX));
+            let mut keeper = Keeper::new(node)?;
+            let (sender, mut jobs) = mpsc::channel(JOBS_MAX);
             let run = move || {
                 while let Some((login, job)) = jobs.blocking_recv() {
                     keeper.handle(&login, job);
@@ -183,7 +184,8 @@ impl Keeper {
                 hash
             }
         };
-        let (table, value) = (self.node.table(TABLE), serde_json::to_vec(&Entry { at_ms, hash, grant }).ok()?);
+        let table = self.node.table(TABLE);
+        let value = serde_json::to_vec(&Entry { at_ms, hash, grant }).ok()?;
         if table.check(&login.key, Some(&value)).is_err() {
             self.make_room(&table);
         }

@@ -78,7 +78,8 @@ impl RemoteKeys {
     }
 
     async fn fetch(&self, node: &Node, last: Option<Fetch>) -> Fetch {
-        let (url, had_succeeded) = (&self.service.url, last.as_ref().map(|last| last.has_succeeded));
+        let url = &self.service.url;
+        let had_succeeded = last.as_ref().map(|last| last.has_succeeded);
         let (keys, has_succeeded) = match self.download(node).await {
             Ok(keys) => {
                 if had_succeeded != Some(true) {
@@ -106,7 +107,8 @@ impl RemoteKeys {
             return Err(format!("the service answers {status}"));
         }
         let keys = key::from_jwks(&document, false)?;
-        let (table, entry) = (node.table(TABLE), [self.url_digest().as_ref(), &document].concat());
+        let table = node.table(TABLE);
+        let entry = [self.url_digest().as_ref(), &document].concat();
         if table.get(ENTRY).as_ref() != Some(&entry)
             && let Err(error) = table.set(ENTRY, Some(&entry))
         {

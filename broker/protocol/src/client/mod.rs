@@ -312,7 +312,8 @@ impl Session {
         for filter in filters.iter().map(AsRef::as_ref) {
             list.push(filter, options);
             self.note(|id| {
-                let (bits, qos) = (options_byte(options), options.qos as u8);
+                let bits = options_byte(options);
+                let qos = options.qos as u8;
                 format!(
                     "Client {id} sending SUBSCRIBE (Mid: {mid}, Topic: {filter}, QoS: {qos}, Options: 0x{bits:02x})"
                 )

@@ -37,7 +37,8 @@ impl Session {
             }
             Packet::PingResp => self.note(|id| format!("Client {id} received PINGRESP")),
             Packet::Disconnect(Outcome { reason, properties }) => {
-                let (reason, why) = (*reason, properties.reason_string().map(str::to_owned));
+                let reason = *reason;
+                let why = properties.reason_string().map(str::to_owned);
                 self.note(|id| format!("Client {id} received DISCONNECT ({})", reason.0));
                 self.events.push_back(Event::Ended { reason, why });
             }
@@ -47,7 +48,8 @@ impl Session {
     }
 
     fn handle_connack(&mut self, ack: &ConnAck<'_>) {
-        let (code, properties) = (ack.reason.0, ack.properties);
+        let code = ack.reason.0;
+        let properties = ack.properties;
         if let Some(id) = properties.assigned_client_id() {
             id.clone_into(&mut self.shown_id);
         }
@@ -89,13 +91,17 @@ impl Session {
         let mid = publish.packet_id.map_or(0, PacketId::get);
         let topic = self.topic_of(publish)?;
         self.note(|id| {
-            let (dup, qos, retain) = (u8::from(publish.dup), publish.qos as u8, u8::from(publish.retain));
+            let dup = u8::from(publish.dup);
+            let qos = publish.qos as u8;
+            let retain = u8::from(publish.retain);
             let len = publish.payload.len();
             format!("Client {id} received PUBLISH (d{dup}, q{qos}, r{retain}, m{mid}, '{topic}', ... ({len} bytes))")
         });
         let mut properties = PropertiesBuf::new();
         properties.extend(publish.properties.iter());
-        let (payload, qos, retain) = (publish.payload.to_vec(), publish.qos, publish.retain);
+        let payload = publish.payload.to_vec();
+        let qos = publish.qos;
+        let retain = publish.retain;
         let message = Message { topic, payload, qos, retain, properties, mid };
         if qos == QoS::ExactlyOnce {
             self.note(|id| format!("Client {id} sending PUBREC (m{mid}, rc0)"));
@@ -147,7 +153,8 @@ impl Session {
     }
 
     fn handle_done(&mut self, ack: &Ack<'_>, name: &str, qos: QoS) {
-        let (mid, code) = (ack.packet_id.get(), ack.reason.0);
+        let mid = ack.packet_id.get();
+        let code = ack.reason.0;
         self.note(|id| format!("Client {id} received {name} (Mid: {mid}, RC:{code})"));
         self.end_exchange(ack, qos);
     }

@@ -20,13 +20,15 @@ impl Session {
         while self.server.is_connected
             && let Some((flight, is_again)) = self.flights.start_next(window)
         {
-            let (mid, qos) = (flight.mid, flight.message.qos);
+            let mid = flight.mid;
+            let qos = flight.message.qos;
             let packet = publish_packet(&flight.message, Some(packet_id(mid)), self.options.version);
             let result = self.send_publish(&Publish { dup: is_again, ..packet }, mid);
             self.flights.put_back(flight);
             if let Err(error) = result {
                 self.flights.remove(mid, qos);
-                let (reason, why) = (ReasonCode::PACKET_TOO_LARGE, Some(error.to_string()));
+                let reason = ReasonCode::PACKET_TOO_LARGE;
+                let why = Some(error.to_string());
                 self.events.push_back(Event::Published { mid, reason, why });
             }
         }
@@ -38,7 +40,8 @@ impl Session {
         let start = self.output.len();
         let packet = Packet::Publish(Publish { topic, ..*publish });
         codec::encode(&packet, self.options.version, &mut self.output)?;
-        let (bytes, max) = (self.output.len() - start, self.server.packet_bytes_max);
+        let bytes = self.output.len() - start;
+        let max = self.server.packet_bytes_max;
         if bytes > usize::try_from(max).unwrap_or(usize::MAX) {
             self.output.truncate(start);
             return Err(PublishError::TooLarge { bytes, max });
@@ -47,8 +50,11 @@ impl Session {
             self.named.insert(alias, publish.topic.to_owned());
         }
         self.note(|id| {
-            let (dup, qos, retain) = (u8::from(publish.dup), publish.qos as u8, u8::from(publish.retain));
-            let (topic, len) = (if topic.is_empty() { "(null)" } else { topic }, publish.payload.len());
+            let dup = u8::from(publish.dup);
+            let qos = publish.qos as u8;
+            let retain = u8::from(publish.retain);
+            let topic = if topic.is_empty() { "(null)" } else { topic };
+            let len = publish.payload.len();
             format!("Client {id} sending PUBLISH (d{dup}, q{qos}, r{retain}, m{mid}, '{topic}', ... ({len} bytes))")
         });
         Ok(())

@@ -42,7 +42,8 @@ impl<E> Default for ByPacketId<E> {
 /// Returns the distance from one identifier to a later one, 0 to 65,534.
 #[inline]
 fn distance(from: PacketId, to: PacketId) -> usize {
-    let (from, to) = (usize::from(from.get()), usize::from(to.get()));
+    let from = usize::from(from.get());
+    let to = usize::from(to.get());
     if to >= from { to - from } else { to + usize::from(u16::MAX) - from }
 }
 

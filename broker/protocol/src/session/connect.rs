@@ -56,7 +56,9 @@ impl Terms {
     /// Makes the session a new one that ends with the connection, whatever the client has asked for.
     pub const fn end_with_connection(&mut self) {
         self.shortened_expiry |= self.session_expiry_s > 0;
-        (self.clean_start, self.session_expiry_s, self.asked_for_no_expiry) = (true, 0, true);
+        self.clean_start = true;
+        self.session_expiry_s = 0;
+        self.asked_for_no_expiry = true;
     }
 
     /// Derives the terms from a CONNECT.

@@ -126,7 +126,8 @@ impl Session {
     /// Restores a QoS 2 exchange whose message was committed before the server restarted. `fingerprint` is the
     /// value from the token, if known.
     pub fn restore_received(&mut self, packet_id: PacketId, fingerprint: Option<u32>) {
-        let (serial, epoch) = (self.inbound.next_serial(), self.epoch);
+        let serial = self.inbound.next_serial();
+        let epoch = self.epoch;
         let counted = epoch.wrapping_sub(1); // takes its place when the client sends the publish again
         self.inbound.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted, is_committed: true });
     }
@@ -366,7 +367,8 @@ impl Inbound {
 
     /// Adds a new QoS 2 publish and returns its serial.
     fn begin(&mut self, packet_id: PacketId, fingerprint: u32, epoch: u32) -> u32 {
-        let (serial, fingerprint) = (self.next_serial(), Some(fingerprint));
+        let serial = self.next_serial();
+        let fingerprint = Some(fingerprint);
         self.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted: epoch, is_committed: false });
         serial
     }

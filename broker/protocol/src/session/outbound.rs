@@ -105,7 +105,8 @@ impl Outbound {
     /// Resumes the exchanges on a new connection: writes the PUBRELs again and schedules the unacknowledged publishes
     /// for retransmission [MQTT-4.4.0-1].
     pub(super) fn resume(&mut self, version: Version, out: &mut Vec<u8>) {
-        let (mut releases, mut publishes) = (Vec::new(), Vec::new());
+        let mut releases = Vec::new();
+        let mut publishes = Vec::new();
         for (packet_id, entry) in self.in_flight.iter_mut() {
             entry.counted = false;
             match entry.phase {
@@ -289,7 +290,8 @@ impl Session {
     /// Makes the next new publish take a free packet identifier of `range` that is not reserved. Returns false, and
     /// changes nothing, if there is none.
     pub fn choose_packet_id(&mut self, range: RangeInclusive<u16>, is_reserved: impl Fn(PacketId) -> bool) -> bool {
-        let (first, len) = (usize::from(*range.start()), range.len());
+        let first = usize::from(*range.start());
+        let len = range.len();
         // Counts on in a circle, also from an identifier outside of the range.
         let next = usize::from(self.outbound.last_packet_id) + 1 + first * len.saturating_sub(1);
         let mut ids = (next..next + len).filter_map(|number| PacketId::new((first + number % len) as u16));
@@ -487,7 +489,10 @@ fn write_publish(
         match link.aliases_out.choose(delivery.topic) {
             AliasUse::None => {}
             AliasUse::Set(alias) => frame.topic_alias = Some(alias),
-            AliasUse::Known(alias) => (frame.topic, frame.topic_alias) = ("", Some(alias)),
+            AliasUse::Known(alias) => {
+                frame.topic = "";
+                frame.topic_alias = Some(alias);
+            }
         }
     }
     let start = out.len();

@@ -81,10 +81,13 @@ impl Inlet {
 
     /// Publishes messages in order. Returns the number of dropped messages by [`Repeat`](super::Repeat).
     pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = Entering<'a>>) -> [u64; 3] {
-        let (hub, mut repeats) = (&*self.hub, [0; 3]);
+        let hub = &*self.hub;
+        let mut repeats = [0; 3];
         let mut batch = Batch::of_task(hub);
         batch.by = Some(Arc::clone(&self.identity));
-        let (session, identity, bridge) = (&self.session, &self.identity, Some(self.remote));
+        let session = &self.session;
+        let identity = &self.identity;
+        let bridge = Some(self.remote);
         let from = Publisher { session, identity, queue: None, is_late: hub.is_stopping(), bridge };
         for Entering { incoming, is_dealt, token, note } in messages {
             let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {

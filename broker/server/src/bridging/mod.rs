@@ -108,16 +108,20 @@ impl Bridging {
     /// Returns false if certainly no retained message matches a filter.
     #[must_use]
     pub fn may_have_retained(&self, filter: &str) -> bool {
-        let (plane, mut steps) = (&self.0.plane, SWEEP_SLICE);
+        let plane = &self.0.plane;
+        let mut steps = SWEEP_SLICE;
         !matches!(plane.retained.look_up(filter, None, &mut steps, plane.clock.now_ms(), |_| false), RetainedPage::End)
     }
 
     /// Puts the retained messages of a route into the route's queue. Returns the number of messages once durable,
     /// and `None` if the disk has failed.
     pub async fn copy_retained(&self, outlet: &Outlet, route: &OutletRoute) -> Option<usize> {
-        let (hub, mut after, mut count) = (&*self.0, None, 0);
+        let hub = &*self.0;
+        let mut after = None;
+        let mut count = 0;
         loop {
-            let (mut batch, mut found) = (Batch::of_task(hub), Vec::new());
+            let mut batch = Batch::of_task(hub);
+            let mut found = Vec::new();
             let take = |one: &RetainedMessage| {
                 found.push(one.clone());
                 true
@@ -142,7 +146,8 @@ impl Bridging {
 
     /// Appends the properties for a message that was pushed into an outbox directly, and so begins at this broker.
     pub fn mark_anew(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
-        let (now_ms, passage) = (self.0.plane.clock.now_ms(), Passage { is_anew: true, ..Passage::default() });
+        let now_ms = self.0.plane.clock.now_ms();
+        let passage = Passage { is_anew: true, ..Passage::default() };
         self.0.loops.handle_exit((now_ms, self.0.broker_name(now_ms)), (passage, rules), (message, 1), out);
     }
 

@@ -37,7 +37,8 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
                 .for_each(|kept| hub.replication.note_replaced(batch.now_ms, kept, message));
         }
     }
-    let (mut answers, mut waiting) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut waiting = Vec::new();
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {
             Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
@@ -105,7 +106,8 @@ fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
 
 /// Handles a message from the other node itself, and not from one of its clients.
 fn hear(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) -> Taken {
-    let (message, mut taken) = (&arrived.forwarded.message, Taken::default());
+    let message = &arrived.forwarded.message;
+    let mut taken = Taken::default();
     match message.topic() {
         client_ids::TOPIC => client_ids::handle(hub, cluster, arrived),
         notice::TOPIC => taken.elsewhere.extend(reports::handle(hub, message.payload())),
@@ -154,7 +156,8 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
 
 /// Answers messages once they are durable, and once all further nodes have answered.
 async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>, messages: Vec<(ReplyTo, Taken)>) {
-    let (mut stored, mut answers) = (Ok(()), Vec::new());
+    let mut stored = Ok(());
+    let mut answers = Vec::new();
     if let Some((journal, commit)) = hub.plane.journal().zip(commit) {
         journal.store().ended(commit).await;
         stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));

@@ -40,7 +40,8 @@ pub(super) fn handle(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) {
     let Some(identity) = state.connected.clone().filter(|_| is_later) else { return };
     state.yield_to_later(hub);
     drop(state);
-    let (here, client_id) = (identity.peer, client_id.escape_debug());
+    let here = identity.peer;
+    let client_id = client_id.escape_debug();
     let node = cluster
         .name_of(cluster.peers().iter().map(|peer| peer.id).find(|id| claim::is_by(stamp, *id)).unwrap_or(stamp.node));
     tracing::warn!("Client {client_id} has connected from {address} to {node}: its connection from {here} is closed");

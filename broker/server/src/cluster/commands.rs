@@ -70,7 +70,8 @@ impl Commands for ClusterCommands {
                     }
                 }
                 "ready" => {
-                    let (name, cluster) = (fields.text_if_any("node")?, cluster()?);
+                    let name = fields.text_if_any("node")?;
+                    let cluster = cluster()?;
                     fields.finish()?;
                     let node = name.map_or(Ok(cluster.node()), |name| find(cluster, &name).map(|peer| peer.id))?;
                     let objection = questions::objection(&hub, cluster, node).await;
@@ -153,7 +154,8 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "waiting_bytes": link.map(|link| link.waiting_bytes),
         })
     };
-    let (nodes, (voters, are_known)) = (peers.iter().map(node).collect::<Vec<_>>(), hub.plane.node.voters());
+    let nodes = peers.iter().map(node).collect::<Vec<_>>();
+    let (voters, are_known) = hub.plane.node.voters();
     json!({"nodes": nodes, "blocked": blocked(&peers), "voters": voters, "are_voters_known": are_known})
 }
 

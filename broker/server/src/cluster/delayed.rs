@@ -37,7 +37,8 @@ pub(super) async fn run(hub: Arc<Hub>) {
 }
 
 fn publish(hub: &Arc<Hub>, due: Vec<Delivery>) -> Transaction {
-    let (mut transaction, mut batch) = (hub.plane.node.transaction(), Batch::of_task(hub));
+    let mut transaction = hub.plane.node.transaction();
+    let mut batch = Batch::of_task(hub);
     for delivery in due {
         if let Some((qos, retain, _, by)) = delivery.key().and_then(schema::read_delayed_note) {
             let later = Later {

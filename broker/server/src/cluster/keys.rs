@@ -144,7 +144,8 @@ impl NodeKey {
             .ok()?
             .with_client_cert_verifier(any)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified)));
-        (client.max_fragment_size, server.max_fragment_size) = (Some(RECORD_BYTES_MAX), Some(RECORD_BYTES_MAX));
+        client.max_fragment_size = Some(RECORD_BYTES_MAX);
+        server.max_fragment_size = Some(RECORD_BYTES_MAX);
         Some(Self { node, client: Arc::new(client), server: Arc::new(server) })
     }
 }

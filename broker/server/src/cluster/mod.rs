@@ -145,7 +145,8 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     }
     let bind = hub.options.cluster.bind;
     let transport = listen(hub, invitation).map_err(|error| format!("cannot listen on {bind}: {error}"))?;
-    let (table, mut known) = (hub.plane.node.table(TABLE), invitation.clone());
+    let table = hub.plane.node.table(TABLE);
+    let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
         known.seeds = vec![own_address(hub)];
         let _durable_below = table.set(CREATED, Some(b"1")).map_err(|error| error.to_string())?;

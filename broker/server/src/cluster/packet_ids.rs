@@ -27,7 +27,8 @@ impl PacketIdRanges {
     }
 
     pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster) {
-        let (peers, own) = (cluster.peers(), cluster.node().to_string());
+        let peers = cluster.peers();
+        let own = cluster.node().to_string();
         if cluster.has_ended() {
             return; // the local node has forgotten the others, which are still members
         }

@@ -30,7 +30,8 @@ const CLOCK_INTERVAL_S: u64 = 30;
 /// Returns the answer of a node; `None` if the node is silent, or too old for the question.
 async fn ask(cluster: &Cluster, node: NodeId, topic: &str, payload: &[u8]) -> Option<u8> {
     let message = Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
-    let ((sender, answer), mut wakers) = (oneshot::channel(), Vec::new());
+    let (sender, answer) = oneshot::channel();
+    let mut wakers = Vec::new();
     cluster.send_to(node, Forwarded { message, qos: 1, retain: false }, None, &mut wakers).then(|answer| {
         let _nobody_waits_any_more = sender.send(answer);
     });
@@ -40,7 +41,9 @@ async fn ask(cluster: &Cluster, node: NodeId, topic: &str, payload: &[u8]) -> Op
 
 /// Answers the question of another node.
 pub(super) fn answer(hub: &Arc<Hub>, question: &Message) -> Arc<Confirmation> {
-    let (hub, question, answer) = (Arc::clone(hub), question.clone(), Confirmation::of(1));
+    let hub = Arc::clone(hub);
+    let question = question.clone();
+    let answer = Confirmation::of(1);
     let answered = Arc::clone(&answer);
     tokio::spawn(async move {
         let number = match question.payload().first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) {
@@ -98,7 +101,8 @@ pub(super) async fn watch_clocks(hub: Arc<Hub>, cluster: Cluster) {
 
 async fn compare_clock(hub: &Hub, cluster: &Cluster, node: NodeId) {
     let Some(answer) = ask(cluster, node, CLOCK, &hub.plane.clock.unix_ms().to_le_bytes()).await else { return };
-    let (name, mut clocks) = (cluster.name_of(node), hub.replication.clocks.lock());
+    let name = cluster.name_of(node);
+    let mut clocks = hub.replication.clocks.lock();
     let side = match answer.cmp(&2) {
         Ordering::Less => None,
         Ordering::Equal => Some("ahead"),

@@ -142,7 +142,8 @@ impl Replication {
         let stamp_ms = cluster.next_stamp().unix_ms;
         let mut times = self.times.lock();
 
-        let (nodes, before) = (cluster.peers().into_iter().filter(Peer::is_steady).map(Candidate::from), self.view());
+        let nodes = cluster.peers().into_iter().filter(Peer::is_steady).map(Candidate::from);
+        let before = self.view();
         let view = View { own: cluster.node(), nodes: nodes.collect(), copies: before.copies };
         if view == *before {
             return;
@@ -235,7 +236,8 @@ impl Replication {
     pub(super) fn note_turn(&self, now_ms: Option<u64>) {
         let mut times = self.times.lock();
         if let Some(now_ms) = now_ms.filter(|now_ms| times.has_slept(*now_ms)) {
-            (times.awake_since_ms, times.waking_until_ms) = (now_ms, now_ms + WAKING_MS);
+            times.awake_since_ms = now_ms;
+            times.waking_until_ms = now_ms + WAKING_MS;
             times.healing_until_ms = now_ms + HEALING_MS;
         }
         times.turn_ms = now_ms;

@@ -42,7 +42,8 @@ pub(crate) fn retain(
     publication: &Publication<'_>,
 ) -> (Delivered, Option<Arc<Confirmation>>) {
     let mut notes = hub.retained_notes.lock();
-    let (topic, stamp) = (publication.topic, cluster.next_stamp());
+    let topic = publication.topic;
+    let stamp = cluster.next_stamp();
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() {
         // Clients delete many topics that have no message. Nobody has to remember that.
@@ -111,7 +112,8 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
 pub(crate) fn tidy(hub: &Hub) {
     let Some(journal) = hub.plane.journal().filter(|_| hub.plane.node.cluster().is_some()) else { return };
     let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).unwrap_or(0);
-    let (mut draft, mut again) = (Draft::default(), Vec::new());
+    let mut draft = Draft::default();
+    let mut again = Vec::new();
     {
         let mut notes = hub.retained_notes.lock();
         forget_deletions(journal, &mut notes, &mut draft, now_ms);
@@ -148,12 +150,14 @@ fn keep(
 ) -> Result<Delivered, Refused> {
     let delivered = retaining::try_to_keep(hub, batch, publication, keeping)?;
     let (Some(journal), Some(stamp)) = (hub.plane.journal(), keeping.stamp) else { return Ok(delivered) };
-    let (queue, topic) = (journal.retained.id, publication.topic);
+    let queue = journal.retained.id;
+    let topic = publication.topic;
     notes.refused.remove(topic);
     if publication.payload.is_empty() {
         let now_ms = journal.to_steady_ms(batch.now_ms).unwrap_or(0);
         notes.deletions.insert(now_ms + DELETIONS_KEPT_MS, topic.into());
-        let (key, value) = (schema::deletion_key(topic), schema::deletion(stamp, now_ms));
+        let key = schema::deletion_key(topic);
+        let value = schema::deletion(stamp, now_ms);
         batch.draft.change(Change::Put { queue, key, value });
         forget_deletions(journal, notes, &mut batch.draft, now_ms);
     } else if notes.deletions.cancel(&topic.into()) {

@@ -140,7 +140,9 @@ async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<Peer
                 continue;
             }
         };
-        let (ends, accepted, refusals) = (Arc::clone(&ends), accepted.clone(), Arc::clone(&refusals));
+        let ends = Arc::clone(&ends);
+        let accepted = accepted.clone();
+        let refusals = Arc::clone(&refusals);
         let handshake = tokio::spawn(async move {
             match timeout(HANDSHAKE_TIMEOUT, ends.welcome(stream)).await {
                 Ok(Ok(peer)) => drop(accepted.send(peer).await),

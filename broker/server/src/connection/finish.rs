@@ -92,14 +92,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             std::mem::take(&mut state.outbox)
         };
         self.trace(&last);
-        (self.has_let_go, self.limiter) = (true, None); // the limiter has the client's place in its quotas
+        self.has_let_go = true;
+        self.limiter = None; // the limiter has the client's place in its quotas
         end::let_go(&self.hub, &self.session, ending.farewell, ending.session_expiry_s, || {
             events::disconnected(&self.hub, &self.session, &self.identity, &ending);
         });
         let speaks = ending.tell.is_some();
         let writing = std::mem::take(&mut self.writing);
         let unwritten = writing.get(self.written..).unwrap_or_default();
-        let (stream, gate) = (&mut self.stream, self.gate.take());
+        let stream = &mut self.stream;
+        let gate = self.gate.take();
         let close = async {
             if let Some(gate) = gate {
                 let _nodes_do_not_refuse_notices = gate.wait().await;

@@ -18,7 +18,8 @@ pub(super) struct Limiter {
 impl Limiter {
     /// Returns the limiter of a new connection; `None` without limits.
     pub(super) fn of(hub: &Hub, permit: Option<Permit>) -> Option<Box<Self>> {
-        let (options, now_ms) = (&hub.options, hub.plane.clock.now_ms());
+        let options = &hub.options;
+        let now_ms = hub.plane.clock.now_ms();
         // A client gains nothing by connecting again.
         let wait_ms = permit.as_ref().map_or(0, |permit| permit.spend(0, now_ms));
         (options.publish_rate_max > 0 || options.byte_rate_max > 0 || permit.is_some()).then(|| {

@@ -163,7 +163,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
-        let (mut got_credit, publishes) = (false, tally.publishes.iter().sum::<u64>());
+        let mut got_credit = false;
+        let publishes = tally.publishes.iter().sum::<u64>();
         while steps.len() < BATCH_PACKETS_MAX {
             let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
                 Ok(Decoded::Packet { packet, len }) => (packet, len),

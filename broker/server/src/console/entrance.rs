@@ -72,8 +72,9 @@ impl WebEntrance {
 
     /// Returns true if a user of the broker has the password. Waits after wrong passwords; the caller limits the time.
     pub async fn check_password(&self, actor: &Actor, password: &str) -> bool {
-        let (authenticator, Actor { name, peer }, given) =
-            (Arc::clone(&self.front.hub.authenticator), actor.clone(), password.to_owned());
+        let authenticator = Arc::clone(&self.front.hub.authenticator);
+        let Actor { name, peer } = actor.clone();
+        let given = password.to_owned();
         let check = move || {
             let attempt = Attempt {
                 client_id: CLIENT_ID,

@@ -68,7 +68,8 @@ impl Console {
         actor: &Actor,
         message: &Outgoing,
     ) -> Result<impl Future<Output = Result<bool, PublishError>> + Send + use<>, PublishError> {
-        let (hub, identity) = (Arc::clone(&self.hub), Arc::new(actor.identity()));
+        let hub = Arc::clone(&self.hub);
+        let identity = Arc::new(actor.identity());
         self.check(&identity, message)?;
         let incoming = Incoming {
             topic: TopicRef::Packet(&message.topic),
@@ -86,7 +87,8 @@ impl Console {
         ));
         let from =
             Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping(), bridge: None };
-        let (mut batch, mut acks) = (Batch::begin(&hub), Acks::default());
+        let mut batch = Batch::begin(&hub);
+        let mut acks = Acks::default();
         batch.by = Some(Arc::clone(&identity));
         pipeline::publish(
             &hub,
@@ -112,7 +114,8 @@ impl Console {
             return Err(PublishError { code: ReasonCode::NOT_AUTHORIZED, text: OWN_TOPIC.to_owned() });
         }
         let Some(old) = self.retained(topic) else { return Ok(()) };
-        let (mut batch, mut acks) = (Batch::begin(&self.hub), Acks::default());
+        let mut batch = Batch::begin(&self.hub);
+        let mut acks = Acks::default();
         let empty =
             Publication { payload: &[], ..Publication::of_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms) };
         let ack = acks.open(PublishToken::DETACHED);
@@ -125,7 +128,8 @@ impl Console {
     /// Makes the checks that the codec and the session make for a client.
     fn check(&self, identity: &Identity, message: &Outgoing) -> Result<(), PublishError> {
         let Outgoing { topic, payload, qos, retain, properties, .. } = message;
-        let (limits, plain) = (&self.hub.options.protocol, targets::undelayed(topic));
+        let limits = &self.hub.options.protocol;
+        let plain = targets::undelayed(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
             (ReasonCode::TOPIC_NAME_INVALID, format!("the topic {error}"))
         } else if Address::of(plain).needs_connection() || !self.hub.decider.may_publish(identity, plain, *qos, *retain)
@@ -153,7 +157,8 @@ fn outcome(
     mut batch: Batch<'_>,
     mut acks: Acks,
 ) -> impl Future<Output = Result<bool, PublishError>> + use<> {
-    let (stored, copies) = (batch.submit(&hub), batch.take_unconfirmed().map(|(acks, _)| acks));
+    let stored = batch.submit(&hub);
+    let copies = batch.take_unconfirmed().map(|(acks, _)| acks);
     batch.finish(&hub);
     async move {
         if let Some(((commit, waiting), journal)) = stored.zip(hub.plane.journal()) {

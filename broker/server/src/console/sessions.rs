@@ -207,7 +207,8 @@ impl Console {
         whole: &str,
         options: Option<SubscribeOptions>,
     ) -> Result<(), SessionError> {
-        let (hub, session) = (&*self.hub, self.own_session(client)?);
+        let hub = &*self.hub;
+        let session = self.own_session(client)?;
         let refused = |why: &dyn Display| SessionError::Refused(format!("the filter {why}"));
         topic::check_filter(whole).map_err(|error| refused(&error))?;
         let is_shared = topic::split_shared(whole).map_err(|error| refused(&error))?.is_some();
@@ -237,10 +238,8 @@ impl Console {
                     .bookmark,
             );
         }
-        let (value, is_new) = (
-            options.map(|options| schema::log_subscription(options, None, bookmark)),
-            !session.lock().subscriptions.contains(whole),
-        );
+        let value = options.map(|options| schema::log_subscription(options, None, bookmark));
+        let is_new = !session.lock().subscriptions.contains(whole);
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());
@@ -274,7 +273,8 @@ impl Console {
     }
 
     fn objection(&self, state: &SessionState, whole: &str, is_contradictory: bool) -> Option<&'static str> {
-        let (hub, address) = (&*self.hub, self.hub.address_of(whole));
+        let hub = &*self.hub;
+        let address = self.hub.address_of(whole);
         let reading = |reader| {
             subscription_rights::reading(
                 &*hub.decider,
@@ -314,7 +314,8 @@ impl Console {
     fn info(&self, session: &SharedSession) -> SessionInfo {
         let state = session.lock();
         let foreign = state.replica.as_ref().filter(|replica| !replica.is_home && state.connected.is_none());
-        let (visit, in_flight) = (state.visit.filter(|_| foreign.is_none()), state.machine.in_flight());
+        let visit = state.visit.filter(|_| foreign.is_none());
+        let in_flight = state.machine.in_flight();
         SessionInfo {
             number: session.key.0,
             id: Arc::clone(&session.client_id),
@@ -344,7 +345,9 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
     let floor = state.queue.floor().0;
     let unsent = state.queue.leased().last().map_or(floor, |(position, _)| position.0 + 1);
     let mut positions = if is_sent { from.max(floor)..unsent } else { from.max(unsent)..state.queue.next_position().0 };
-    let (mut page, mut wants, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut wants = Vec::new();
+    let mut bytes = 0;
     for position in positions.by_ref().take(LOOKS_MAX) {
         let (sequence, cost) = match state.queue.peek(Position(position)) {
             None => continue,

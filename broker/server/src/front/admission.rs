@@ -33,7 +33,8 @@ pub(super) struct Admission {
 impl Login {
     /// Admits or refuses the client.
     pub(super) async fn check(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Admission, Denial> {
-        let (username, attempt) = (self.username.clone(), self.attempt());
+        let username = self.username.clone();
+        let attempt = self.attempt();
         let registry = hub.devices.service().filter(|_| !attempt.is_certified);
         if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
             let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };

@@ -174,7 +174,9 @@ async fn open(
         assigned_client_id: request.terms.assign_client_id.then_some(&*request.client_id),
         authentication_data: data,
     };
-    let (terms, will, arrival) = (&request.terms, request.will.as_deref(), &*origin.arrival);
+    let terms = &request.terms;
+    let will = request.will.as_deref();
+    let arrival = &*origin.arrival;
     if hub.plane.node.cluster().is_some() {
         if terms.session_expiry_s > 0 && hub.replication.is_draining() {
             return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "this node is draining: use another node"));

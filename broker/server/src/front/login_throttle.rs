@@ -83,7 +83,8 @@ impl LoginThrottle {
             let permits = if is_slowed { FAILURES_FREE } else { 1 };
             turn.permit = Arc::clone(&gate).acquire_many_owned(permits).await.ok();
             let wait_ms = {
-                let (guesses, now_ms) = (self.guesses.lock(), clock.now_ms());
+                let guesses = self.guesses.lock();
+                let now_ms = clock.now_ms();
                 if guesses.is_slowed(lane, now_ms) && !is_slowed {
                     turn.permit = None; // other attempts have failed in the meantime
                     continue;

@@ -35,7 +35,8 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
         sys::store::alarm(hub)
             .map(|text| Finding::new(Fault, "store", format!("the store: {text}"), "see the guide \"Storage\"")),
     );
-    let (used, limit) = (hub.plane.budget.used(), hub.plane.budget.limit());
+    let used = hub.plane.budget.used();
+    let limit = hub.plane.budget.limit();
     if used > limit / 10 * 9 {
         let text = format!("{} of {} MiB of memory are used", used >> 20, limit >> 20);
         all.push(Finding::new(
@@ -142,7 +143,8 @@ async fn of_component(hub: &Hub, name: &str) -> Option<Vec<Finding>> {
 }
 
 fn of_rings(hub: &Hub) -> Option<Finding> {
-    let (entries, outlets) = (hub.loops.rings(hub.plane.clock.now_ms()), hub.outlets.all());
+    let entries = hub.loops.rings(hub.plane.clock.now_ms());
+    let outlets = hub.outlets.all();
     let exits: Vec<&str> =
         outlets.iter().filter(|one| !one.routes.is_empty()).map(|one| &*one.identity.client_id).collect();
     let exits = if exits.is_empty() { "the bridges of other brokers".to_owned() } else { exits.join(", ") };
@@ -154,8 +156,8 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
 fn of_queue(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     if name.starts_with(DEAD) {
-        let (text, advice) =
-            (format!("dead letters in {name}: {messages}"), format!("see `primer queue browse '{name}'`"));
+        let text = format!("dead letters in {name}: {messages}");
+        let advice = format!("see `primer queue browse '{name}'`");
         return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, advice));
     }
     if name.starts_with("bridge/") && !queue.is_paused {
@@ -223,7 +225,8 @@ fn remedy(reason: &str) -> &'static str {
 /// Returns an alarm if the recent incidents of one client identifier point to two devices.
 pub(super) fn two_devices<'e>(recent: impl Iterator<Item = &'e Entry>) -> Option<Finding> {
     let ended: Vec<_> = recent.map(|one| &one.incident).filter(|one| one.reason == TAKEN_OVER).collect();
-    let (client, count) = (&ended.first()?.client, ended.iter().map(|one| one.count).sum::<u64>());
+    let client = &ended.first()?.client;
+    let count = ended.iter().map(|one| one.count).sum::<u64>();
     let from =
         list(ended.iter().filter_map(|one| Some(one.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter());
     let text =

@@ -50,7 +50,8 @@ impl Commands for BrokerCommands {
                 "getOverview" => self.overview(&hub, fields).await,
                 "trace" => self.trace(&hub, fields),
                 "why" => {
-                    let (client, topic) = (fields.text("client")?, topic(&mut fields)?);
+                    let client = fields.text("client")?;
+                    let topic = topic(&mut fields)?;
                     fields.finish()?;
                     spawn_blocking(move || json!(why::why(&hub, &client, topic.as_deref())))
                         .await
@@ -62,7 +63,8 @@ impl Commands for BrokerCommands {
                         .map(serde_json::from_value)
                         .transpose()
                         .map_err(|error| format!("`kind`: {error}"))?;
-                    let (client, limit) = (fields.text_if_any("client")?, fields.count("limit", ROWS.0, ROWS.1)?);
+                    let client = fields.text_if_any("client")?;
+                    let limit = fields.count("limit", ROWS.0, ROWS.1)?;
                     fields.finish()?;
                     let last = hub.incidents.last(limit, |one| {
                         kind.is_none_or(|kind| kind == one.incident.kind)
@@ -91,20 +93,22 @@ impl BrokerCommands {
             .any("sort")
             .map_or(Ok(Sort::In), serde_json::from_value)
             .map_err(|error| format!("`sort`: {error}"))?;
-        let (filter, limit) =
-            (fields.text_if_any("filter")?.unwrap_or_default(), fields.count("limit", ROWS.0, ROWS.1)?);
+        let filter = fields.text_if_any("filter")?.unwrap_or_default();
+        let limit = fields.count("limit", ROWS.0, ROWS.1)?;
         fields.finish()?;
         let all = self.observer.overview(hub).await;
         spawn_blocking(move || json!(all.page(sort, &filter, limit))).await.map_err(|error| error.to_string())
     }
 
     fn trace(&self, hub: &Hub, mut fields: Fields) -> Result<Value, String> {
-        let (client, topic) = (fields.text("client")?, topic(&mut fields)?);
+        let client = fields.text("client")?;
+        let topic = topic(&mut fields)?;
         let trace = fields
             .number_if_any("trace", &(1..=u64::MAX))?
             .unwrap_or_else(|| self.last_trace.fetch_add(1, Ordering::Relaxed));
         fields.finish()?;
-        let (now_ms, unix_ms) = (hub.plane.clock.now_ms(), hub.plane.clock.unix_ms());
+        let now_ms = hub.plane.clock.now_ms();
+        let unix_ms = hub.plane.clock.unix_ms();
         let taken = hub.watch.take_lines(now_ms, trace, &client, topic.as_deref());
         let taken = taken.ok_or_else(|| format!("{TRACES_MAX} traces are running: end one, and wait 10 seconds"))?;
         let mut similar = Vec::new();

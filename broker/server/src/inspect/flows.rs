@@ -118,7 +118,8 @@ fn passed(sample: &&Sample) -> Passed {
 }
 
 fn way_of(hub: &Hub, whole: &str, (qos, retain): (QoS, bool)) -> Way {
-    let (node, topic) = (&hub.plane.node, crate::publish::targets::undelayed(whole));
+    let node = &hub.plane.node;
+    let topic = crate::publish::targets::undelayed(whole);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.queues_of(topic).unwrap_or_default(),

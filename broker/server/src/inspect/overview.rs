@@ -61,7 +61,8 @@ struct Baseline {
 impl Observer {
     /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
     pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
-        let (mut last, clock) = (self.0.lock().await, hub.plane.clock.clone());
+        let mut last = self.0.lock().await;
+        let clock = hub.plane.clock.clone();
         hub.watch.prolong(clock.now_ms());
         // The last walk stays until the next walk is complete, because a viewer can leave at any time.
         let before = match &mut *last {
@@ -75,7 +76,9 @@ impl Observer {
         };
         let next = Walk::after(before, hub).await;
         let walk = last.insert(next);
-        let (shared, at_ms, end) = (Arc::clone(&self.0), walk.at_ms, clock.instant(walk.next_ms + WATCH_LEASE_MS));
+        let shared = Arc::clone(&self.0);
+        let at_ms = walk.at_ms;
+        let end = clock.instant(walk.next_ms + WATCH_LEASE_MS);
         tokio::spawn(async move {
             tokio::time::sleep_until(end.into()).await;
             shared.lock().await.take_if(|walk| walk.at_ms == at_ms);
@@ -86,7 +89,8 @@ impl Observer {
 
 impl Walk {
     async fn after(before: &Self, hub: &Hub) -> Self {
-        let (begun, at_ms) = (Instant::now(), hub.plane.clock.now_ms());
+        let begun = Instant::now();
+        let at_ms = hub.plane.clock.now_ms();
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
         let publishes = [hub.counters.publishes_received.get(), hub.counters.publishes_sent.get()];
         let mut walk =
@@ -103,7 +107,8 @@ impl Walk {
             dropped: hub.plane.drops.total(),
             ..Overview::default()
         };
-        let (mut idle, mut consumers) = (Duration::ZERO, Consumers::new());
+        let mut idle = Duration::ZERO;
+        let mut consumers = Consumers::new();
         for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
             for session in sessions {
                 let (row, traffic) = client_row(
@@ -118,7 +123,8 @@ impl Walk {
             }
             idle += let_others_run().await;
         }
-        let ([older, newer], mut now) = (&before.queues, Baseline { at_ms, ..Baseline::default() });
+        let [older, newer] = &before.queues;
+        let mut now = Baseline { at_ms, ..Baseline::default() };
         for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
             for info in queues.iter().map(primer::Queue::info) {
                 let known =
@@ -161,7 +167,8 @@ fn note_consumer(all: &mut Consumers, session: &SharedSession) {
     drop(state);
     for whole in session.consumed().flatten() {
         if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, Dialect::Standard) {
-            let ([clients, busy], id) = (all.entry(name.to_owned()).or_default(), cut(&session.client_id));
+            let [clients, busy] = all.entry(name.to_owned()).or_default();
+            let id = cut(&session.client_id);
             clients.insert(id.to_owned());
             busy.extend(owes_answer.then(|| id.to_owned()));
         }
@@ -176,7 +183,8 @@ async fn let_others_run() -> Duration {
 
 fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, seconds: f64) -> (ClientRow, Traffic<u32>) {
     let state = session.lock();
-    let (traffic, from) = (state.traffic.snapshot(), state.connected.as_ref().map(|identity| identity.peer));
+    let traffic = state.traffic.snapshot();
+    let from = state.connected.as_ref().map(|identity| identity.peer);
     let row = ClientRow {
         id: cut(&session.client_id).to_owned(),
         user: state.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),

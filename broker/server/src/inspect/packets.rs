@@ -77,7 +77,8 @@ fn of_publish(publish: &Publish<'_>) -> String {
 
 /// Returns the size and the beginning of a payload. Commands, claims and their answers can contain secrets.
 pub(super) fn payload(topic: &str, payload: &[u8]) -> String {
-    let (len, head) = (payload.len(), payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload));
+    let len = payload.len();
+    let head = payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload);
     match std::str::from_utf8(head) {
         _ if len == 0
             || payload.starts_with(br#"{"responses":"#)

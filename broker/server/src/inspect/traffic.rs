@@ -113,7 +113,8 @@ impl AckTimer {
 
     /// Begins a measurement for the step `at`. `ahead` counts the open acknowledgements before all steps.
     pub(crate) fn of(steps: &[Step<'_>], at: usize, ahead: usize, answer: Option<Answer>) -> Option<Box<Self>> {
-        let (qos, ahead) = (acknowledged(steps.get(at)?)?, ahead + steps[..at].iter().filter_map(acknowledged).count());
+        let qos = acknowledged(steps.get(at)?)?;
+        let ahead = ahead + steps[..at].iter().filter_map(acknowledged).count();
         Some(Box::new(Self { begun: Instant::now(), qos, ahead, refusal: None, answer }))
     }
 

@@ -118,7 +118,8 @@ impl Watch {
             && (0..count).contains(&gap)
         {
             // Other threads find the gap below 0 meanwhile. Their share of samples comes from this read.
-            let (mut sampler, mut at) = (self.sampler.lock(), gap);
+            let mut sampler = self.sampler.lock();
+            let mut at = gap;
             loop {
                 let index = (at % count) as usize;
                 let answer = matches!(steps[index], Step::Publish { token: Some(_), .. }).then(Answer::default);
@@ -210,7 +211,8 @@ impl Watch {
 
     /// Ends the sampling and the traces without a recent request.
     pub(crate) fn end_leases(&self, now_ms: u64) {
-        let (mut traces, mut sampler) = (self.traces.write(), self.sampler.lock());
+        let mut traces = self.traces.write();
+        let mut sampler = self.sampler.lock();
         traces.retain(|_, trace| now_ms < trace.lines.get_mut().until_ms);
         if traces.is_empty() {
             self.modes.fetch_and(!TRACING, Relaxed);
@@ -227,7 +229,8 @@ impl Watch {
                 if let Step::Publish { incoming, .. } = step
                     && *incoming.topic == *topic
                 {
-                    let (mut lines, qos) = (trace.lines.lock(), incoming.qos as u8);
+                    let mut lines = trace.lines.lock();
+                    let qos = incoming.qos as u8;
                     lines.has_met = true;
                     lines.add(now_ms, || {
                         format!(
@@ -263,10 +266,13 @@ impl Sampler {
                 weight,
             }));
         }
-        let (begun_ms, samples, publishes) = (self.second.0, self.second.1 + 1, self.second.2 + weight);
+        let begun_ms = self.second.0;
+        let samples = self.second.1 + 1;
+        let publishes = self.second.2 + weight;
         self.second = (begun_ms, samples, publishes);
         if let elapsed_ms @ 1_000.. = now_ms.saturating_sub(begun_ms) {
-            (self.one_in, self.second) = ((publishes * 1_000).div_ceil(elapsed_ms * SAMPLES_A_SECOND), (now_ms, 0, 0));
+            self.one_in = (publishes * 1_000).div_ceil(elapsed_ms * SAMPLES_A_SECOND);
+            self.second = (now_ms, 0, 0);
         } else if samples > SAMPLES_A_SECOND && samples.is_multiple_of(SAMPLES_A_SECOND / 4) {
             self.one_in = 2 * weight;
         }

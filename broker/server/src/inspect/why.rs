@@ -85,7 +85,8 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
 
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
 fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
-    let (decider, address) = (&*hub.decider, hub.address_of(topic));
+    let decider = &*hub.decider;
+    let address = hub.address_of(topic);
     let (is_allowed, topic) = match action {
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
         Action::Read => {
@@ -188,7 +189,8 @@ impl Inquiry<'_> {
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
         let state = session.lock();
-        let (identity, waiting) = (state.connected.clone(), state.queue.len());
+        let identity = state.connected.clone();
+        let waiting = state.queue.len();
         let elsewhere = state.replica.as_ref().filter(|replica| !replica.is_home).map(|replica| replica.home);
         drop(state);
         match (&identity, elsewhere.zip(self.hub.plane.node.cluster())) {
@@ -280,7 +282,8 @@ impl Inquiry<'_> {
     }
 
     fn subscription(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<()> {
-        let (mut direct, mut shared) = (Vec::new(), None);
+        let mut direct = Vec::new();
+        let mut shared = None;
         self.hub.plane.routes.read().matching(topic, |found| {
             direct.extend(found.direct().find(|(key, _)| *key == session.key).map(|(_, one)| one.options));
             for (name, group) in found.groups() {
@@ -394,9 +397,12 @@ impl Inquiry<'_> {
 
     fn backlog(&mut self, session: &SharedSession) -> Option<()> {
         let state = session.lock();
-        let (waiting, in_flight, credit) = (state.queue.len(), state.machine.in_flight(), state.machine.credit());
-        let (is_full, unread, oldest_ms) =
-            (state.queue.is_full(), state.is_blocked.then(|| state.backlog()), state.oldest_ms(self.now_ms));
+        let waiting = state.queue.len();
+        let in_flight = state.machine.in_flight();
+        let credit = state.machine.credit();
+        let is_full = state.queue.is_full();
+        let unread = state.is_blocked.then(|| state.backlog());
+        let oldest_ms = state.oldest_ms(self.now_ms);
         let packet_bytes_max = state.machine.packet_bytes_max().unwrap_or(0);
         drop(state);
         let has_dropped =

@@ -136,7 +136,8 @@ impl<'a> Mark<'a> {
         // The value is written in place, and its length afterwards.
         let before = out.len();
         let _the_name_fits = put(out, Property::User(VIA, ""));
-        let (begin, mut digits) = (out.len(), itoa::Buffer::new());
+        let begin = out.len();
+        let mut digits = itoa::Buffer::new();
         for part in [&self.origin.0[..], b".", digits.format(self.number).as_bytes()] {
             out.extend_from_slice(part);
         }

@@ -170,12 +170,14 @@ impl Loops {
         source: Source<'_>,
         (message, is_acknowledged): (&Parts<'_>, bool),
     ) -> Result<(Passage, u8, Option<Claim>), Repeat> {
-        let (mut mark, mut state) = (Mark::of(message.properties), self.state.lock());
+        let mut mark = Mark::of(message.properties);
+        let mut state = self.state.lock();
         let is_local = source.came_from.is_none() && mark.is_some_and(|mark| !mark.has_passed(own));
         let rules = mark.map_or(0, |mark| mark.rules);
         let is_anew = mark.take_if(|mark| state.is_answer(mark, message, is_local)).is_some();
         let rules = rules.saturating_add(is_anew.into());
-        let (came_from, is_believed) = (source.came_from, source.trust == Trust::Number);
+        let came_from = source.came_from;
+        let is_believed = source.trust == Trust::Number;
         let mut passage = Passage { came_from, is_marked: mark.is_some(), is_believed, is_anew, begins_hold: false };
         // A copy at QoS 0 misses offline sessions, and so must not stand in for a copy at QoS 1.
         let key =

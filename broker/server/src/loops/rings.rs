@@ -102,7 +102,8 @@ impl Rings {
     /// Records a message that leaves for `exits` other brokers.
     pub(super) fn handle_exit(&mut self, now_ms: u64, message: u64, exits: u32, has_begun_here: bool) {
         let trace = self.traces.renew(now_ms, message, Trace { has_begun_here, ..Trace::default() });
-        (trace.out_ms, trace.owed) = (now_ms, trace.owed.saturating_add(exits));
+        trace.out_ms = now_ms;
+        trace.owed = trace.owed.saturating_add(exits);
         trace.rounds *= u32::from(!has_begun_here); // a ring keeps a message going without a publisher
     }
 
@@ -126,16 +127,20 @@ impl Rings {
             *evidence = Evidence::default();
         }
         evidence.returns += u32::from(trace.has_begun_here && trace.rounds + 1 == RETURNS_MIN.1);
-        (evidence.at_ms, evidence.round_ms) = (now_ms, evidence.round_ms.max(round_ms));
-        (trace.owed, trace.rounds) = (trace.owed - 1, trace.rounds.saturating_add(1));
-        let (has_returns, is_suspect) = (evidence.returns >= RETURNS_MIN.0, trace.rounds >= ROUNDS_MIN);
+        evidence.at_ms = now_ms;
+        evidence.round_ms = evidence.round_ms.max(round_ms);
+        trace.owed -= 1;
+        trace.rounds = trace.rounds.saturating_add(1);
+        let has_returns = evidence.returns >= RETURNS_MIN.0;
+        let is_suspect = trace.rounds >= ROUNDS_MIN;
         let treatment = match (has_returns, is_suspect) {
             (true, _) => Treatment::Drop,
             (false, true) => self.probe(now_ms, message, round_ms),
             (false, false) => Treatment::Pass,
         };
         if let (Treatment::Drop, Some(evidence)) = (treatment, self.sources.get_mut(&source.0)) {
-            (evidence.ring_until_ms, evidence.client_id) = (now_ms + RING_MS, source.1.into());
+            evidence.ring_until_ms = now_ms + RING_MS;
+            evidence.client_id = source.1.into();
         }
         treatment
     }
@@ -152,7 +157,9 @@ impl Rings {
                 if self.late == LATE.1 {
                     return self.rest(now_ms);
                 }
-                (self.probe, self.late, self.yielded) = (None, self.late + 1, LATE.0);
+                self.probe = None;
+                self.late += 1;
+                self.yielded = LATE.0;
                 None
             }
             Some(probe) if probe.message != message => None,
@@ -162,7 +169,9 @@ impl Rings {
             }
             Some(probe) if now_ms < probe.until_ms => return self.rest(now_ms),
             Some(Probe { is_second: true, .. }) => {
-                (self.probe, self.rest_ms, self.late) = (None, REST_MS.0, 0);
+                self.probe = None;
+                self.rest_ms = REST_MS.0;
+                self.late = 0;
                 return Treatment::Drop;
             }
             // No period of a sensor fits both holds.
@@ -173,7 +182,8 @@ impl Rings {
             }
             None if now_ms < self.next_probe_ms || round_ms > ROUND_MS_MAX => None,
             None => {
-                let (hold_ms, slack_ms) = ((3 * round_ms).max(HOLD_MS_MIN), 2 * round_ms + HOLD_MS_MIN);
+                let hold_ms = (3 * round_ms).max(HOLD_MS_MIN);
+                let slack_ms = 2 * round_ms + HOLD_MS_MIN;
                 Some(Probe { message, hold_ms, until_ms: 0, slack_ms, is_second: false })
             }
         };
@@ -183,7 +193,9 @@ impl Rings {
     }
 
     fn rest(&mut self, now_ms: u64) -> Treatment {
-        (self.probe, self.next_probe_ms, self.late) = (None, now_ms + self.rest_ms, 0);
+        self.probe = None;
+        self.next_probe_ms = now_ms + self.rest_ms;
+        self.late = 0;
         self.rest_ms = (self.rest_ms * 4).min(REST_MS.1);
         Treatment::Pass
     }

@@ -30,7 +30,9 @@ pub(super) struct Seen {
 
 impl Default for Seen {
     fn default() -> Self {
-        let (committed, claimed, unsaved) = (Recent::new(HASHES_MAX, u64::MAX), HashSet::new(), VecDeque::new());
+        let committed = Recent::new(HASHES_MAX, u64::MAX);
+        let claimed = HashSet::new();
+        let unsaved = VecDeque::new();
         Self { committed, claimed, unsaved, is_changed: false, next_chunk: 0, stored_messages: 0 }
     }
 }
@@ -75,7 +77,8 @@ impl Seen {
         if std::mem::replace(&mut self.stored_messages, messages) == messages && !is_last {
             return;
         }
-        let (table, mut draft) = (node.table(TABLE), Draft::default());
+        let table = node.table(TABLE);
+        let mut draft = Draft::default();
         let mut put = |key: &str, value: &[u8]| {
             table.take_in(key, Some(value));
             table.change(key, Some(value)).into_iter().for_each(|change| draft.change(change));

@@ -32,15 +32,13 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
     for (appender, index) in appenders.iter().flat_map(|appender| (0..burst.len()).map(move |index| (appender, index)))
     {
         let one = burst.get(index);
-        let (parts, origin) = (
-            one.parts(),
-            Origin {
-                publisher: one.publisher.map(|client| &**client),
-                user: one.user.map(|user| &**user),
-                key: None,
-                hops: batch.hops,
-            },
-        );
+        let parts = one.parts();
+        let origin = Origin {
+            publisher: one.publisher.map(|client| &**client),
+            user: one.user.map(|user| &**user),
+            key: None,
+            hops: batch.hops,
+        };
         if batch.has_publisher() || collector.is_awaited() {
             collector.count(index, append(hub, batch, appender, (&parts, origin), one.qos));
         } else {

@@ -178,7 +178,8 @@ impl Frames {
                 *frames = Vec::new();
             }
         }
-        (self.frame_bytes_max, self.payload_bytes) = (0, 0);
+        self.frame_bytes_max = 0;
+        self.payload_bytes = 0;
     }
 
     /// Returns an upper limit for the length of each frame of the burst.

@@ -58,9 +58,12 @@ pub(crate) fn publish(
 ) -> Screened {
     let source = Source { client_id: &from.identity.client_id, came_from: from.bridge, trust };
     let here = (batch.now_ms, hub.broker_name(batch.now_ms));
-    let (mut screened, mut claims, mut begin) = (Screened::default(), Vec::new(), 0);
+    let mut screened = Screened::default();
+    let mut claims = Vec::new();
+    let mut begin = 0;
     for (index, arrival) in arrivals.iter().enumerate() {
-        let (incoming, properties) = (arrival.incoming, pipeline::forwarded(arrival.incoming));
+        let incoming = arrival.incoming;
+        let properties = pipeline::forwarded(arrival.incoming);
         let parts = Parts {
             topic: &incoming.topic,
             properties: &properties,
@@ -74,7 +77,8 @@ pub(crate) fn publish(
         }
         match entered {
             Ok((passage, hops, claim)) => {
-                (batch.passage, batch.hops) = (passage, hops);
+                batch.passage = passage;
+                batch.hops = hops;
                 match (claim, arrival.token) {
                     (Some(claim), Some(token)) => claims.push((token, claim)),
                     (Some(claim), None) => claim.confirm(),
@@ -89,7 +93,8 @@ pub(crate) fn publish(
         }
     }
     screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..]);
-    (batch.passage, batch.hops) = (Passage::default(), 0);
+    batch.passage = Passage::default();
+    batch.hops = 0;
     if !claims.is_empty() {
         from.session.lock().marks.get_or_insert_default().extend(claims);
     }
@@ -112,7 +117,8 @@ pub(crate) fn give_to_bridges(
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
-    let (outlets, marking) = (hub.outlets.all(), batch.marking.take());
+    let outlets = hub.outlets.all();
+    let marking = batch.marking.take();
     let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, batch, burst, one)?))).collect();
     let exits = routes.len() as u32 + marking.as_ref().map_or(0, |marking| marking.subscribers.len() as u32);
     if exits == 0 {
@@ -149,7 +155,8 @@ fn with_marks(
     give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
 ) {
     let here = (batch.now_ms, hub.broker_name(batch.now_ms));
-    let (mut properties, mut ends) = (Vec::with_capacity(64 * burst.len()), Vec::with_capacity(burst.len()));
+    let mut properties = Vec::with_capacity(64 * burst.len());
+    let mut ends = Vec::with_capacity(burst.len());
     for one in burst.iter() {
         hub.loops.handle_exit(here, (batch.passage, batch.hops), (&one.parts(), exits), &mut properties);
         ends.push(properties.len());
@@ -166,7 +173,8 @@ fn with_marks(
 
 /// Returns the route on which an outlet takes a burst. Counts the messages that the outlet wants and does not get.
 fn route_of<'o>(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&'o OutletRoute> {
-    let (first, count) = (burst.first(), burst.len() as u64);
+    let first = burst.first();
+    let count = burst.len() as u64;
     let route = outlet.route_of(first.topic)?;
     if !batch.passage.is_anew && first.publisher == Some(&outlet.identity.client_id) {
         return None;

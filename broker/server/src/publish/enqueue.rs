@@ -105,7 +105,8 @@ pub(crate) fn enqueue_in_transit(
         let how = Offering { in_transit: Some(terms), ticket: tickets.get(index), ..Offering::default() };
         (batch.own_message(burst, index), with_sender(batch, burst.get(index), how))
     };
-    let (offers, mut accepted): (Vec<_>, _) = ((0..burst.len()).map(offer).collect(), 0);
+    let offers: Vec<_> = (0..burst.len()).map(offer).collect();
+    let mut accepted = 0;
     for (index, offered) in queue.offer_all(offers.into_iter()).into_iter().enumerate() {
         let given = offered.map(|offered| take(batch, index, offered));
         accepted += u64::from(given.is_ok());
@@ -284,7 +285,8 @@ fn give(
     queue: &Queue,
     how: Offering<'_>,
 ) -> Result<Delivered, Refused> {
-    let (message, ticket) = (batch.own_message(burst, index), hub.plane.journal().map(|_| batch.ticket(index)));
+    let message = batch.own_message(burst, index);
+    let ticket = hub.plane.journal().map(|_| batch.ticket(index));
     let how = with_sender(batch, burst.get(index), Offering { ticket: ticket.as_ref(), ..how });
     Ok(take(batch, index, queue.offer(&message, how)?))
 }

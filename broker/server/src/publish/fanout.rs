@@ -159,7 +159,8 @@ pub(crate) fn route_to_bridges(
     marking: &Marking,
     mut answer: impl FnMut(usize, Delivered),
 ) {
-    let (trie, mut matches) = (hub.plane.routes.read(), Vec::new());
+    let trie = hub.plane.routes.read();
+    let mut matches = Vec::new();
     trie.matching(burst.first().topic, |node| {
         matches.extend(node.direct().filter(|(key, _)| marking.subscribers.contains(key)));
     });

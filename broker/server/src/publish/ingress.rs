@@ -66,7 +66,8 @@ pub(crate) fn commit(
                     // Queues first: a queue may still refuse, and the publisher then sends the whole publish again.
                     let (queued, shown): (Vec<Product>, Vec<Product>) =
                         products.into_iter().partition(|product| product.queue.is_some());
-                    let (anew, before) = (|one| (one, None, true), (batch.passage, batch.hops));
+                    let anew = |one| (one, None, true);
+                    let before = (batch.passage, batch.hops);
                     let all = queued.into_iter().map(anew).chain(goes_on).chain(shown.into_iter().map(anew));
                     for (product, delay, is_anew) in all {
                         batch.passage.is_anew = before.0.is_anew || is_anew;

@@ -79,7 +79,8 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
 pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     let Some(journal) = hub.plane.journal() else { return };
     let may_publish = may_publish(hub);
-    let (mut again, mut restored) = (Vec::new(), Vec::new());
+    let mut again = Vec::new();
+    let mut restored = Vec::new();
     let mut moves = hub.uncommitted.lock();
     for id in moves.decided(journal) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
@@ -176,7 +177,9 @@ impl Replaced {
 impl Due {
     /// Publishes the will, and removes the stored will or session in the same commit.
     pub(crate) fn publish(mut self, hub: &Hub, batch: &mut Batch<'_>) {
-        let (len, was_admitting, mut is_refused) = (batch.draft.len(), may_publish(hub), false);
+        let len = batch.draft.len();
+        let was_admitting = may_publish(hub);
+        let mut is_refused = false;
         if let Some(will) = &self.will {
             // No Local applies to wills as well.
             let from = hub.registry.get(&self.client_id).map(|session| session.key);

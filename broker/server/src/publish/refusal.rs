@@ -31,7 +31,8 @@ pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
 
 #[cold]
 pub(super) fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
-    let (topic, count) = (burst.first().topic, count.clamp(1, burst.len()) as u64);
+    let topic = burst.first().topic;
+    let count = count.clamp(1, burst.len()) as u64;
     hub.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
 }
 
@@ -44,7 +45,9 @@ pub(super) fn tell_denied(
     why: &dyn Display,
 ) {
     let Publication { topic, qos, retain, .. } = publication;
-    let (client, topic) = (identity.client_id.escape_debug(), topic.escape_debug());
-    let (qos, retain) = (*qos as u8, u8::from(*retain));
+    let client = identity.client_id.escape_debug();
+    let topic = topic.escape_debug();
+    let qos = *qos as u8;
+    let retain = u8::from(*retain);
     hub.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
 }

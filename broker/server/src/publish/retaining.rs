@@ -89,7 +89,8 @@ pub(crate) fn try_to_keep(
     if let Some(journal) = journal.filter(|_| is_stored) {
         let grows = hub.plane.retained.grows_by(&message);
         if grows { journal.admits_kept(&hub.plane.budget) } else { journal.admits() }?;
-        let (position, ticket) = (journal.retained.next(), batch.ticket(0));
+        let position = journal.retained.next();
+        let ticket = batch.ticket(0);
         kept = Some(StoredMessage::with(position, &ticket));
     }
     let position = kept.as_ref().map(|kept| kept.position);

@@ -118,7 +118,8 @@ impl Moves {
         });
         match next {
             Some(next) => {
-                (next.before, next.inherits) = (refused.before, true);
+                next.before = refused.before;
+                next.inherits = true;
                 None
             }
             None => Some(refused),

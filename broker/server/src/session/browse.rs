@@ -27,7 +27,8 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str) {
     let Some(FilterAddress::Browse { name, from, .. }) = hub.address_of(whole) else { return };
     let direct = Direct::to(hub, session);
     let Some(queue) = hub.plane.node.find_queue(name) else { return };
-    let (hub, whole) = (Arc::clone(hub), whole.to_owned());
+    let hub = Arc::clone(hub);
+    let whole = whole.to_owned();
     let (at, since) = match from {
         BrowseStart::Position(position) => (position, None),
         BrowseStart::Time(unix_ms) => (0, Some(time_of(unix_ms))),

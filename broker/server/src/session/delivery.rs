@@ -66,7 +66,8 @@ pub(crate) struct Queued {
 impl Queued {
     /// Creates a message that is only in memory.
     pub(crate) fn new(message: Message, qos: QoS, retain: bool, ids: Ids, share: Option<Arc<Share>>) -> Self {
-        let (cost, expires_at_ms) = (cost(message.len(), &ids), message.expires_at_ms());
+        let cost = cost(message.len(), &ids);
+        let expires_at_ms = message.expires_at_ms();
         let message = Some(message);
         Self { message, at: Whereabouts::Nowhere, qos, retain, ids, share, lease: None, cost, expires_at_ms }
     }

@@ -145,7 +145,8 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
         hub.plane.drops.add(Reason::SessionEnded, state.queue.len() as u64);
     }
     state.will = None;
-    let ((_, stored), subscriptions) = (state.end(hub), state.subscriptions.take());
+    let (_, stored) = state.end(hub);
+    let subscriptions = state.subscriptions.take();
     drop(state);
     if let Some((mut stored, journal)) = stored.zip(hub.plane.journal()) {
         let mut draft = Draft::default();

@@ -260,8 +260,9 @@ impl Feed {
     fn tell_withheld(&mut self, worker: Worker<'_>, topic: &str) {
         let Some(reader) = worker.restricted.filter(|_| !self.has_withheld) else { return };
         self.has_withheld = true;
-        let (client, filter, topic) =
-            (reader.client_id.escape_debug(), self.whole.escape_debug(), topic.escape_debug());
+        let client = reader.client_id.escape_debug();
+        let filter = self.whole.escape_debug();
+        let topic = topic.escape_debug();
         let what = format_args!("records for {client} ('{filter}'), the first on '{topic}': it may not read there");
         worker.denials.tell(worker.clock.now_ms(), what);
     }

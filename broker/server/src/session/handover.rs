@@ -72,7 +72,8 @@ impl Handover {
         } else if !self.taken.is_empty() {
             tracing::warn!(messages = self.taken.len(), "messages of an ended session are handed on again");
             self.taken.append(&mut self.rest);
-            (self.rest, self.undeliverable) = (std::mem::take(&mut self.taken), 0);
+            self.rest = std::mem::take(&mut self.taken);
+            self.undeliverable = 0;
         }
         if !self.take_next() {
             return;
@@ -102,7 +103,8 @@ impl Handover {
             let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it.note, &it.content));
             self.undeliverable += u64::from(!is_handed_on);
             let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
-            let (queue, position) = (self.queue, stub.position.0);
+            let queue = self.queue;
+            let position = stub.position.0;
             batch.draft.when_durable(Move::Gone { queue, position, at });
         }
         if self.rest.is_empty() {

@@ -236,7 +236,8 @@ impl Entering<'_> {
     /// client is connected.
     fn greet_and_leave(&self, state: &SessionState) -> Vec<u8> {
         let Self { hub, terms, greeting, .. } = *self;
-        let (mut machine, mut packets) = (Session::default(), Vec::new());
+        let mut machine = Session::default();
+        let mut packets = Vec::new();
         let is_present = state.opened && !terms.clean_start;
         machine.accept(commit_opening(is_present, &state.queue), terms, &hub.options.protocol, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
@@ -294,7 +295,8 @@ impl Entering<'_> {
         let now_ms = hub.plane.clock.now_ms();
         let state = &mut *guard;
         state.is_leaving = false;
-        (state.accepted, state.answered) = (arrival.accepted, arrival.answered());
+        state.accepted = arrival.accepted;
+        state.answered = arrival.answered();
         let proof = commit_opening(state.opened, &state.queue);
         let is_another = state.read_by(hub, identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
@@ -310,7 +312,8 @@ impl Entering<'_> {
         session.set_online(true);
         session.set_heard(now_ms);
         session.note_room(state);
-        let (connection, silence_ms_max) = (state.connection, state.silence_ms_max);
+        let connection = state.connection;
+        let silence_ms_max = state.silence_ms_max;
         drop(guard);
         if silence_ms_max > 0 {
             let note = KeepAliveCheck { place: hub.registry.place(session), connection };

@@ -104,7 +104,9 @@ impl SessionReplica {
 
     pub(crate) fn set_home(&mut self, home: NodeId, own: NodeId) {
         if self.home != home {
-            (self.home, self.is_home, self.placed) = (home, home == own, None);
+            self.home = home;
+            self.is_home = home == own;
+            self.placed = None;
         }
     }
 

@@ -476,7 +476,10 @@ impl SessionState {
             durable.attach();
         }
         self.connected = Some(identity);
-        (self.close, self.is_heard_out, self.claim, self.gate) = (None, false, None, None);
+        self.close = None;
+        self.is_heard_out = false;
+        self.claim = None;
+        self.gate = None;
         self.will = will;
         self.session_expiry_s = terms.session_expiry_s;
         self.opened = true;
@@ -490,7 +493,8 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
         self.machine.detach();
-        (self.ack_timer, self.marks) = (None, None);
+        self.ack_timer = None;
+        self.marks = None;
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
         self.leave_queues(hub, leaving);
@@ -505,7 +509,10 @@ impl SessionState {
             seconds => now_ms + u64::from(seconds) * 1000,
         };
         self.queue.for_each_leased(|item| match item.stub().filter(|_| item.is_durable()) {
-            Some((sequence, len)) => (item.message, item.at) = (None, Whereabouts::At { sequence, len }),
+            Some((sequence, len)) => {
+                item.message = None;
+                item.at = Whereabouts::At { sequence, len };
+            }
             None => item.message = item.message.as_ref().map(Message::compact),
         });
         if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {

@@ -28,7 +28,8 @@ pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box
 /// Adds a subscription that is in the store already.
 pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: &[u8]) {
     let Some((options, id)) = schema::read_subscription(value) else { return };
-    let ((filter, group), address) = (split(whole), hub.address_of(whole));
+    let (filter, group) = split(whole);
+    let address = hub.address_of(whole);
     let mut state = session.lock();
     match (address, schema::read_bookmark(value)) {
         (Some(FilterAddress::Queue { form, .. }), _) => {
@@ -42,7 +43,8 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
             }
         }
         (Some(FilterAddress::Invalid(advice)), _) => {
-            let (client, filter) = (session.client_id.escape_debug(), whole.escape_debug());
+            let client = session.client_id.escape_debug();
+            let filter = whole.escape_debug();
             hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {advice}"));
         }
         _ => {}

@@ -97,7 +97,8 @@ impl Wanted<'_> {
     /// Refuses the filter, unless it is refused already, and logs the reason.
     fn refuse(&mut self, hub: &Hub, client_id: &str, Unserved(code, why): Unserved) {
         if self.refused.is_none() {
-            let (client, filter) = (client_id.escape_debug(), self.whole.escape_debug());
+            let client = client_id.escape_debug();
+            let filter = self.whole.escape_debug();
             hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
             self.refused = Some(code);
             self.why = Some(why);
@@ -341,7 +342,8 @@ fn insert(
         if left == 0 || bytes > bytes_left {
             one.refused = Some(ReasonCode::QUOTA_EXCEEDED);
         } else {
-            (left, bytes_left) = (left - 1, bytes_left - bytes);
+            left -= 1;
+            bytes_left -= bytes;
         }
     }
     let entries: Vec<(&str, Option<&str>, Subscription)> = wanted

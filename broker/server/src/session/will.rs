@@ -115,8 +115,10 @@ impl Will {
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(hub, identity)) else { return true };
         let topic = denied.message.topic();
         let is_dropped = targets::is_plain(topic) && hub.drops_denied(topic);
-        let (client, topic) = (identity.client_id.escape_debug(), topic.escape_debug());
-        let (qos, retain) = (denied.qos as u8, u8::from(denied.retain));
+        let client = identity.client_id.escape_debug();
+        let topic = topic.escape_debug();
+        let qos = denied.qos as u8;
+        let retain = u8::from(denied.retain);
         let what = format_args!("the will of {client} (q{qos}, r{retain}, '{topic}'): it may not write there");
         hub.denials.tell(hub.plane.clock.now_ms(), what);
         if is_dropped {
@@ -127,7 +129,8 @@ impl Will {
 
     /// Counts the will as dropped. Its client may not publish to the topic any more, and is not there to be notified.
     pub(crate) fn give_up(&self, hub: &Hub, client_id: &str) {
-        let (client, topic) = (client_id.escape_debug(), self.message.topic().escape_debug());
+        let client = client_id.escape_debug();
+        let topic = self.message.topic().escape_debug();
         let what = format_args!("the will of {client} ('{topic}'): it may not write there any more");
         hub.denials.tell(hub.plane.clock.now_ms(), what);
         hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);

@@ -45,7 +45,8 @@ impl Dropped {
         let news: Vec<_> =
             news.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
         if !news.is_empty() {
-            let (news, most) = (news.join(", "), hardest_hit(hub));
+            let news = news.join(", ");
+            let most = hardest_hit(hub);
             tracing::warn!("Messages were dropped: {news}{most}. $SYS/broker/drops/# counts them");
             self.last = Some(now);
         }

@@ -32,7 +32,8 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
     let Identity { client_id, username, peer, .. } = identity;
     hub.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
         let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
-        let (level, user) = (version.level(), cut(username.as_deref().unwrap_or_default()));
+        let level = version.level();
+        let user = cut(username.as_deref().unwrap_or_default());
         format!(
             "from CONNECT {peer}, protocol {level}, user {user:?}, clean start {clean_start}, keep alive \
              {keep_alive_s} s, session expiry {session_expiry_s} s"

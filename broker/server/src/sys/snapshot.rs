@@ -111,7 +111,9 @@ impl Snapshot {
     /// Reads all figures. The sessions are locked one after another.
     pub(crate) fn of(hub: &Hub) -> Self {
         let sessions = hub.registry.all();
-        let (mut connected, mut queued, mut queued_bytes) = (0, 0, 0);
+        let mut connected = 0;
+        let mut queued = 0;
+        let mut queued_bytes = 0;
         for session in &sessions {
             let state = session.lock();
             connected += u64::from(state.connected.is_some());

@@ -76,7 +76,8 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
         alarms.push(format!("{damaged} records are damaged"));
     }
     // No growing figure in the texts: the log gets a line for each alarm that differs from the last alarm.
-    let (figures, budget) = (journal.store().figures(), daily_budget(hub));
+    let figures = journal.store().figures();
+    let budget = daily_budget(hub);
     if is_over_budget(hub, &figures) {
         alarms.push(format!("more was written today than the daily write budget of {budget} bytes"));
     } else if figures.wear == Wear::Excessive {

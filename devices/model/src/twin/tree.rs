@@ -43,7 +43,8 @@ impl Register {
         match patch {
             Value::Object(fields) if !only_removes(patch) || self.leaf.is_none() => {
                 if !only_removes(patch) {
-                    (self.opened, self.leaf) = (Some(stamp), None);
+                    self.opened = Some(stamp);
+                    self.leaf = None;
                 }
                 for (key, value) in fields {
                     self.children.entry(key.clone()).or_default().write(value, stamp);
@@ -59,7 +60,8 @@ impl Register {
         // Equal stamps with different values arise only if a node has lost a write. Any fixed order will do.
         let text = |register: &Self| register.leaf.as_ref().map(Value::to_string);
         if other.assigned.cmp(&self.assigned).then_with(|| text(other).cmp(&text(self))).is_gt() {
-            (self.assigned, self.leaf) = (other.assigned, other.leaf.clone());
+            self.assigned = other.assigned;
+            self.leaf = other.leaf.clone();
         }
         self.opened = self.opened.max(other.opened);
         for (key, child) in &other.children {

@@ -30,7 +30,9 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
         Some(text) => Ok::<_, String>(text),
         None => Ok(hexadecimal(&random()?[..bytes])),
     });
-    let (key, secret, names) = (key?, secret?, fields.text("names")?);
+    let key = key?;
+    let secret = secret?;
+    let names = fields.text("names")?;
     let claim = Claim {
         secret: SecretHash::of(secret.as_bytes()).0,
         count: fields.number_if_any("count", &(1..=u64::MAX))?.ok_or("`count` is missing: the number of devices")?,

@@ -69,7 +69,8 @@ pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSec
     if !(1..=PAGE_MAX).contains(&ids.len()) {
         return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers"));
     }
-    let (mut seen, exists) = (BTreeSet::new(), |id: &str| format!("the device {id:?} exists already"));
+    let mut seen = BTreeSet::new();
+    let exists = |id: &str| format!("the device {id:?} exists already");
     for id in &ids {
         if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
             return Err(format!("{id:.300?} cannot be a device: an identifier has 1 to 256 bytes of plain text"));
@@ -90,7 +91,9 @@ pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSec
 }
 
 pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecret, String> {
-    let (id, changes, mut secret) = (fields.text("id")?, Changes::take(fields)?, None);
+    let id = fields.text("id")?;
+    let changes = Changes::take(fields)?;
+    let mut secret = None;
     check_registered(service, &id)?;
     service.registry.update(&id, |known| {
         let (after, new) = changes.apply(&known.ok_or_else(|| unknown(&id))?)?;

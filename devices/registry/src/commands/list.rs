@@ -111,7 +111,8 @@ impl<'t> Cursor<'t> {
     fn read(&mut self, after: &str) {
         self.ids.clear();
         self.rows.clear();
-        (self.ends, self.passed) = (vec![(0, 0)], 0);
+        self.ends = vec![(0, 0)];
+        self.passed = 0;
         self.is_last_slice = self.table.scan(Bound::Excluded(after), |id, row| {
             self.ids.push_str(id);
             self.rows.extend_from_slice(row);
@@ -121,7 +122,8 @@ impl<'t> Cursor<'t> {
     }
 
     fn current(&self) -> Option<(&str, &[u8])> {
-        let (start, end) = (self.ends[self.passed], self.ends.get(self.passed + 1)?);
+        let start = self.ends[self.passed];
+        let end = self.ends.get(self.passed + 1)?;
         Some((&self.ids[start.0..end.0], &self.rows[start.1..end.1]))
     }
 
@@ -138,9 +140,12 @@ pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> 
     /// Bytes of a row in JSON without its texts.
     const ROW_BYTES: usize = 400;
     let selection = Selection::take(&mut fields, service.host.node().clock().unix_ms())?;
-    let (after, count) = (fields.text_if_any("after")?.unwrap_or_default(), fields.count("max", 100, PAGE_MAX)?);
+    let after = fields.text_if_any("after")?.unwrap_or_default();
+    let count = fields.count("max", 100, PAGE_MAX)?;
     fields.finish()?;
-    let (mut devices, mut bytes, peers) = (Vec::<DeviceRow>::new(), 0, peers(service));
+    let mut devices = Vec::<DeviceRow>::new();
+    let mut bytes = 0;
+    let peers = peers(service);
     let [mut registrations, mut presences] =
         [&service.registry.table, &service.presences.table].map(|table| Cursor::new(table, &after));
     for step in 1_usize.. {
@@ -176,7 +181,8 @@ pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> 
 }
 
 pub(super) fn counts(Service { registry, presences, twins, .. }: &Service) -> DeviceCounts {
-    let (pending, online) = (registry.pending(), presences.online());
+    let pending = registry.pending();
+    let online = presences.online();
     DeviceCounts {
         registered: registry.table.len().saturating_sub(pending) as u64,
         pending: pending as u64,
@@ -188,18 +194,20 @@ pub(super) fn counts(Service { registry, presences, twins, .. }: &Service) -> De
 
 pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, String> {
     let known = (service.registry.get(id), service.presences.get(id));
-    let (mut products, twins) =
-        (products(service, id), service.twins.as_ref().map(|one| one.names(id)).unwrap_or_default());
+    let mut products = products(service, id);
+    let twins = service.twins.as_ref().map(|one| one.names(id)).unwrap_or_default();
     if known == (None, None) && products.is_empty() && twins.is_empty() {
         return Err(unknown(id));
     }
     products.truncate(PRODUCTS_MAX);
-    let (totals, mut counters) = (service.host.totals(id), service.presences.counters(id));
+    let totals = service.host.totals(id);
+    let mut counters = service.presences.counters(id);
     totals.filter(|_| counters.is_connected).into_iter().for_each(|totals| counters.add(totals, u64::wrapping_add));
     // At the very end of a connection, its totals are in neither place.
     let [messages, bytes] =
         [counters.totals.messages, counters.totals.bytes].map(|sum| sum.cast_signed().max(0) as u64);
-    let (connects, refusals) = (counters.connects, counters.refusals);
+    let connects = counters.connects;
+    let refusals = counters.refusals;
     Ok(DeviceDetails {
         row: row(service, &peers(service), id.to_owned(), known),
         connects,
@@ -224,9 +232,13 @@ fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): 
     let node = service.host.node();
     let mut row = DeviceRow { banned: bans::get(node, BanKind::ClientId, &id).is_some(), id, ..DeviceRow::default() };
     if let Some(Presence { number, is_online, since_ms, first_seen_ms, last_seen_ms, link, reason }) = presence {
-        (row.online, row.number, row.since, row.first_seen) = (is_online, number, Some(since_ms), Some(first_seen_ms));
+        row.online = is_online;
+        row.number = number;
+        row.since = Some(since_ms);
+        row.first_seen = Some(first_seen_ms);
         row.last_seen = Some(if is_online { node.clock().unix_ms() } else { last_seen_ms });
-        (row.reason, row.user) = ((!is_online).then_some(reason), link.user);
+        row.reason = (!is_online).then_some(reason);
+        row.user = link.user;
         row.address = link.address.map(|address| address.to_string());
         row.node = peers.iter().find(|peer| peer.id.0 == link.node).map(|peer| peer.member.name.clone());
         let versions = [(3, "3.1"), (4, "3.1.1"), (5, "5.0")];
@@ -238,8 +250,11 @@ fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): 
             (_, Some(_)) => Enrolment::Claimed,
             (_, None) => Enrolment::Added,
         };
-        (row.has_secret, row.user, row.claim, row.groups, row.tags) =
-            (secret.is_some(), user.or(row.user), claim, groups, tags);
+        row.has_secret = secret.is_some();
+        row.user = user.or(row.user);
+        row.claim = claim;
+        row.groups = groups;
+        row.tags = tags;
     }
     row
 }

@@ -72,9 +72,11 @@ async fn change(service: &Service, command: &str, fields: Fields) -> Result<Valu
 fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value, String> {
     let kind = typed(&mut fields, "as", "clientid, username, peerhost or peerhost_net")?.unwrap_or(BanKind::ClientId);
     let who = kind.canonical(&fields.text("who")?).map_err(|wanted| format!("`who` is to be {wanted}"))?;
-    let (node, mut ban) = (service.host.node(), None);
+    let node = service.host.node();
+    let mut ban = None;
     if is_ban {
-        let (at_unix_ms, reason) = (node.clock().unix_ms(), fields.text_if_any("reason")?.unwrap_or_default());
+        let at_unix_ms = node.clock().unix_ms();
+        let reason = fields.text_if_any("reason")?.unwrap_or_default();
         let until_unix_ms = Some(at_unix_ms + seconds(&mut fields, 86_400)? * 1_000);
         ban = Some(Ban { kind, who: who.clone(), by: "command".to_owned(), reason, at_unix_ms, until_unix_ms });
     } else if bans::get(node, kind, &who).is_none() {
@@ -90,7 +92,8 @@ fn twins(service: &Service) -> Result<&Twins, String> {
 }
 
 async fn twin(service: &Service, operation: ShadowOperation, mut fields: Fields) -> Result<Value, String> {
-    let (thing, name) = (fields.text("id")?, fields.text_if_any("name")?);
+    let thing = fields.text("id")?;
+    let name = fields.text_if_any("name")?;
     // A text is passed on as it is, so that a face can leave all errors to the shadow service.
     let payload = match fields.any("document") {
         Some(Value::String(text)) => text,
@@ -103,10 +106,12 @@ async fn twin(service: &Service, operation: ShadowOperation, mut fields: Fields)
 }
 
 fn list_twins(service: &Service, mut fields: Fields) -> Result<Value, String> {
-    let (thing, after) = (fields.text("id")?, fields.text_if_any("after")?);
+    let thing = fields.text("id")?;
+    let after = fields.text_if_any("after")?;
     let size = fields.number_if_any("max", &(0..=u32::MAX.into()))?.map(|size| size as usize);
     fields.finish()?;
-    let (names, unix_ms) = (twins(service)?.names(&thing), service.host.node().clock().unix_ms());
+    let names = twins(service)?.names(&thing);
+    let unix_ms = service.host.node().clock().unix_ms();
     let named = names.iter().map(String::as_str).filter(|name| !name.is_empty());
     Ok(match list_named_shadows(named, after.as_deref(), size, unix_ms) {
         Ok(body) => twin_answer(None, &body),
@@ -132,9 +137,11 @@ async fn rebirth(service: &Service, id: &str) -> Result<Value, String> {
 
 fn alarms(service: &Service) -> Vec<Finding> {
     const ALARMS_MAX: usize = 20;
-    let (now_ms, flapping) = (service.host.node().clock().now_ms(), service.flapping.lock());
+    let now_ms = service.host.node().clock().now_ms();
+    let flapping = service.flapping.lock();
     let alarms = flapping.contests(now_ms).take(ALARMS_MAX).map(|(id, contest)| {
-        let ((holder, other), left) = (contest.addresses, span(contest.until_ms.saturating_sub(now_ms)));
+        let (holder, other) = contest.addresses;
+        let left = span(contest.until_ms.saturating_sub(now_ms));
         Finding {
             severity: Severity::Fault,
             name: "flapping".to_owned(),

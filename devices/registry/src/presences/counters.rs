@@ -23,7 +23,9 @@ impl Counters {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut row = Reader(bytes);
-        let (is_connected, connects, refusals) = (row.number()? == 1, row.number()?, row.number()?);
+        let is_connected = row.number()? == 1;
+        let connects = row.number()?;
+        let refusals = row.number()?;
         Some(Self {
             is_connected,
             connects,
@@ -47,7 +49,8 @@ impl AllCounters {
     }
 
     pub(super) fn change(&mut self, id: &str, change: impl FnOnce(&mut Counters)) {
-        let (mut counters, mut row) = (self.get(id), Writer::default());
+        let mut counters = self.get(id);
+        let mut row = Writer::default();
         self.connected -= usize::from(counters.is_connected);
         change(&mut counters);
         self.connected += usize::from(counters.is_connected);

@@ -93,13 +93,18 @@ pub(crate) struct Presences {
 
 impl Presences {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, options: &FleetOptions) -> Self {
-        let (table, (outbox, events)) = (host.node().keyed_table("devices/presence"), Outbox::open(host.node()));
-        let (foreign, is_started) = (Arc::<Mutex<Vec<Foreign>>>::default(), Arc::new(AtomicBool::new(false)));
-        let (observed, observes, wakes) = (Arc::clone(&foreign), Arc::clone(&is_started), Arc::clone(saver));
+        let table = host.node().keyed_table("devices/presence");
+        let (outbox, events) = Outbox::open(host.node());
+        let foreign = Arc::<Mutex<Vec<Foreign>>>::default();
+        let is_started = Arc::new(AtomicBool::new(false));
+        let observed = Arc::clone(&foreign);
+        let observes = Arc::clone(&is_started);
+        let wakes = Arc::clone(saver);
         let online = Arc::<AtomicUsize>::default();
         let counted = Arc::clone(&online);
         table.share(move |id, before, after| {
-            let (before, after) = (before.and_then(Presence::decode), after.and_then(Presence::decode));
+            let before = before.and_then(Presence::decode);
+            let after = after.and_then(Presence::decode);
             count_online(&counted, is_online(before.as_ref()), is_online(after.as_ref()));
             if observes.load(Ordering::Relaxed) {
                 observed.lock().push((id.into(), before, after));
@@ -120,7 +125,10 @@ impl Presences {
         let (counters, doubts, reachable) = Default::default();
         let node = host.node().cluster().map_or(0, |cluster| cluster.node().0);
         let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0 });
-        let (host, saver, options, has_readers) = (host.clone(), Arc::clone(saver), options.clone(), false.into());
+        let host = host.clone();
+        let saver = Arc::clone(saver);
+        let options = options.clone();
+        let has_readers = false.into();
         let presences = Self { host, saver, options, table, state, foreign, online, has_readers };
         presences.doubt_own();
         presences
@@ -141,7 +149,8 @@ impl Presences {
 
     /// Returns the address and the user of a device that is connected at a reachable node.
     pub(crate) fn holder(&self, id: &str) -> Option<(IpAddr, Option<String>)> {
-        let (state, presence) = (self.state.lock(), self.get(id).filter(|presence| presence.is_online)?);
+        let state = self.state.lock();
+        let presence = self.get(id).filter(|presence| presence.is_online)?;
         let is_there = match state.owns(&presence) {
             true => state.is_connected(id),
             false => state.reachable.contains(&presence.link.node),
@@ -152,10 +161,12 @@ impl Presences {
     pub(crate) fn connect(&self, id: &str, link: Link, totals: Totals) {
         let mut state = self.state.lock();
         state.counters.change(id, |counters| {
-            (counters.is_connected, counters.connects) = (true, counters.connects + 1);
+            counters.is_connected = true;
+            counters.connects += 1;
             counters.add(totals, u64::wrapping_sub);
         });
-        let (link, unix_ms) = (Link { node: state.node, ..link }, self.unix_ms());
+        let link = Link { node: state.node, ..link };
+        let unix_ms = self.unix_ms();
         let known = match state.doubts.remove(id) {
             Some((_, Doubt::Displaced(own))) => *own,
             _ => Presence::default(),
@@ -164,7 +175,8 @@ impl Presences {
     }
 
     pub(crate) fn disconnect(&self, id: &str, Departure { reason, is_interruption, totals }: Departure<'_>) {
-        let (mut state, unix_ms) = (self.state.lock(), self.unix_ms());
+        let mut state = self.state.lock();
+        let unix_ms = self.unix_ms();
         if !state.is_connected(id) {
             return; // the device was removed
         }
@@ -212,9 +224,11 @@ impl Presences {
         take: &mut Take<'_>,
     ) -> RetainedPage {
         self.has_readers.store(true, Ordering::Relaxed);
-        let (only, mut last) = (presence::id_in(filter), after.unwrap_or_default().to_owned());
+        let only = presence::id_in(filter);
+        let mut last = after.unwrap_or_default().to_owned();
         let start = only.as_deref().map_or(Bound::Excluded(after.unwrap_or_default()), Bound::Included);
-        let (mut is_paused, mut has_told) = (false, false);
+        let mut is_paused = false;
+        let mut has_told = false;
         self.table.scan(start, |id, row| {
             if only.as_ref().is_some_and(|only| only != id) {
                 return false;
@@ -261,12 +275,14 @@ impl Presences {
     /// Adds durable events to a commit, and changed rows to its `saving`, if it has one. Returns the argument for
     /// [`stored`](Self::stored), and false if rows are left.
     pub(crate) fn fill(&self, step: &mut Transaction, saving: Option<&mut Saving>) -> (u64, bool) {
-        let (node, mut state) = (self.host.node(), self.state.lock());
+        let node = self.host.node();
+        let mut state = self.state.lock();
         let outbox = &mut state.outbox;
         if saving.is_none() {
             outbox.durable = outbox.next; // presence stays true without a disk
         }
-        let (events, mut result) = (outbox.pop(node), (outbox.next, true));
+        let events = outbox.pop(node);
+        let mut result = (outbox.next, true);
         if let Some(saving) = saving {
             let draft = &mut step.along().draft;
             result = match saving.add(&outbox.table, [], draft) || !events.is_empty() {
@@ -297,7 +313,8 @@ impl Presences {
         self.table.update(id, |row| {
             let mut presence = row.and_then(Presence::decode);
             let was_online = is_online(presence.as_ref());
-            let (is_event, row) = (change(&mut presence)?, presence.as_ref().map(Presence::encode));
+            let is_event = change(&mut presence)?;
+            let row = presence.as_ref().map(Presence::encode);
             count_online(&self.online, was_online, is_online(presence.as_ref()));
             event = is_event.then(|| row.clone());
             Some(row)

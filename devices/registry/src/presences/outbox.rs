@@ -42,7 +42,9 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Opens the outbox, and returns the events of the last process.
     pub(super) fn open(node: &Node) -> (Self, Vec<Event>) {
-        let (table, mut numbers, mut events) = (node.keyed_table("devices/events"), Vec::new(), Vec::new());
+        let table = node.keyed_table("devices/events");
+        let mut numbers = Vec::new();
+        let mut events = Vec::new();
         table.scan(Bound::Unbounded, |key, row| {
             if let Ok(number) = u64::from_str_radix(key, 16) {
                 numbers.push(number);

@@ -43,10 +43,12 @@ impl Presences {
         if state.reachable == reachable {
             return;
         }
-        let (own, unix_ms) = (cluster.node().0, self.unix_ms());
+        let own = cluster.node().0;
+        let unix_ms = self.unix_ms();
         let is_back = |node: &u64| *node != own && reachable.contains(node);
         state.doubts.retain(|_, (_, doubt)| !matches!(doubt, Doubt::Gone { node, .. } if is_back(node)));
-        (state.node, state.reachable) = (own, reachable);
+        state.node = own;
+        state.reachable = reachable;
         let mut from_before = Vec::new();
         self.for_each_online(|id, Presence { link: Link { node, .. }, .. }| {
             if node == 0 {
@@ -111,7 +113,8 @@ impl Presences {
     /// Makes a row say that the device is online at this node, if its displaced connection is still there.
     fn take_back(&self, state: &mut State, id: &str) {
         let Some((_, Doubt::Displaced(own))) = state.doubts.get(id) else { return };
-        let (own, unix_ms) = (own.clone(), self.unix_ms());
+        let own = own.clone();
+        let unix_ms = self.unix_ms();
         state.doubts.remove(id);
         if state.is_connected(id) {
             let link = Link { node: state.node, ..own.link.clone() };
@@ -122,7 +125,8 @@ impl Presences {
     /// Decides doubts whose time has come, as many as a few commits take. Returns false if more are due.
     pub(crate) fn decide_doubts(&self) -> bool {
         const DOUBTS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
-        let (mut state, now_ms) = (self.state.lock(), self.host.node().clock().now_ms());
+        let mut state = self.state.lock();
+        let now_ms = self.host.node().clock().now_ms();
         let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
         let due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
         for id in &due {
@@ -147,7 +151,8 @@ impl Presences {
 
     /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
     pub(crate) fn forget(&self, registry: &Registry) {
-        let (rows, remembered) = (self.table.len(), self.options.remembered_max);
+        let rows = self.table.len();
+        let remembered = self.options.remembered_max;
         let mut state = self.state.lock();
         state.rows_kept = state.rows_kept.min(rows);
         // A search visits all rows, so the next one waits until there are a twentieth more.

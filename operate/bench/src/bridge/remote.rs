@@ -128,9 +128,11 @@ impl RemoteInner {
             })
         });
         let mut rules = Rules { role: Role::Server, version: None, max_packet_size: PACKET_BYTES_MAX };
-        let (mut chunk, mut input) = (vec![0; READ_BYTES], Vec::new());
+        let mut chunk = vec![0; READ_BYTES];
+        let mut input = Vec::new();
         while let read @ 1.. = stream.read(&mut chunk)? {
-            let (now, mut answers) = (Instant::now(), Vec::new());
+            let now = Instant::now();
+            let mut answers = Vec::new();
             input.extend_from_slice(&chunk[..read]);
             let used = self.arrivals.lock().take_in(&input, &mut rules, now, &mut answers)?;
             input.drain(..used);
@@ -162,7 +164,8 @@ impl Arrivals {
                     if let Some(stamp) = Stamp::read(publish.payload)
                         && self.by_publisher.entry(stamp.publisher).or_default().note(stamp.sequence)
                     {
-                        (self.count, self.last) = (self.count + 1, Some(now));
+                        self.count += 1;
+                        self.last = Some(now);
                     }
                     if let Some(id) = publish.packet_id {
                         encode_ack(AckKind::PubAck, id, ReasonCode::SUCCESS, version, out);

@@ -21,7 +21,9 @@ impl fmt::Display for Crossings {
                     BridgeRow::Sensors => (written(one), None),
                     _ => (speed(one), first.and_then(|first| ratio(first, one))),
                 };
-                let (title, seconds, ratio) = (row.row.title(), short(one.seconds), ratio.unwrap_or_default());
+                let title = row.row.title();
+                let seconds = short(one.seconds);
+                let ratio = ratio.unwrap_or_default();
                 writeln!(f, "| {title} | {} | {counts} | {seconds} | {result} | {ratio} |", one.broker)?;
             }
         }

@@ -48,7 +48,8 @@ impl Receiving {
             return Ok(());
         };
         if publish.qos != self.qos {
-            let (is, was) = (publish.qos as u8, self.qos as u8);
+            let is = publish.qos as u8;
+            let was = self.qos as u8;
             return Err(format!("the broker delivered at QoS {is} what was published and subscribed to at QoS {was}"));
         }
         let publisher = stamp.publisher;

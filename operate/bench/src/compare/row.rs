@@ -61,7 +61,8 @@ impl Row {
 
     pub(super) fn load(&self) -> Load {
         let mut load = Load::new(self.scenario);
-        (load.qos, load.payload_bytes) = (self.qos, self.payload_bytes);
+        load.qos = self.qos;
+        load.payload_bytes = self.payload_bytes;
         if self.rate > 0 {
             load.rhythm = Loop::Open { rate: f64::from(self.rate) };
         }

@@ -17,7 +17,8 @@ impl fmt::Display for Survivals {
             let [acknowledged, lost, doubled, reordered] =
                 [one.acknowledged, one.lost, one.doubled, one.reordered].map(grouped);
             let cpu = one.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short);
-            let (rate, start) = (whole(one.acknowledged_per_second), short(one.seconds_to_serve));
+            let rate = whole(one.acknowledged_per_second);
+            let start = short(one.seconds_to_serve);
             let broker = &one.broker;
             writeln!(
                 f,

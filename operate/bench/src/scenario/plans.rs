@@ -180,7 +180,8 @@ impl Plans<'_> {
         let (first, share) = self.share(number);
         let filters = (first..first + share).map(|n| format!("{}/+/{n:06}/#", self.base)).collect();
         let subscriber = self.subscriber(number, filters, Expects::All(number..number + 1));
-        let (before, after) = (format!("{}/site/", self.base), "/temperature".to_owned());
+        let before = format!("{}/site/", self.base);
+        let after = "/temperature".to_owned();
         let stride = if share.is_multiple_of(STRIDE) { 1 } else { STRIDE };
         let topics = Topics::Numbered { before, after, first, count: share, stride };
         [subscriber, self.publisher(number, topics, 1)]
@@ -188,7 +189,8 @@ impl Plans<'_> {
 
     /// Returns the part of `messages` for one publisher: the first index, and the count.
     fn share(&self, number: u32) -> (u64, u64) {
-        let (messages, publishers) = (self.load.messages, u64::from(self.load.publishers));
+        let messages = self.load.messages;
+        let publishers = u64::from(self.load.publishers);
         let first = messages * u64::from(number) / publishers;
         (first, messages * u64::from(number + 1) / publishers - first)
     }
@@ -223,7 +225,8 @@ impl Plans<'_> {
             let filler = |n| {
                 let mut client = self.filler(n, topics, 0);
                 if let Some(publish) = &mut client.publish {
-                    (publish.retain, publish.payload_bytes) = (true, payload_bytes);
+                    publish.retain = true;
+                    publish.payload_bytes = payload_bytes;
                 }
                 client
             };

@@ -135,7 +135,8 @@ impl Outcome {
 
     /// Returns the CPU seconds of the broker per million acknowledged messages.
     pub(crate) fn cpu_seconds_per_million(&self) -> Option<f64> {
-        let (before, after) = (self.before?, self.after?);
+        let before = self.before?;
+        let after = self.after?;
         // Nanoseconds per message are equal to thousandths of a second per million messages.
         let ns = after.cpu_ns.saturating_sub(before.cpu_ns);
         Some(per(float(ns) / 1e3, float(self.acknowledged)))

@@ -47,7 +47,9 @@ impl Client {
 
     /// Publishes a message, and waits for the answer at QoS 1.
     pub(super) fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> io::Result<()> {
-        let (topic, payload, properties) = (topic.to_owned(), payload.to_vec(), PropertiesBuf::new());
+        let topic = topic.to_owned();
+        let payload = payload.to_vec();
+        let properties = PropertiesBuf::new();
         self.session.publish(Outgoing { topic, payload, qos, retain, properties }).map_err(io::Error::other)?;
         self.expect(|event| matches!(event, Event::Published { reason, .. } if !reason.is_error()))
     }

@@ -33,7 +33,8 @@ impl Device {
         let wrong = |why: String| BenchError::Options(format!("cannot measure in {}: {why}", directory.display()));
         let folder = File::open(directory).map_err(|error| wrong(error.to_string()))?;
         let number = folder.metadata().map_err(|error| wrong(error.to_string()))?.dev();
-        let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+        let major = rustix::fs::major(number);
+        let minor = rustix::fs::minor(number);
         let device = Self { folder, counters: format!("/sys/dev/block/{major}:{minor}/stat").into() };
         let advice =
             "its file system shows no block device; choose a folder on ext4, f2fs or xfs, outside of a container";

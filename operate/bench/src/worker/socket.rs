@@ -154,7 +154,8 @@ impl Worker {
         if std::mem::take(&mut slot.is_connecting) {
             self.connecting -= 1;
         }
-        (slot.client.out, slot.pending) = (Vec::new(), Vec::new());
+        slot.client.out = Vec::new();
+        slot.pending = Vec::new();
         if let Some(publishing) = &mut slot.client.publishing {
             publishing.leave(&mut self.tally);
         }

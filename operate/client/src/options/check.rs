@@ -117,7 +117,8 @@ fn identify(options: &mut Options) -> Result<(), OptionError> {
 /// Adds the response topic and the correlation data to the request.
 fn respond(options: &mut Options) -> Result<(), OptionError> {
     let given = options.publish_properties.as_properties();
-    let (has_topic, has_correlation) = (given.response_topic().is_some(), given.correlation_data().is_some());
+    let has_topic = given.response_topic().is_some();
+    let has_correlation = given.correlation_data().is_some();
     if let Some(topic) = options.response_topic.as_deref().filter(|_| !has_topic) {
         options.publish_properties.push(&Property::ResponseTopic(topic));
     }
@@ -153,7 +154,8 @@ fn can_be_sent(options: &Options) -> Result<(), OptionError> {
         ("CONNECT", connect_packet(&session)),
         ("DISCONNECT", Packet::Disconnect(Outcome { reason: primer_mqtt::ReasonCode::SUCCESS, properties })),
     ];
-    let (mut filters, mut gone) = (FiltersBuf::subscribe(), FiltersBuf::unsubscribe());
+    let mut filters = FiltersBuf::subscribe();
+    let mut gone = FiltersBuf::unsubscribe();
     for topic in &options.topics {
         filters.push(topic, options.subscription());
     }
@@ -176,7 +178,8 @@ fn can_be_sent(options: &Options) -> Result<(), OptionError> {
         ));
     }
     if !options.unsubscribe.is_empty() {
-        let (properties, filters) = (options.unsubscribe_properties.as_properties(), gone.as_filters());
+        let properties = options.unsubscribe_properties.as_properties();
+        let filters = gone.as_filters();
         packets.push(("UNSUBSCRIBE", Packet::Unsubscribe(Unsubscribe { packet_id: id, properties, filters })));
     }
     for (name, packet) in packets {

@@ -63,7 +63,8 @@ pub(super) fn add(options: &mut Options, values: &[OsString]) -> Result<(), Stri
     let [packet, name, values @ ..] = values else {
         return Err("it takes a packet, a property and a value".to_owned());
     };
-    let (packet, name) = (packet.to_string_lossy(), name.to_string_lossy());
+    let packet = packet.to_string_lossy();
+    let name = name.to_string_lossy();
     let Some((_, names)) = PACKETS.iter().find(|(known, _)| *known == packet) else {
         let known: Vec<&str> = PACKETS.iter().map(|(known, _)| *known).collect();
         return Err(format!("{packet:?} is no packet that takes properties: it is one of {}", known.join(", ")));

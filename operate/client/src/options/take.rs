@@ -112,7 +112,10 @@ impl Options {
     fn server_value(&mut self, name: &str, value: &OsStr) -> Result<(), String> {
         let server = &mut self.server;
         match name {
-            "host" => (server.host, server.unix) = (Some(text(value)?), None),
+            "host" => {
+                server.host = Some(text(value)?);
+                server.unix = None;
+            }
             "port" => server.port = Some(number(value, 1, u16::MAX)?),
             "unix" => server.unix = Some(value.into()),
             "bind" => {
@@ -150,7 +153,8 @@ impl Options {
         let topic = url.path.ok_or("it has no topic: write a / and the topic after the host")?;
         self.add_topic(topic)?;
         let server = &mut self.server;
-        (server.host, server.unix) = (Some(url.host), None);
+        server.host = Some(url.host);
+        server.unix = None;
         server.port = Some(url.port.unwrap_or(if is_tls { 8883 } else { 1883 }));
         server.websocket |= websocket;
         server.tls.os_certs |= is_tls;

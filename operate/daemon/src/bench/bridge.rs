@@ -51,7 +51,8 @@ fn row(name: &str) -> Result<BridgeRow, String> {
 
 pub(super) fn run(arguments: BridgeArguments) -> anyhow::Result<ExitCode> {
     let BridgeArguments { brokers: contestants, rows, messages, backlog, duration, patience, telling } = arguments;
-    let (progress, stop) = (!telling.quiet, Stop::default());
+    let progress = !telling.quiet;
+    let stop = Stop::default();
     let bridging = Bridging { contestants, rows, messages, backlog, duration, patience, progress, stop: stop.clone() };
     let crossings = run_until_stopped(&stop, move || bridging.run())??;
     telling.result(&crossings, crossings.is_clean())

@@ -46,7 +46,8 @@ fn row(name: &str) -> Result<WearRow, String> {
 
 pub(super) fn run(arguments: WearArguments) -> anyhow::Result<ExitCode> {
     let WearArguments { directory, brokers: contestants, rows, duration, telling } = arguments;
-    let (progress, stop) = (!telling.quiet, Stop::default());
+    let progress = !telling.quiet;
+    let stop = Stop::default();
     let wearing = Wearing { contestants, rows, directory, duration, progress, stop: stop.clone() };
     let wears = run_until_stopped(&stop, move || wearing.run())??;
     telling.result(&wears, wears.is_clean())

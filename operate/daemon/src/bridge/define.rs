@@ -51,7 +51,8 @@ pub(crate) struct Define {
 impl Define {
     /// Returns the given keys; `null` stands for the default.
     pub(super) fn keys(&self) -> anyhow::Result<Map<String, Value>> {
-        let (mut given, mut addresses) = (Map::new(), Vec::new());
+        let mut given = Map::new();
+        let mut addresses = Vec::new();
         for setting in &self.settings {
             match setting.split_once('=').filter(|(key, _)| !key.contains("://")) {
                 Some((key, text)) => {

@@ -27,7 +27,8 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
             Some(("password_file", format!("cannot read {}: {}", file.display(), read.err()?)))
         });
         for (key, says) in password.into_iter().chain(fault_of_tls(definition)) {
-            let (origin, key) = (settings.effective.bridge_origin(name, key), format!("bridges.{name}.{key}"));
+            let origin = settings.effective.bridge_origin(name, key);
+            let key = format!("bridges.{name}.{key}");
             faults.push(Problem { origin, key, says }.to_string());
         }
     }

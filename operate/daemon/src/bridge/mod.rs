@@ -139,7 +139,8 @@ impl Named {
 
 impl Define {
     fn send(&self, command: &str, predicate: &str) -> anyhow::Result<()> {
-        let (name, keys) = (&self.name, self.keys()?);
+        let name = &self.name;
+        let keys = self.keys()?;
         if keys.is_empty() {
             bail!("no setting is given: add an address, --out, --in, KEY=VALUE or --file");
         }
@@ -154,7 +155,8 @@ fn ask(target: &Target, command: &str, fields: &Value) -> anyhow::Result<Value> 
 }
 
 fn print_bridge(target: &Target, data: &Value) -> anyhow::Result<()> {
-    let (status, definition) = (read(data)?, read(&data["definition"])?);
+    let status = read(data)?;
+    let definition = read(&data["definition"])?;
     control::print(target, data, |_| show::bridge(&status, &definition))
 }
 

@@ -88,7 +88,8 @@ pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> St
 
 /// Returns the steps of a trial connection, below their addresses.
 pub(super) fn steps(steps: &[TrialStep]) -> String {
-    let (mut text, mut last) = (String::new(), None);
+    let mut text = String::new();
+    let mut last = None;
     for TrialStep { address, is_fine, text: step } in steps {
         if last.replace(address) != Some(address) {
             let _ = writeln!(text, "{}", plain(address));

@@ -81,7 +81,9 @@ impl Client {
 
     /// Publishes at QoS 1. Waits only while too many publishes are in flight. See [`await_acks`](Self::await_acks).
     pub(crate) fn publish(&mut self, topic: &str, properties: &PropertiesBuf, payload: &[u8]) -> anyhow::Result<()> {
-        let (topic, payload, properties) = (topic.to_owned(), payload.to_vec(), properties.clone());
+        let topic = topic.to_owned();
+        let payload = payload.to_vec();
+        let properties = properties.clone();
         self.session.publish(Outgoing { topic, payload, qos: QoS::AtLeastOnce, retain: false, properties })?;
         self.flush()?;
         while self.session.is_window_full() {

@@ -66,10 +66,12 @@ impl Ls {
             "seen_within_s": self.since.map(|time| time.as_secs()),
             "silent_for_s": self.silent.map(|time| time.as_secs()),
         });
-        let (mut control, mut all) = (Control::connect(&self.target, &CONTROL)?, DevicePage::default());
+        let mut control = Control::connect(&self.target, &CONTROL)?;
+        let mut all = DevicePage::default();
         let wanted = if self.all { usize::MAX } else { self.max as usize };
         loop {
-            (fields["after"], fields["max"]) = (json!(all.next), json!(PAGE_MAX.min(wanted - all.devices.len())));
+            fields["after"] = json!(all.next);
+            fields["max"] = json!(PAGE_MAX.min(wanted - all.devices.len()));
             let page: DevicePage = read(&control.ask("listDevices", &fields)?)?;
             all.devices.extend(page.devices);
             all.next = page.next;

@@ -135,7 +135,8 @@ impl Banned {
             (_, true) => ("peerhost", "address"),
             _ => ("clientid", "client"),
         };
-        (fields["as"], fields["who"]) = (json!(kind), json!(self.who));
+        fields["as"] = json!(kind);
+        fields["who"] = json!(self.who);
         control::tell(&self.target, &CONTROL, command, &fields, |_| format!("the {noun} {:?} {predicate}\n", self.who))
     }
 }

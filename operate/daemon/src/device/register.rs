@@ -65,7 +65,8 @@ impl Add {
             let text = text.with_context(|| format!("cannot read {}", path.display()))?;
             self.ids.extend(text.lines().map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned));
         }
-        let (mut fields, mut control) = (self.labels.fields()?, Control::connect(&self.target, &CONTROL)?);
+        let mut fields = self.labels.fields()?;
+        let mut control = Control::connect(&self.target, &CONTROL)?;
         let mut added: Vec<DeviceSecret> = Vec::new();
         let result = self.ids.chunks(BATCH).try_for_each(|ids| {
             fields["ids"] = json!(ids);
@@ -101,7 +102,8 @@ pub(crate) struct Update {
 
 impl Update {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let (mut fields, Named { id, target }) = (self.labels.fields()?, &self.device);
+        let mut fields = self.labels.fields()?;
+        let Named { id, target } = &self.device;
         fields["id"] = json!(id);
         if self.new_secret {
             fields["secret"] = json!(true);

@@ -38,7 +38,8 @@ impl Twin {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let sections = [("desired", self.desired), ("reported", self.reported)].into_iter();
         let state: Map<String, Value> = sections.filter_map(|(name, part)| Some((name.to_owned(), part?))).collect();
-        let (Named { id, target }, mut document) = (self.device, json!({"state": state}));
+        let Named { id, target } = self.device;
+        let mut document = json!({"state": state});
         self.if_version.into_iter().for_each(|version| document["version"] = json!(version));
         let (command, document) = match self.delete {
             true => ("deleteTwin", None),

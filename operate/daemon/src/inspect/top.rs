@@ -147,7 +147,8 @@ impl Screen<'_> {
             if let Some(id) = self.selected() {
                 self.cursor.select(overview.clients.iter().position(|row| row.id == id));
             }
-            (self.overview, self.stats) = (overview, stats);
+            self.overview = overview;
+            self.stats = stats;
         }
         Ok(())
     }
@@ -198,7 +199,8 @@ impl Screen<'_> {
             }
             KeyCode::Char(key) => {
                 if let Some((_, page)) = ('1'..).zip(Page::value_variants()).find(|(digit, _)| *digit == key) {
-                    (self.page, self.cursor) = (*page, ListState::default());
+                    self.page = *page;
+                    self.cursor = ListState::default();
                 }
             }
             _ => {}
@@ -231,7 +233,9 @@ impl Screen<'_> {
     }
 
     fn help(&self) -> String {
-        let (sort, filter, pause) = (self.sort, plain(&self.filter), if self.is_paused { "PAUSED" } else { "pause" });
+        let sort = self.sort;
+        let filter = plain(&self.filter);
+        let pause = if self.is_paused { "PAUSED" } else { "pause" };
         match &self.mode {
             Mode::Table => format!(
                 "1 clients  2 flows  3 queues  4 rules  5 store  p {pause}  q quit\n\

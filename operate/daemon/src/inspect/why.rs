@@ -32,7 +32,8 @@ pub(crate) struct Why {
 }
 
 pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
-    let (mut control, topic) = (Control::connect(&why.target, &CHANNEL)?, why.topic.as_deref());
+    let mut control = Control::connect(&why.target, &CHANNEL)?;
+    let topic = why.topic.as_deref();
     let answer: model::Why = ask(&mut control, "why", json!({"client": why.client, "topic": topic}))?;
     print(&why.target, &json!(answer), |_| text(&why.client, topic, &answer))?;
     if why.follow {

@@ -252,7 +252,9 @@ pub(crate) fn run(Log { command, level }: Log) -> anyhow::Result<()> {
 }
 
 fn list(target: &Target) -> anyhow::Result<()> {
-    let (mut control, mut logs, mut after) = (Control::connect(target, &CONTROL)?, Vec::new(), json!(""));
+    let mut control = Control::connect(target, &CONTROL)?;
+    let mut logs = Vec::new();
+    let mut after = json!("");
     while !after.is_null() {
         let mut page = control.ask("listLogs", &json!({"after": after}))?;
         logs.extend(page["logs"].as_array().into_iter().flatten().cloned());

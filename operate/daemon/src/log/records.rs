@@ -101,7 +101,8 @@ struct Pages<'l> {
 
 impl Append {
     pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
-        let (mut control, mut sequence) = (Control::connect(&self.target, channel)?, self.seq);
+        let mut control = Control::connect(&self.target, channel)?;
+        let mut sequence = self.seq;
         let mut append = |payloads: Vec<String>| {
             let Self { name, topic, producer, epoch, .. } = self;
             let fields = json!({
@@ -117,8 +118,9 @@ impl Append {
         };
         let mut payloads: Vec<String> =
             self.payloads.iter().chain(&self.message).map(|one| STANDARD.encode(one)).collect();
-        let (mut input, mut line, reads) =
-            (BufReader::with_capacity(INPUT_BYTES, stdin()), Vec::new(), payloads.is_empty());
+        let mut input = BufReader::with_capacity(INPUT_BYTES, stdin());
+        let mut line = Vec::new();
+        let reads = payloads.is_empty();
         while reads && input.read_until(b'\n', &mut line)? > 0 {
             payloads.push(STANDARD.encode(line.strip_suffix(b"\n").unwrap_or(&line)));
             line.clear();
@@ -235,7 +237,8 @@ impl Last {
             return Ok(record.to_string().into());
         }
         let payload = record["text"].as_str().map_or_else(|| format!("base64:{}", text(&record["payload"])), plain);
-        let (time, topic) = (show::time(&record["time_unix_ms"]), plain(text(&record["topic"])));
+        let time = show::time(&record["time_unix_ms"]);
+        let topic = plain(text(&record["topic"]));
         Ok(format!("{} {time} {topic} {payload}", record["offset"]).into())
     }
 }

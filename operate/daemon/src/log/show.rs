@@ -59,7 +59,8 @@ pub(super) fn list(logs: &[Value]) -> String {
 }
 
 pub(super) fn log(log: &Value) -> String {
-    let (definition, count) = (&log["definition"], shown(&log["messages"], units::count));
+    let definition = &log["definition"];
+    let count = shown(&log["messages"], units::count);
     let limits = [
         definition["age_max_ms"].as_u64().map(units::span),
         definition["bytes_max"].as_u64().map(units::bytes),

@@ -80,7 +80,8 @@ pub(super) fn run(look: &Look) -> anyhow::Result<ExitCode> {
         fields["payload_max"] = json!(PAYLOAD_SHOWN);
     }
     let mut control = Control::connect(&look.target, &CONTROL)?;
-    let (mut messages, mut unreadable) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut unreadable = 0;
     let next = loop {
         fields["max"] = json!(PAGE.min(look.count - messages.len() as u64));
         let mut page = control.ask("browse", &fields)?;
@@ -171,7 +172,8 @@ fn whole(message: &Value) -> String {
     }
     if let Some(dead) = message.get("dead") {
         let deliveries = number(&dead["deliveries"]);
-        let (queue, group) = (plain(text(&dead["queue"])), plain(text(&dead["group"])));
+        let queue = plain(text(&dead["queue"]));
+        let group = plain(text(&dead["group"]));
         line("dead", format!("{} in group {group:?} of {queue:?}, delivered {deliveries}x", text(&dead["reason"])));
     }
     for header in message["headers"].as_array().into_iter().flatten() {

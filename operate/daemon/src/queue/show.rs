@@ -202,12 +202,14 @@ pub(super) fn stats(data: &Value) -> String {
 
 /// Returns the result of a move.
 pub(super) fn moved(data: &Value) -> String {
-    let (moved, from) = (messages(&data["moved"]), &data["from"]);
+    let moved = messages(&data["moved"]);
+    let from = &data["from"];
     let mut shown = match data["to"].as_str() {
         Some(to) => format!("{moved} moved from {from} to {to:?}\n"),
         None => format!("{moved} moved back from {from}\n"),
     };
-    let (refused, unreadable) = (number(&data["refused"]), number(&data["unreadable"]));
+    let refused = number(&data["refused"]);
+    let unreadable = number(&data["unreadable"]);
     if refused > 0 {
         let _a_string_takes_all = writeln!(shown, "{} refused by that queue, and not moved", messages(&json!(refused)));
     }

@@ -53,7 +53,8 @@ pub(super) fn shown(index: u64, call: &Value) -> String {
     let outputs = list(&call["outputs"]);
     for output in outputs.iter().take(OUTPUTS_SHOWN) {
         let delay = output["delay_ms"].as_u64().map(|ms| format!(", after {}", units::span(ms))).unwrap_or_default();
-        let (to, payload) = (plain(text(&output["to"])), payload(&output["message"]));
+        let to = plain(text(&output["to"]));
+        let payload = payload(&output["message"]);
         line("output", &format!("to {to}{delay}: {payload}"));
         members(&output["message"], &mut |value| line("", &format!("  {value}")));
     }
@@ -64,7 +65,8 @@ pub(super) fn shown(index: u64, call: &Value) -> String {
     if !keys.is_empty() {
         line("state", &format!("changed: {}", cut(&keys.join(", "))));
     }
-    let (operations, time) = (units::count(number(&call["operations"])), micros(number(&call["micros"]) as f64));
+    let operations = units::count(number(&call["operations"]));
+    let time = micros(number(&call["micros"]) as f64);
     line("took", &format!("{operations} operations, {time}"));
     shown
 }

@@ -27,7 +27,8 @@ pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
         return changes;
     };
     for name in names(before, after) {
-        let (one, other) = (before.get(name), after.get(name));
+        let one = before.get(name);
+        let other = after.get(name);
         if one == other {
             continue;
         }

@@ -64,7 +64,8 @@ impl LogLevel {
         if !level.split(',').all(is_valid) {
             return Err(format!("the level is one of {}, or a filter such as primer_broker=debug", LEVELS.join(", ")));
         }
-        let (mut levels, shared) = (self.0.lock(), Arc::clone(&self.0));
+        let mut levels = self.0.lock();
+        let shared = Arc::clone(&self.0);
         let timer = tokio::spawn(async move {
             sleep_until(end).await;
             let mut levels = shared.lock();
@@ -85,7 +86,8 @@ impl Commands for LogLevel {
             match command {
                 "getLevel" => fields.finish()?,
                 "setLevel" => {
-                    let (level, seconds) = (fields.text("level")?, fields.count("seconds", 600, 24 * 3600)?);
+                    let level = fields.text("level")?;
+                    let seconds = fields.count("seconds", 600, 24 * 3600)?;
                     fields.finish()?;
                     self.set(level, now + Duration::from_secs(seconds as u64))?;
                 }

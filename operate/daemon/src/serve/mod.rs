@@ -109,23 +109,24 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut removed = None;
     loop {
         tokio::select! {
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
-            why = broker.removed() => {
-                removed = Some(why);
-                break;
-            }
-            () = &mut lost_lines => {}
-            _ = hangup.recv() => {
-                systemd::tell_reloading();
-                let (bridges, admin) = (&bridges, admin.as_ref());
-                let running = Running { broker: &broker, guard: &guard, memory, bridges, log, started, admin };
-                if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
-                    mapping.reload().await; // logs its own result
+                    _ = terminate.recv() => break,
+                    _ = interrupt.recv() => break,
+                    why = broker.removed() => {
+                        removed = Some(why);
+                        break;
+                    }
+                    () = &mut lost_lines => {}
+                    _ = hangup.recv() => {
+                        systemd::tell_reloading();
+                        let bridges = &bridges;
+        let admin = admin.as_ref();
+                        let running = Running { broker: &broker, guard: &guard, memory, bridges, log, started, admin };
+                        if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
+                            mapping.reload().await; // logs its own result
+                        }
+                        systemd::tell_ready(&status);
+                    }
                 }
-                systemd::tell_ready(&status);
-            }
-        }
     }
     let cut = stop(broker, fleet, bridges, settings.drain_timeout).await;
     drop(mapping);

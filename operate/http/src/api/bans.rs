@@ -98,7 +98,9 @@ async fn create_ban(
     Json(new): Json<NewBan>,
 ) -> Result<impl IntoResponse, ApiError> {
     check_role(&caller, new.r#as)?;
-    let (kind, who, at_unix_ms) = (new.r#as, canonical(new.r#as, &new.who)?, app.console.node().clock().unix_ms());
+    let kind = new.r#as;
+    let who = canonical(new.r#as, &new.who)?;
+    let at_unix_ms = app.console.node().clock().unix_ms();
     let until_unix_ms = match new.until {
         Some(Until::Seconds(seconds)) => Some(seconds.saturating_mul(1_000)),
         Some(Until::Text(text)) if text != "infinity" => Some(read_time("until", &text, 1_000)?),

@@ -148,7 +148,8 @@ impl Filter {
             ..=bound("lte_connected_at", &self.lte_connected_at)?.unwrap_or(u64::MAX);
         let fields: Option<BTreeSet<&str>> =
             self.fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
-        let (node, mut last) = (console.node_name(), 0);
+        let node = console.node_name();
+        let mut last = 0;
         let wanted = console
             .sessions()
             .filter(|one| self.admits(&node, one) && times.contains(&one.connected_unix_ms.unwrap_or(0)));

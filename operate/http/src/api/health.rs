@@ -101,7 +101,8 @@ pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Respon
     if !app.console.is_live() {
         return Err(ApiError::unavailable("the broker is stuck"));
     }
-    let (node, version) = (app.console.node_name(), env!("CARGO_PKG_VERSION"));
+    let node = app.console.node_name();
+    let version = env!("CARGO_PKG_VERSION");
     let all = json!({"node_name": node, "rel_vsn": version, "broker_status": "started", "app_status": "running"});
     Ok(match query.format.as_deref() {
         Some("json") => Json(all).into_response(),

@@ -120,7 +120,8 @@ impl View {
     /// Returns the events of the next second; `None` at the end of the stream.
     async fn next(mut self) -> Option<(Vec<Event>, Self)> {
         sleep(std::mem::replace(&mut self.pause, Duration::from_secs(1))).await;
-        let (mut events, event) = (Vec::new(), |name, data: &str| Event::default().event(name).data(data));
+        let mut events = Vec::new();
+        let event = |name, data: &str| Event::default().event(name).data(data);
         if (self.wants_figures || self.wants_flows)
             && let frame = self.frames.latest(&self.app).await
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms

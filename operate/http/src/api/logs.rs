@@ -200,8 +200,8 @@ async fn create_log(app: AppState, Json(new): Json<NewLog>) -> Result<impl IntoR
 /// Lists the logs by name.
 #[utoipa::path(get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<Log>)))]
 async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<Log>> {
-    let (Page { data: names, meta }, mut data) =
-        (paging.of(app.console.node().log_infos(), |log| log.name), Vec::new());
+    let Page { data: names, meta } = paging.of(app.console.node().log_infos(), |log| log.name);
+    let mut data = Vec::new();
     for name in names {
         data.extend(get_log(app.clone(), Path(name)).await.map(|log| log.0));
     }

@@ -115,7 +115,8 @@ impl Properties {
             self.correlation_data.as_ref().map(|data| Property::CorrelationData(data.as_bytes())),
             self.content_type.as_deref().map(Property::ContentType),
         ];
-        let (users, mut all) = (&self.user_properties, PropertiesBuf::new());
+        let users = &self.user_properties;
+        let mut all = PropertiesBuf::new();
         let is_valid = users.keys().chain(users.values()).chain(&self.content_type).all(|one| text::is_clean(one))
             && single
                 .into_iter()
@@ -174,7 +175,9 @@ async fn receive(app: &App, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePe
     let busy = || ApiError::busy("too many publishes are under way: try again later, or use /publish/bulk");
     let turn =
         timeout(GRACE, Arc::clone(&app.publishes).acquire_owned()).await.ok().and_then(Result::ok).ok_or_else(busy)?;
-    let (mut chunks, mut bytes, mut permits) = (body.into_data_stream(), Vec::new(), vec![turn]);
+    let mut chunks = body.into_data_stream();
+    let mut bytes = Vec::new();
+    let mut permits = vec![turn];
     while let Some(chunk) = chunks.next().await {
         bytes.extend_from_slice(&chunk.map_err(|error| ApiError::bad(error.to_string()))?);
         if bytes.len() > publish_bytes_max(&app.console) {
@@ -208,7 +211,9 @@ async fn send(
     if let Some(cluster) = app.console.node().cluster() {
         cluster.ready().await;
     }
-    let ((bytes, permits), console, actor) = (receive(app, body).await?, app.console.clone(), caller.actor.clone());
+    let (bytes, permits) = receive(app, body).await?;
+    let console = app.console.clone();
+    let actor = caller.actor.clone();
     let begin = move || {
         decode(&bytes).map(|all| (all.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>(), permits))
     };

@@ -81,8 +81,8 @@ async fn list_retained(
     paging: Query<Paging>,
     Query(query): Query<Filter>,
 ) -> Answer<Page<Retained>> {
-    let (filter, part) =
-        (query.topic.unwrap_or_else(|| "#".to_owned()), query.like_topic.unwrap_or_default().to_lowercase());
+    let filter = query.topic.unwrap_or_else(|| "#".to_owned());
+    let part = query.like_topic.unwrap_or_default().to_lowercase();
     let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
     check_filter(&filter).map_err(|error| ApiError::bad(format!("`topic` {error}")))?;
     app.walk(move |console| {
@@ -134,10 +134,9 @@ struct Level {
 /// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
 #[utoipa::path(get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level)))]
 async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {
-    let (mut all, mut level) = (
-        app.console.branches(query.prefix.as_deref().unwrap_or_default(), query.from.as_deref().unwrap_or_default()),
-        Level::default(),
-    );
+    let mut all =
+        app.console.branches(query.prefix.as_deref().unwrap_or_default(), query.from.as_deref().unwrap_or_default());
+    let mut level = Level::default();
     for branch in all.by_ref().take(100) {
         match branch {
             Branch::Prefix(prefix) => level.prefixes.push(cut(&prefix)),

@@ -91,7 +91,8 @@ struct Listing {
 async fn listing(app: &App, caller: &Caller) -> Result<Listing, ApiError> {
     let mut all: Listing = app.ask("rules", "listRules", json!({})).await?.0;
     for rule in &mut all.rules {
-        (rule.name, rule.enable) = (rule.id.clone(), true);
+        rule.name = rule.id.clone();
+        rule.enable = true;
         rule.last_failure.take_if(|_| !caller.sees_payloads());
     }
     Ok(all)
@@ -128,8 +129,8 @@ struct RuleMetrics {
 #[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
 async fn get_rule_metrics(app: AppState, caller: Extension<Caller>, id: Path<String>) -> Answer<RuleMetrics> {
     let Rule { id, stats, .. } = get_rule(app.clone(), caller, id).await?.0;
-    let (rate, failures) =
-        (app.monitor.history.lock().rules.get(&id).copied().unwrap_or_default(), stats.failures.values().sum::<u64>());
+    let rate = app.monitor.history.lock().rules.get(&id).copied().unwrap_or_default();
+    let failures = stats.failures.values().sum::<u64>();
     let metrics = json!({
         "matched": stats.calls,
         "matched.rate": rate.last,

@@ -210,7 +210,9 @@ struct Exact {
 }
 
 fn routes_of(console: &Console, paging: Paging, exact: Option<&str>) -> Page<Route> {
-    let (mut page, mut seen, hasher) = (paging.begin(), HashSet::new(), RandomState::new());
+    let mut page = paging.begin();
+    let mut seen = HashSet::new();
+    let hasher = RandomState::new();
     console.visit_subscriptions(None, |one| {
         if exact.is_none_or(|exact| exact == one.filter) && seen.insert(hasher.hash_one(one.filter)) {
             page.offer(|| Route { topic: cut(one.filter), node: home(console, one.client) });

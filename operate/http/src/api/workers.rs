@@ -211,7 +211,8 @@ fn lend(
     pulled: impl Iterator<Item = (PulledMessage, Lease)>,
     lease: Option<Duration>,
 ) -> Answer<Pulled> {
-    let (mut data, mut leases) = (Vec::new(), Vec::new());
+    let mut data = Vec::new();
+    let mut leases = Vec::new();
     let mut bytes = 0;
     for (message, mut lease) in pulled {
         if bytes < BODY_BYTES_MAX {

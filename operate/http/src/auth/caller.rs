@@ -98,7 +98,8 @@ impl Caller {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
         let key = keys::find(app.console.node(), &app.policy.read().keys, name)?;
-        let (actor, is_right) = (Actor { name: name.into(), peer }, digest(secret) == key.sha256);
+        let actor = Actor { name: name.into(), peer };
+        let is_right = digest(secret) == key.sha256;
         if key.is_from_file {
             app.entrance.throttle(&actor, secret, is_right).await;
         }

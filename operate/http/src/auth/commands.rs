@@ -32,7 +32,8 @@ impl Commands for HttpCommands {
                     return fields.finish().map(|()| json!({"keys": keys::all(node, &app.policy.read().keys)}));
                 }
                 "createKey" => {
-                    let (name, role) = (fields.text("name")?, Role::parse(&fields.text("role")?)?);
+                    let name = fields.text("name")?;
+                    let role = Role::parse(&fields.text("role")?)?;
                     fields.finish()?;
                     keys::add(node, &app.policy.read().keys, name, role).map(|key| json!(key))
                 }

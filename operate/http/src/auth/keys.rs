@@ -54,7 +54,8 @@ impl KeyFile {
         for (line, text) in
             (1..).zip(text.lines().map(str::trim)).filter(|(_, text)| !text.is_empty() && !text.starts_with('#'))
         {
-            let (mut parts, fault) = (text.splitn(3, ':'), |why: &str| KeyFileError { line, why: why.to_owned() });
+            let mut parts = text.splitn(3, ':');
+            let fault = |why: &str| KeyFileError { line, why: why.to_owned() };
             let (name, secret) = parts
                 .next()
                 .zip(parts.next())

@@ -31,7 +31,8 @@ impl Tokens {
     }
 
     pub(crate) fn issue(&self, holder: Holder) -> String {
-        let (token, mut all) = (secret(), self.all.lock());
+        let token = secret();
+        let mut all = self.all.lock();
         all.retain(|_, (_, used)| used.elapsed() < self.life);
         let own: Vec<_> = all
             .iter()

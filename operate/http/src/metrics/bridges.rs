@@ -42,7 +42,8 @@ pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges
         all.family(name, help).by("bridge", known);
     }
     by_kind(all, bridges, ("primer_bridge_dropped_total", "Messages that never reach the remote.", "reason"), |one| {
-        let (full, expired) = (sum(one, |lane| lane.dropped), sum(one, |lane| lane.expired));
+        let full = sum(one, |lane| lane.dropped);
+        let expired = sum(one, |lane| lane.expired);
         [("full", full), ("expired", expired), ("denied", one.counters.denied)]
     });
     by_kind(all, bridges, ("primer_bridge_refused_total", "Messages that a broker has refused.", "side"), |one| {

@@ -42,7 +42,8 @@ pub(crate) fn stats(now: &Snapshot) -> Named {
 
 /// Returns the counters.
 pub(crate) fn metrics(now: &Snapshot) -> Named {
-    let (attempts, endings) = (now.connects + now.connects_refused, now.disconnects.values().sum::<u64>());
+    let attempts = now.connects + now.connects_refused;
+    let endings = now.disconnects.values().sum::<u64>();
     let [normal, closed] = ["normal", "tcp_closed"].map(|reason| now.disconnects.get(reason).copied().unwrap_or(0));
     let drops = |reasons: &[Reason]| reasons.iter().map(|reason| now.dropped_for(*reason)).sum();
     Named::from([
@@ -98,8 +99,8 @@ pub(crate) fn metrics(now: &Snapshot) -> Named {
 }
 
 pub(crate) fn scrape(console: &Console, now: &Snapshot) -> Scrape {
-    let (mut all, nodes) =
-        (Scrape::default(), std::iter::zip(["cluster.nodes.running", "cluster.nodes.stopped"], nodes(console)));
+    let mut all = Scrape::default();
+    let nodes = std::iter::zip(["cluster.nodes.running", "cluster.nodes.stopped"], nodes(console));
     for (name, value) in stats(now).into_iter().chain(metrics(now)).chain(nodes) {
         let short = if name == "packets.connect.received" { "packets.connect" } else { name };
         all.family(&format!("emqx_{}", short.replace('.', "_")), name).add(&[], value);

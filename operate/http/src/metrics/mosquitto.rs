@@ -26,7 +26,8 @@ pub(crate) fn scrape(console: &Console) -> Scrape {
     let mut all = Scrape::default();
     for branch in BRANCHES {
         console.visit_retained(&format!("$SYS/broker/{branch}/#"), |one| {
-            let (topic, text) = (one.message.topic(), String::from_utf8_lossy(one.message.payload()));
+            let topic = one.message.topic();
+            let text = String::from_utf8_lossy(one.message.payload());
             if let Ok(value) = text.trim_end_matches(" seconds").parse() {
                 all.family(
                     &topic.trim_start_matches("$SYS/").replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"),

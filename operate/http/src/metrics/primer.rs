@@ -87,7 +87,8 @@ const fn calls(verdict: &'static str) -> Column {
 }
 
 pub(crate) async fn scrape(app: &App) -> Scrape {
-    let ((now, census), mut all) = (app.monitor.read(&app.console).await, Scrape::default());
+    let (now, census) = app.monitor.read(&app.console).await;
+    let mut all = Scrape::default();
     health(&mut all, app, &now);
     clients(&mut all, app, &now);
     messages(&mut all, &now);

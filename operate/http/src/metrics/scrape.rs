@@ -68,7 +68,8 @@ impl Scrape {
 
     /// Encodes text 0.0.4, or OpenMetrics if the request accepts that.
     pub(crate) fn respond(self, request: &HeaderMap) -> Result<Response, ApiError> {
-        let (mut registry, mut body) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut body = String::new();
         registry.register_collector(Box::new(self));
         let kind = if request
             .get(ACCEPT)

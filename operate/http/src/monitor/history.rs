@@ -92,7 +92,8 @@ impl Point {
 impl History {
     pub(super) fn add(&mut self, now: &Snapshot, calls: impl Iterator<Item = (String, u64)>) {
         let point = self.open(now);
-        (self.totals, self.points) = (totals(now), self.points + 1);
+        self.totals = totals(now);
+        self.points += 1;
         self.fine.truncate(FINE_MAX - 1);
         self.fine.push_front(point);
         match self.coarse.front_mut().filter(|_| self.points % STEP != 1) {

@@ -98,10 +98,14 @@ impl Monitor {
 
     pub(crate) async fn run(&self, console: &Console) {
         // The growth of queues is measured from the older snapshot, and so over 10 to 20 seconds.
-        let (mut older, mut newer) = (Snapshot::default(), Snapshot::default());
-        let (mut due, mut next) = (Instant::now(), Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now));
+        let mut older = Snapshot::default();
+        let mut newer = Snapshot::default();
+        let mut due = Instant::now();
+        let mut next = Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now);
         loop {
-            let (begun, last, walker) = (Instant::now(), Arc::clone(&self.census.borrow()), console.clone());
+            let begun = Instant::now();
+            let last = Arc::clone(&self.census.borrow());
+            let walker = console.clone();
             let AllRules { rules } =
                 command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
@@ -118,7 +122,8 @@ impl Monitor {
                 )
             };
             let Ok((queues, mut now, process)) = spawn_blocking(walk).await else { return };
-            let (alarms, sums) = (console.alarms(&now, &older).await, console.recount(&now));
+            let alarms = console.alarms(&now, &older).await;
+            let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if begun >= due {
                 due = begun + INTERVAL;

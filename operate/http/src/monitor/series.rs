@@ -28,8 +28,8 @@ pub(crate) struct Series<const N: usize>(pub(crate) BTreeMap<String, [u64; N]>);
 
 impl<const N: usize> Series<N> {
     pub(crate) fn next<'n>(&self, rows: impl Iterator<Item = (&'n str, [Figure; N])>) -> Self {
-        let (mut next, mut free) =
-            (BTreeMap::new(), if self.0.contains_key(OTHERS) { 0 } else { LABELS_MAX - self.0.len() });
+        let mut next = BTreeMap::new();
+        let mut free = if self.0.contains_key(OTHERS) { 0 } else { LABELS_MAX - self.0.len() };
         for (name, row) in rows {
             let name = if name == OTHERS { "...#" } else { name }; // no queue has a `#`
 

@@ -62,7 +62,8 @@ impl FromStr for Start {
 /// Parses a time that ends with its difference from UTC, such as `+01:00`.
 fn zoned(text: &str) -> Option<u64> {
     let (local, zone) = text.split_at(text.rfind(['+', '-'])?);
-    let (local, apart) = (unix_ms(&format!("{local}Z"))?, unix_ms(&format!("1970-01-01T{}:00Z", zone.get(1..)?))?);
+    let local = unix_ms(&format!("{local}Z"))?;
+    let apart = unix_ms(&format!("1970-01-01T{}:00Z", zone.get(1..)?))?;
     if zone.starts_with('+') { local.checked_sub(apart) } else { Some(local + apart) }
 }
 

@@ -431,7 +431,8 @@ impl<T: Content> Queue<T> {
     /// Restores the state of an idle group after a restart.
     pub fn restore_idle(&mut self, idle: Idle) {
         if let Some(Some(group)) = self.groups.get_mut(usize::from(idle.group.0)) {
-            (group.idle_since_ms, group.has_worked) = (Some(idle.since_ms), idle.has_worked);
+            group.idle_since_ms = Some(idle.since_ms);
+            group.has_worked = idle.has_worked;
         }
     }
 

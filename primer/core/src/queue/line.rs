@@ -34,7 +34,8 @@ pub(super) struct Entry<T> {
 
 impl<T: Content> Entry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
-        let (expires_at_ms, cost) = (item.expires_at_ms(), u32::try_from(item.cost()).unwrap_or(u32::MAX));
+        let expires_at_ms = item.expires_at_ms();
+        let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
         Self { position, expires_at_ms, wanted: 0, cost, len: 0, place: Slot::Hot(item) }
     }
 
@@ -136,7 +137,8 @@ impl<T> Line<T> {
         T: Content,
     {
         let entry = self.entries.get_mut(index)?;
-        let (cost, left) = (entry.cost, entry.take()?);
+        let cost = entry.cost;
+        let left = entry.take()?;
         self.hot -= usize::from(matches!(left, Left::Item(_)));
         self.note_gap();
         Some((cost, left))

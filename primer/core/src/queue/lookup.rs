@@ -47,7 +47,8 @@ impl<T: Content> Queue<T> {
             return;
         }
         entry.wanted &= !bit;
-        let (is_last, expires_at_ms) = (entry.wanted == 0, entry.expires_at_ms);
+        let is_last = entry.wanted == 0;
+        let expires_at_ms = entry.expires_at_ms;
         let left = match fate {
             Fate::Dead(_) if !is_last => entry.left(),
             _ => None,

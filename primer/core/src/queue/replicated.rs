@@ -86,7 +86,8 @@ impl<T: Content> Queue<T> {
     /// window. `left_ms` is the rest of the copy's window; `doubt_ms` is the longest time on the way.
     #[must_use]
     pub fn original(&self, now_ms: u64, id: &[u8], left_ms: u64, doubt_ms: u64) -> Option<Position> {
-        let ((position, own_ms), window_ms) = (self.known(now_ms, id)?, self.terms.dedupe_window_ms);
+        let (position, own_ms) = self.known(now_ms, id)?;
+        let window_ms = self.terms.dedupe_window_ms;
         (left_ms > 0 && own_ms.abs_diff(left_ms) < window_ms - doubt_ms.min(window_ms / 2)).then_some(position)
     }
 

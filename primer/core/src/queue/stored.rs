@@ -70,7 +70,8 @@ impl<T: Content> Queue<T> {
 
     pub(super) fn chill_to(&mut self, hot_max: usize) {
         let mut surplus = self.hot.saturating_sub(hot_max);
-        let (mut hot, mut hot_bytes) = (self.hot, self.hot_bytes);
+        let mut hot = self.hot;
+        let mut hot_bytes = self.hot_bytes;
         for line in self.lines.iter_mut().rev() {
             // The count ends the loop early in a long line with few messages in memory.
             let mut unseen = line.hot;
@@ -80,9 +81,11 @@ impl<T: Content> Queue<T> {
                     break;
                 }
                 let Slot::Hot(item) = &entry.place else { continue };
-                (surplus, unseen) = (surplus - 1, unseen - 1);
+                surplus -= 1;
+                unseen -= 1;
                 if let Some((reference, len)) = item.stub() {
-                    (entry.place, entry.len) = (Slot::Stored(reference), len);
+                    entry.place = Slot::Stored(reference);
+                    entry.len = len;
                     chilled += 1;
                     hot_bytes -= entry.cost as usize;
                 }
@@ -90,7 +93,8 @@ impl<T: Content> Queue<T> {
             line.hot -= chilled;
             hot -= chilled;
         }
-        (self.hot, self.hot_bytes) = (hot, hot_bytes);
+        self.hot = hot;
+        self.hot_bytes = hot_bytes;
     }
 
     /// Releases memory that an idle queue does not need.
@@ -124,7 +128,8 @@ impl<T: Content> Queue<T> {
             }
         }
         if entry.wanted == 0 && self.all_groups() != 0 {
-            let (position, left) = (stub.position, Left::Stub(*stub));
+            let position = stub.position;
+            let left = Left::Stub(*stub);
             self.events.push(super::Event::Gone { group: None, position, fate: Fate::Acked, attempts: 0, left });
             return;
         }
@@ -149,7 +154,10 @@ impl<T: Content> Queue<T> {
         }
         self.lines.clear();
         self.groups.clear();
-        (self.len, self.bytes, self.hot, self.hot_bytes) = (0, 0, 0, 0);
+        self.len = 0;
+        self.bytes = 0;
+        self.hot = 0;
+        self.hot_bytes = 0;
         self.due.clear();
         all
     }

@@ -80,7 +80,9 @@ impl<T: Content> Queue<T> {
     }
 
     fn expire_all(&mut self, now_ms: u64) {
-        let (mut expired, mut seen, mut soonest_ms) = (Vec::new(), 0, u64::MAX);
+        let mut expired = Vec::new();
+        let mut seen = 0;
+        let mut soonest_ms = u64::MAX;
         for entry in self.lines.iter().flat_map(Line::iter).filter(|entry| !entry.is_gone()) {
             seen += 1;
             if now_ms > entry.expires_at_ms {

@@ -149,8 +149,10 @@ impl<V: RowValue> Feed<V> {
     /// Creates an empty feed. The term of `origin` must be higher than every earlier term of the node.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
-        let (rows, by_mark) = (BTreeMap::new(), BTreeMap::new());
-        let (known, deletions) = (Known::default(), Deadlines::new());
+        let rows = BTreeMap::new();
+        let by_mark = BTreeMap::new();
+        let known = Known::default();
+        let deletions = Deadlines::new();
         Self { origin, rows, by_mark, known, forgotten_ms: 0, newest_ms: 0, deletions }
     }
 
@@ -228,7 +230,8 @@ impl<V: RowValue> Feed<V> {
             self.by_mark.range(first..).take_while(move |(mark, _)| mark.origin == first.origin && mark.number <= last)
         };
         let mut lacking = self.known.seen.iter().flat_map(lacking).map(|(_, row)| row).peekable();
-        let (mut rows, mut bytes): (Vec<Arc<Row<V>>>, usize) = (Vec::new(), 0);
+        let mut rows: Vec<Arc<Row<V>>> = Vec::new();
+        let mut bytes: usize = 0;
         while rows.len() < ROWS_PER_DIFFERENCE_MAX
             && let Some(row) = lacking.next_if(|row| rows.is_empty() || bytes + row.bytes() <= DIFFERENCE_BYTES_MAX)
         {
@@ -352,7 +355,8 @@ impl<V: RowValue> Feed<V> {
     }
 
     fn take_all(&mut self, now_ms: u64, rows: &[Arc<Row<V>>]) -> Merged<V> {
-        let (mut changed, mut written) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut written = Vec::new();
         for row in rows {
             let is_absent = !self.rows.contains_key(&row.key);
             if !self.take(now_ms, row) {

@@ -73,7 +73,9 @@ impl Directory {
                 self.logs.push(Layout { id: new.id.wrapping_add(self.rank.version), epoch: 1, ..new });
             }
             Amendment::Alter(new) => self.change(new.id, |old| {
-                (old.definition, old.copies, old.is_parallel) = (new.definition, new.copies, new.is_parallel);
+                old.definition = new.definition;
+                old.copies = new.copies;
+                old.is_parallel = new.is_parallel;
             }),
             Amendment::Adopt(mut orphan) => {
                 if self.named(&orphan.name).is_some() {

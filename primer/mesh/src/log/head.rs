@@ -58,15 +58,17 @@ impl Replica {
     /// Fails with [`Rejection::NotNow`].
     pub fn append(&mut self, unix_ms: u64, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
         self.check_head()?;
-        let (unix_ms, appender) = (unix_ms.max(self.end().unix_ms).max(1), format!("{APPENDER}{:x}", request.appender));
-        let (last, number) =
-            (self.receipt(&appender).unwrap_or_default(), request.number.saturating_add(request.records.len() as u64));
+        let unix_ms = unix_ms.max(self.end().unix_ms).max(1);
+        let appender = format!("{APPENDER}{:x}", request.appender);
+        let last = self.receipt(&appender).unwrap_or_default();
+        let number = request.number.saturating_add(request.records.len() as u64);
         if number <= last.number && !request.records.is_empty() {
             return Ok(self.admitted(last));
         }
         let known = usize::try_from(last.number.saturating_sub(request.number)).unwrap_or(usize::MAX);
         let mut receipt = Receipt { number, unix_ms, offset: self.end().offset, duplicates: Vec::new() };
-        let (mut records, mut producers) = (Vec::new(), BTreeMap::<String, Receipt>::new());
+        let mut records = Vec::new();
+        let mut producers = BTreeMap::<String, Receipt>::new();
         for (place, one) in (0..).zip(&request.records).skip(known) {
             if !one.producer.is_empty() {
                 let key = format!("{PRODUCER}{}", one.producer);
@@ -200,7 +202,8 @@ impl Replica {
     /// Spreads the watermark, and sends batches again to replicas that have not confirmed them.
     pub(super) fn lead(&mut self, now_ms: u64, out: &mut Vec<(Life, Part)>) {
         self.commit_confirmed();
-        let (end, committed) = (self.end().index, self.committed().index);
+        let end = self.end().index;
+        let committed = self.committed().index;
         let followers = &mut self.followers;
         let has_advanced = std::mem::replace(&mut followers.announced, committed) != committed;
         if has_advanced || followers.waiting_since_ms.is_none() && end > committed {

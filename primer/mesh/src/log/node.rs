@@ -83,7 +83,8 @@ impl LogNode {
 
     /// Continues as a new life, which is in no chain and has no vote (R7).
     pub fn begin_life(&mut self, own: Life, start: u64) {
-        (self.own, self.register) = (own, Register::new(own, start, self.register.voter().clone()));
+        self.own = own;
+        self.register = Register::new(own, start, self.register.voter().clone());
         self.packets.clear();
         self.replicas.values_mut().for_each(|replica| replica.begin_life(own));
         self.touched.extend(self.replicas.keys());
@@ -189,14 +190,16 @@ impl LogNode {
 
     /// Returns the packets to send, now that all writes are durable.
     pub fn send(&mut self, now_ms: u64) -> BTreeMap<Life, Packet> {
-        let (mut parts, mut packets) = (Vec::new(), std::mem::take(&mut self.packets));
+        let mut parts = Vec::new();
+        let mut packets = std::mem::take(&mut self.packets);
         for id in &self.touched {
             self.replicas.get_mut(id).into_iter().for_each(|replica| replica.send(now_ms, &mut parts));
         }
         parts.into_iter().for_each(|(to, part)| packets.entry(to).or_default().parts.push(part));
         let directory = &self.register.voter().decided;
         for peer in self.view.peers.iter().filter(|peer| peer.life != self.own) {
-            let (rank, ask_at_ms) = (self.ranks.get(&peer.life), self.ask_at_ms.entry(peer.life).or_default());
+            let rank = self.ranks.get(&peer.life);
+            let ask_at_ms = self.ask_at_ms.entry(peer.life).or_default();
             if rank != Some(&directory.rank) && now_ms >= *ask_at_ms {
                 *ask_at_ms = now_ms + RESEND_MS;
                 let packet = packets.entry(peer.life).or_default();
@@ -288,7 +291,9 @@ impl LogNode {
         }
         let (rank, voters) = std::mem::replace(&mut self.applied, (directory.rank, directory.voters.clone()));
         let is_successor = (rank.origin, rank.era) == (directory.rank.origin, directory.rank.era);
-        (self.has_new_standing, self.propose_at_ms, self.attempts) = (true, 0, 0);
+        self.has_new_standing = true;
+        self.propose_at_ms = 0;
+        self.attempts = 0;
         self.ask_at_ms.clear();
         let listed: BTreeSet<LogId> = directory.logs.iter().map(|layout| layout.id).collect();
         for (id, replica) in self.replicas.iter_mut().filter(|(id, one)| !listed.contains(id) && one.layout.epoch > 0) {

@@ -74,7 +74,8 @@ impl Register {
         voter.promised = voter.promised.max(request.ballot);
         let answer = Vote { ballot: voter.promised, is_answer: true, value: None, ..request };
         if request.is_second_phase && request.ballot == voter.promised {
-            (voter.accepted_in, voter.accepted) = (request.ballot, request.value);
+            voter.accepted_in = request.ballot;
+            voter.accepted = request.value;
             return answer;
         }
         // A refusal is a promise for the higher ballot, and may reach the proposer of that ballot.
@@ -83,13 +84,15 @@ impl Register {
 
     fn on_answer(&mut self, from: Life, answer: Vote) -> Vec<(Life, Vote)> {
         if answer.ballot > self.ballot {
-            (self.ballot.round, self.attempt) = (answer.ballot.round, None);
+            self.ballot.round = answer.ballot.round;
+            self.attempt = None;
         }
         let is_awaited =
             |attempt: &&mut Attempt| answer.ballot == self.ballot && answer.is_second_phase == attempt.is_second_phase;
         let Some(attempt) = self.attempt.as_mut().filter(is_awaited) else { return Vec::new() };
         if let Some(value) = answer.value.filter(|_| answer.accepted_in > attempt.accepted_in) {
-            (attempt.value, attempt.accepted_in) = (value, answer.accepted_in); // V4
+            attempt.value = value;
+            attempt.accepted_in = answer.accepted_in; // V4
         }
         attempt.answered.insert(from);
         if !self.voter.decided.is_majority(|voter| attempt.answered.contains(&voter)) {
@@ -100,7 +103,8 @@ impl Register {
             self.learn(value);
             return Vec::new();
         }
-        (attempt.is_second_phase, attempt.answered) = (true, BTreeSet::new());
+        attempt.is_second_phase = true;
+        attempt.answered = BTreeSet::new();
         self.ask_voters(Some(value))
     }
 

@@ -110,7 +110,8 @@ impl Replica {
     /// Carries out a decision: cuts the tail at its agreed end (R5), and joins the open range if the chain says so.
     pub(super) fn adopt(&mut self, now_ms: u64, layout: &Layout) {
         if layout.epoch != self.layout.epoch {
-            (self.followers, self.forwarded) = (Followers::default(), 0);
+            self.followers = Followers::default();
+            self.forwarded = 0;
             self.sealers.clear();
             self.sealer.begin_range(now_ms);
         }
@@ -134,7 +135,8 @@ impl Replica {
             return;
         }
         // A fence from a directory that has lost may be higher than this epoch.
-        (self.checkpoint.epoch, self.checkpoint.fence) = (layout.epoch, layout.epoch.saturating_sub(1));
+        self.checkpoint.epoch = layout.epoch;
+        self.checkpoint.fence = layout.epoch.saturating_sub(1);
         self.write.get_or_insert_default();
     }
 
@@ -152,13 +154,16 @@ impl Replica {
 
     /// Continues as a new life. A head on an old disk may have made other batches than those that the log has.
     pub(super) fn begin_life(&mut self, own: Life) {
-        (self.own, self.is_broken, self.checkpoint.epoch) = (own, false, 0);
+        self.own = own;
+        self.is_broken = false;
+        self.checkpoint.epoch = 0;
         self.sealer.begin_range(0);
         self.discard_tail();
     }
 
     fn discard_tail(&mut self) {
-        let (index, write) = (self.committed().index, self.write.get_or_insert_default());
+        let index = self.committed().index;
+        let write = self.write.get_or_insert_default();
         write.batches.retain(|batch| batch.end.index <= index);
         write.discard_above.get_or_insert(index);
         self.tail.clear();
@@ -198,7 +203,8 @@ impl Replica {
             part.entries.iter().for_each(|entry| self.entries.apply(entry));
             let keys = old.to_vec().into_iter().chain(part.entries).map(|entry| entry.key);
             self.changed.extend(keys.filter(|key| old.get(key) != self.entries.get(key)));
-            (self.checkpoint.epoch, self.checkpoint.committed) = (part.epoch, part.committed);
+            self.checkpoint.epoch = part.epoch;
+            self.checkpoint.committed = part.committed;
         }
         self.fence();
         self.take_batches(part.batches);
@@ -274,7 +280,8 @@ impl Replica {
         if !self.is_open() {
             return self.hand_over(now_ms, out);
         }
-        let (is_head, new) = (self.layout.head() == self.own, self.part(self.forwarded));
+        let is_head = self.layout.head() == self.own;
+        let new = self.part(self.forwarded);
         self.forwarded = self.end().index;
         let fanout = match (self.layout.is_parallel, is_head) {
             _ if new.batches.is_empty() => 0,

@@ -33,7 +33,9 @@ struct Seal {
 
 impl Sealer {
     pub(super) fn begin_range(&mut self, now_ms: u64) {
-        (self.opened_ms, self.due_since_ms, self.seal) = (now_ms, None, None);
+        self.opened_ms = now_ms;
+        self.due_since_ms = None;
+        self.seal = None;
     }
 
     pub(super) fn on_answer(&mut self, from: Life, end: Mark) {

@@ -31,7 +31,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.hear(now_ms);
             peer.life.recent_bytes += bytes;
             if peer.life.recent_bytes >= BUSY_BYTES_MIN {
-                (peer.answered_ms, peer.life.busy_until_ms) = (now_ms, now_ms + LOST_MS);
+                peer.answered_ms = now_ms;
+                peer.life.busy_until_ms = now_ms + LOST_MS;
             }
         }
     }
@@ -150,7 +151,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if let Frame::Switch(number) = frame {
             if number > peer.life.switched {
                 peer.life.previous = peer.life.receiving;
-                (peer.life.receiving, peer.life.switched, peer.life.is_comparing) = (Some(path), number, false);
+                peer.life.receiving = Some(path);
+                peer.life.switched = number;
+                peer.life.is_comparing = false;
                 self.repeat_unanswered(node); // answers may be lost with the earlier path
             }
             return;
@@ -170,9 +173,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         match frame {
             Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
             Frame::Beat { heard, misses } => {
-                (peer.life.misses, peer.life.recent_bytes) = (misses.into_iter().collect(), 0);
+                peer.life.misses = misses.into_iter().collect();
+                peer.life.recent_bytes = 0;
                 if heard != peer.life.heard_there {
-                    (peer.life.heard_there, peer.answered_ms) = (heard, now_ms);
+                    peer.life.heard_there = heard;
+                    peer.answered_ms = now_ms;
                 }
                 self.look_at_presence(now_ms, node);
             }
@@ -209,7 +214,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn on_difference(&mut self, now_ms: u64, node: NodeId, difference: Difference<Value<V>>) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.life.is_comparing = false;
-            (peer.life.has_told, peer.life.is_partial) = (!difference.has_more, difference.has_more);
+            peer.life.has_told = !difference.has_more;
+            peer.life.is_partial = difference.has_more;
         }
         let merged = self.feed.apply(now_ms, difference);
         self.on_rows(now_ms, node, &merged);

@@ -39,7 +39,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     pub(super) fn on_route(&mut self, now_ms: u64, row: &Row<Value<V>>) {
         let Some((table @ (ROUTE | LIVE_ROUTE), node, filter)) = read_key(row) else { return };
-        let (is_own, is_there) = (node == self.origin.node, row.value.is_some());
+        let is_own = node == self.origin.node;
+        let is_there = row.value.is_some();
         let (own, others) = self.routes_of(table);
         match (is_own, is_there) {
             (false, true) => {

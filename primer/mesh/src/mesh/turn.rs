@@ -27,7 +27,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.life.busy_until_ms = now_ms + LOST_MS;
             }
             peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
-            let (heard, misses) = (peer.life.heard, misses.clone());
+            let heard = peer.life.heard;
+            let misses = misses.clone();
             self.send(node, Frame::Beat { heard, misses });
             self.dial_if_silent(now_ms, node);
         }
@@ -61,7 +62,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return self.remove_peer(node);
         }
         if presence == Presence::Lost {
-            (peer.sending, peer.life.receiving) = (None, None);
+            peer.sending = None;
+            peer.life.receiving = None;
             self.close_all_of(node);
             self.catch_up_elsewhere(node);
         }
@@ -78,7 +80,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let was_partial = self.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.life.is_partial));
         let other = self.peers.iter_mut().find(|(_, peer)| peer.presence == Presence::Steady);
         if let Some((node, peer)) = other.filter(|_| was_partial) {
-            (peer.life.is_partial, peer.life.is_comparing) = (true, false);
+            peer.life.is_partial = true;
+            peer.life.is_comparing = false;
             let node = *node;
             self.compare_with(node);
         }

@@ -56,7 +56,8 @@ impl<W> QueueReplica<W> {
         }
         round.receive(now_ms, update);
         if update.number == 1 {
-            (round.actor, round.horizon) = (actor, self.end);
+            round.actor = actor;
+            round.horizon = self.end;
             if self.seen.without(&self.summary.done).without(&round.has).is_empty() {
                 round.cursor.position = self.end;
             }
@@ -75,7 +76,8 @@ impl<W> QueueReplica<W> {
             None => begin(REFUSAL_MS),
         });
         for round in self.rounds.values_mut().filter(|round| round.refuses_until_ms.is_none()) {
-            (round.refuses_until_ms, round.owes_answer) = (Some(end_ms), true);
+            round.refuses_until_ms = Some(end_ms);
+            round.owes_answer = true;
         }
     }
 
@@ -94,7 +96,9 @@ impl<W> QueueReplica<W> {
         if round.is_stalled(now_ms) && !round.owes_answer {
             return None;
         }
-        let (before, mut bytes, mut is_last) = (round.cursor, 0, false);
+        let before = round.cursor;
+        let mut bytes = 0;
+        let mut is_last = false;
         if round.takes_messages() {
             let rest = self.dots.range(before.position..);
             let mut wanted = rest.filter(|(position, dot)| **position < round.horizon || dot.actor == self.last.actor);
@@ -109,7 +113,8 @@ impl<W> QueueReplica<W> {
                 }
                 found == Lookup::Later
             });
-            (round.cursor.position, is_last) = (stop.map_or(self.end, |(position, _)| *position), stop.is_none());
+            round.cursor.position = stop.map_or(self.end, |(position, _)| *position);
+            is_last = stop.is_none();
         }
         round.cursor.wait = self.last_wait;
         let is_awaited = before.wait < self.last_wait
@@ -131,7 +136,8 @@ impl<W> QueueReplica<W> {
 
     fn next_update(&mut self, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
         let round = self.rounds.get_mut(&to)?;
-        let (untold, tells_all) = (std::mem::take(&mut round.untold), std::mem::take(&mut round.tells_all));
+        let untold = std::mem::take(&mut round.untold);
+        let tells_all = std::mem::take(&mut round.tells_all);
         if !(std::mem::take(&mut round.owes_answer) || wants_answer || tells_all || untold != Summary::default()) {
             return None;
         }

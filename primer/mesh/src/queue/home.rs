@@ -15,7 +15,8 @@ impl<W> QueueReplica<W> {
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
         let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
         let view = if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..*view } } else { view };
-        let (home, successor) = (self.summary.home, view.successor(name).and_then(|node| view.get(node)));
+        let home = self.summary.home;
+        let successor = view.successor(name).and_then(|node| view.get(node));
         let present = home.holder().and_then(|node| view.get(node));
         let absent_ms = self.absent.filter(|(known, _)| *known == home).map_or(now_ms, |(_, since_ms)| since_ms);
         self.absent = present.is_none().then_some((home, absent_ms));
@@ -40,7 +41,8 @@ impl<W> QueueReplica<W> {
     /// Returns true if the token has moved: the summary must then be durable before the next update leaves.
     pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
         let Some(home) = self.summary.home.holder().filter(|node| view.get(*node).is_some()) else { return false };
-        let (keeper, may_take) = (self.summary.keeper, home == view.own && self.is_agreed(now_ms));
+        let keeper = self.summary.keeper;
+        let may_take = home == view.own && self.is_agreed(now_ms);
         self.summary.keeper = match keeper.holder() {
             // Of two tokens from two sides of a partition, the older token stays.
             None if may_take => Tenure { term: !self.last.actor >> 1, node: home.0 },

@@ -171,7 +171,8 @@ impl<W> QueueReplica<W> {
     pub fn add_group(&mut self, unix_ms: u64, name: &str, options: Vec<u8>) {
         let group = self.summary.groups.entry(name.to_owned()).or_default();
         if !group.is_present() {
-            (group.created_ms, group.options) = (unix_ms.max(group.removed_ms.saturating_add(1)), options);
+            group.created_ms = unix_ms.max(group.removed_ms.saturating_add(1));
+            group.options = options;
             self.tell_all();
         }
     }

@@ -74,7 +74,8 @@ impl Round {
 
     /// Records the next update of the peer.
     pub(super) fn receive(&mut self, now_ms: u64, update: &Update) {
-        (self.received, self.awaits_backlog) = (update.number, update.has_backlog);
+        self.received = update.number;
+        self.awaits_backlog = update.has_backlog;
         self.has.add(&update.seen);
         self.owes_answer |= update.wants_answer;
         self.is_refused |= update.is_refusing;

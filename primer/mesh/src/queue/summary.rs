@@ -77,7 +77,8 @@ impl GroupState {
     }
 
     pub(super) fn remove(&mut self) {
-        (self.removed_ms, self.done) = (self.created_ms.max(self.removed_ms), DotSet::default());
+        self.removed_ms = self.created_ms.max(self.removed_ms);
+        self.done = DotSet::default();
     }
 
     /// Returns the group without done messages.
@@ -122,8 +123,10 @@ impl Summary {
     pub(super) fn merge(&mut self, other: &Self) -> News {
         let header = |one: &Self| (one.home, one.keeper, one.pause, one.deleted_ms);
         let before = header(self);
-        (self.home, self.keeper) = (self.home.max(other.home), self.keeper.max(other.keeper));
-        (self.pause, self.deleted_ms) = (self.pause.max(other.pause), self.deleted_ms.max(other.deleted_ms));
+        self.home = self.home.max(other.home);
+        self.keeper = self.keeper.max(other.keeper);
+        self.pause = self.pause.max(other.pause);
+        self.deleted_ms = self.deleted_ms.max(other.deleted_ms);
         let mut news =
             News { done: other.done.without(&self.done), has_header: header(self) != before, ..News::default() };
         self.done.add(&news.done);
@@ -136,7 +139,8 @@ impl Summary {
             }
             own.removed_ms = own.removed_ms.max(theirs.removed_ms);
             if (theirs.created_ms, &theirs.options) > (own.created_ms, &own.options) {
-                (own.created_ms, own.options) = (theirs.created_ms, theirs.options.clone());
+                own.created_ms = theirs.created_ms;
+                own.options = theirs.options.clone();
                 news.has_header |= own.is_present();
             }
             let done = theirs.done.without(&own.done).without(&self.done);

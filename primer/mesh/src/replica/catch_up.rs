@@ -56,7 +56,8 @@ pub(super) enum Step {
 impl CatchUp {
     /// Schedules a question to all nodes for the next step.
     pub(super) fn ask(&mut self) {
-        (self.ask_at_ms, self.must_ask) = (Some(0), true);
+        self.ask_at_ms = Some(0);
+        self.must_ask = true;
     }
 
     /// Records missing messages, which are usually on their way.
@@ -71,7 +72,8 @@ impl CatchUp {
     /// Returns the place of a message among the parked messages; `None` for a message that goes before all of them.
     /// `before` is the highest lower number of the actor that the replica has seen.
     pub(super) fn park(&mut self, now_ms: u64, dot: Dot, before: u64, is_new: bool) -> Option<u64> {
-        let (missing, is_behind) = ((dot.number - before).saturating_sub(1), self.parked.run_up_to(dot).is_some());
+        let missing = (dot.number - before).saturating_sub(1);
+        let is_behind = self.parked.run_up_to(dot).is_some();
         let free = self
             .free
             .range(dot.with(0)..=dot)
@@ -103,7 +105,8 @@ impl CatchUp {
         let Report { purpose, done, held } = report;
         match *purpose {
             Purpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
-                let (mut theirs, mut whole) = (done.clone(), held.clone());
+                let mut theirs = done.clone();
+                let mut whole = held.clone();
                 theirs.add(held);
                 theirs
                     .runs()
@@ -151,8 +154,11 @@ impl CatchUp {
         self.gaps = self.gaps.without(seen);
         let is_due = !self.gaps.is_empty() && self.ask_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if self.must_ask || is_due && self.asked.is_empty() && self.fetching.is_none() {
-            (self.ask_at_ms, self.must_ask, self.round) = (None, false, round);
-            (self.asked, self.patience_ms) = (view.others().collect(), now_ms + ASK_PATIENCE_MS);
+            self.ask_at_ms = None;
+            self.must_ask = false;
+            self.round = round;
+            self.asked = view.others().collect();
+            self.patience_ms = now_ms + ASK_PATIENCE_MS;
             self.fetching = None;
             self.whole.clear();
             if !self.asked.is_empty() {

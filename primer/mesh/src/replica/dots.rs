@@ -59,7 +59,8 @@ impl DotSet {
             && end.saturating_add(1) >= first.number
         {
             self.runs.remove(&start);
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
         self.runs.insert(first, last);
     }

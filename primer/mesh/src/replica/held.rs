@@ -48,8 +48,8 @@ impl HeldMessages {
         let wanted = dots.intersection(&self.dots);
         let start =
             |(first, _): (Dot, u64)| self.index.range(first.with(0)..=first).next_back().map_or(0, |(_, at)| *at);
-        let (start, count) =
-            (wanted.runs().map(start).min().unwrap_or(0), usize::try_from(wanted.len()).unwrap_or(usize::MAX));
+        let start = wanted.runs().map(start).min().unwrap_or(0);
+        let count = usize::try_from(wanted.len()).unwrap_or(usize::MAX);
         let all = self.by_position.range(start..).chain(self.by_position.range(..start));
         all.map(|(position, dot)| (*position, *dot)).filter(move |(_, dot)| wanted.contains(*dot)).take(count)
     }

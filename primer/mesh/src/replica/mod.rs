@@ -120,7 +120,8 @@ impl Replica {
             self.untold.extend(self.done.runs().map(|(first, _)| first.actor));
         }
         if !self.held.dots().is_empty() {
-            (self.offer_at_ms, self.offer_pause_ms) = (Some(0), OFFER_PAUSE_MS_MIN);
+            self.offer_at_ms = Some(0);
+            self.offer_pause_ms = OFFER_PAUSE_MS_MIN;
         }
     }
 
@@ -159,7 +160,8 @@ impl Replica {
         if self.seen.contains(dot) {
             return Admission::Known;
         }
-        let (seen, is_new) = (self.seen.run_up_to(dot).map_or(0, |(_, last)| last), supply == Supply::Published);
+        let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
+        let is_new = supply == Supply::Published;
         let expected = seen.max(if is_new { self.note_arrival(dot) } else { 0 }).saturating_add(1);
         if expected < dot.number {
             self.catch_up.get_or_insert_default().add_gap(now_ms, dot.with(expected), dot.number - 1);
@@ -396,7 +398,8 @@ impl Replica {
         if self.owed.get(&from).is_some_and(|owed| owed.intersection(self.held.dots()).without(theirs).is_empty()) {
             self.owed.remove(&from);
             if self.owed.is_empty() {
-                (self.offer_at_ms, self.offer_pause_ms) = (None, OFFER_PAUSE_MS_MIN);
+                self.offer_at_ms = None;
+                self.offer_pause_ms = OFFER_PAUSE_MS_MIN;
             }
         }
     }

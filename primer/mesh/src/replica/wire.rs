@@ -208,7 +208,8 @@ impl SessionReport {
             Purpose::Withdraw => (7, 0),
             Purpose::Lost => (8, 0),
         };
-        let (done, held) = (Some((&report.done).into()), Some((&report.held).into()));
+        let done = Some((&report.done).into());
+        let held = Some((&report.held).into());
         Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held }
     }
 

@@ -82,7 +82,8 @@ impl Encoder {
         if self.taken == self.ordinary.len() {
             self.ordinary.clear();
             self.ordinary.shrink_to(bytes_max); // a large message is over
-            (self.taken, self.switch_end) = (0, 0);
+            self.taken = 0;
+            self.switch_end = 0;
         } else if self.taken > self.ordinary.len() / 2 {
             self.switch_end = self.switch_end.saturating_sub(self.taken);
             self.ordinary.drain(..std::mem::take(&mut self.taken));
@@ -160,7 +161,8 @@ impl Decoder {
                 [name @ .., version] if name == NAME => return Err(WireError::Version(*version)),
                 _ => return Err(WireError::Foreign),
             }
-            (self.has_begun, rest) = (true, after);
+            self.has_begun = true;
+            rest = after;
         }
         while let Some(([low, high, flags], after)) = rest.split_first_chunk::<HEAD_BYTES>()
             && let Some((part, after)) = after.split_at_checked(usize::from(u16::from_le_bytes([*low, *high])))

@@ -174,7 +174,8 @@ fn take<H: Message + Default>(kind: u8, rest: &mut &[u8]) -> Result<H, WireError
 
 fn message_head(audience: &Audience) -> MessageHead {
     let groups = audience.groups.iter().map(|group| (**group).to_owned()).collect();
-    let (is_for_groups_only, is_final) = (!audience.has_subscribers, audience.is_final);
+    let is_for_groups_only = !audience.has_subscribers;
+    let is_final = audience.is_final;
     let addressees = audience.addressees.as_deref().map(Vec::from);
     MessageHead { is_for_groups_only, groups, is_final, addressees, ..MessageHead::default() }
 }
@@ -282,7 +283,8 @@ fn list_head(list: &List) -> ListHead {
 fn list_of(head: ListHead) -> Option<List> {
     let mut marks = BTreeSet::new();
     for MarksHead { node, term, numbers } in head.marks {
-        let (origin, mut number) = (Origin { node: NodeId(node), term }, 0_u64);
+        let origin = Origin { node: NodeId(node), term };
+        let mut number = 0_u64;
         for distance in numbers {
             number = number.checked_add(distance)?;
             marks.insert(Mark { origin, number });

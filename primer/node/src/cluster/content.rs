@@ -31,7 +31,8 @@ pub struct Forwarded {
 impl PartialEq for Forwarded {
     fn eq(&self, other: &Self) -> bool {
         let parts = |one: &Self| (one.message.expires_at_ms(), one.qos, one.retain);
-        let (a, b) = (&self.message, &other.message);
+        let a = &self.message;
+        let b = &other.message;
         parts(self) == parts(other)
             && (a.topic(), a.properties(), a.payload()) == (b.topic(), b.properties(), b.payload())
     }
@@ -57,7 +58,8 @@ impl Content for Forwarded {
         let mut expires_at_ms = NEVER_MS;
         if flags & HAS_EXPIRY != 0 {
             let (left_ms, after) = rest.split_first_chunk()?;
-            (expires_at_ms, rest) = (now_ms.saturating_add(u64::from_le_bytes(*left_ms)), after);
+            expires_at_ms = now_ms.saturating_add(u64::from_le_bytes(*left_ms));
+            rest = after;
         }
         let message = message_bytes::message(rest, expires_at_ms)?;
         let qos = Some(flags & 3).filter(|qos| *qos < 3)?;

@@ -172,7 +172,8 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
     let own = Arc::clone(shared);
     spawn(shared, async move {
         let shared = own;
-        let (node, address) = (peer.node, peer.address.clone());
+        let node = peer.node;
+        let address = peer.address.clone();
         let why = LinkTask::new(Arc::clone(&shared), id, peer).await;
         match why.kind() {
             io::ErrorKind::InvalidData => {
@@ -194,7 +195,8 @@ fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStre
     if shared.state.lock().told.insert(node.to_string()) {
         tracing::warn!("Refused the removed node {node}: `primer cluster forget --undo {node}` lets it in again");
     }
-    let (mut encoder, mut bytes) = (Encoder::default(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut bytes = Vec::new();
     encoder.push(0, &Frame::<Value<Common>, Forwarded>::Removed);
     encoder.take(&mut bytes, usize::MAX);
     spawn(shared, async move {

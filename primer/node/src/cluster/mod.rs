@@ -138,8 +138,8 @@ impl Peer {
 impl From<Peer> for replica::Candidate {
     fn from(Peer { id, term, member, link }: Peer) -> Self {
         let is_unsteady = link.as_ref().is_some_and(|link| link.is_unsteady);
-        let (Member { zone, is_draining, is_full, is_unwritable, .. }, steady_since_ms) =
-            (member, link.map_or(0, |link| link.steady_since_ms));
+        let Member { zone, is_draining, is_full, is_unwritable, .. } = member;
+        let steady_since_ms = link.map_or(0, |link| link.steady_since_ms);
         Self { node: id, term, steady_since_ms, zone, is_draining, is_full, is_unwritable, is_unsteady }
     }
 }

@@ -181,7 +181,8 @@ impl State {
 
     pub(super) fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<Arc<Confirmation>> {
         let is_publish = parcel.audience.addressees.is_some();
-        let (number, confirmation) = (self.mesh.send_to(node, parcel)?, Confirmation::of(1));
+        let number = self.mesh.send_to(node, parcel)?;
+        let confirmation = Confirmation::of(1);
         self.publishes.insert((node, number), Arc::clone(&confirmation));
         if is_publish {
             self.limit_wait(node, number);

@@ -70,7 +70,8 @@ impl Content {
 
     /// Replaces a row in memory.
     pub(super) fn replace(&mut self, budget: &Budget, row: KeyedRow<'_>, is_stored: bool) {
-        let (key, place) = (row.key.as_bytes(), self.uncount(budget, row.key));
+        let key = row.key.as_bytes();
+        let place = self.uncount(budget, row.key);
         // Rows that come and go must not pile up while the disk takes no writes.
         if row.is_plain_deletion() && place.is_none() && self.pending == 0 && !self.strays.contains_key(row.key) {
             self.rows.remove(key);
@@ -113,7 +114,8 @@ impl Content {
         draft: &mut Draft,
     ) -> Option<StoredMessage> {
         let queue = *self.queue.get_or_insert_with(|| {
-            let (queue, mut definition) = (journal.store().new_queue(), Draft::default());
+            let queue = journal.store().new_queue();
+            let mut definition = Draft::default();
             definition.change(Change::Define { queue, name: keyed_name(name) });
             journal.store().note(definition);
             queue
@@ -132,7 +134,8 @@ impl Content {
         if row.is_plain_deletion() {
             return None;
         }
-        let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+        let ticket = Arc::new(Ticket::new());
+        let mut destinations = Destinations::default();
         ticket.add();
         destinations.push(queue, self.next_position, &[]);
         let record = StoredMessage::with(self.next_position, &ticket);
@@ -223,8 +226,8 @@ impl FoundRows {
             self.left_out += 1;
             return true;
         };
-        let (rows, place) =
-            (self.rows.entry(stored.queue).or_default(), (stored.position, stored.sequence, stored.len));
+        let rows = self.rows.entry(stored.queue).or_default();
+        let place = (stored.position, stored.sequence, stored.len);
         let other = find(rows, row.key).and_then(|(_, place)| place);
         self.outdated.extend(other.filter(|other| other.0 != place.0).map(|other| (stored.queue, other.min(place))));
         if other.is_none_or(|other| other.0 < place.0) {

@@ -106,7 +106,8 @@ impl KeyedTable {
         const SLICE: usize = 1_000;
         let mut after: Option<String> = None;
         loop {
-            let (start, mut count) = (after.take(), 0);
+            let start = after.take();
+            let mut count = 0;
             let is_over = self.scan(start.as_deref().map_or(Bound::Unbounded, Bound::Excluded), |key, value| {
                 visit(key, value);
                 count += 1;
@@ -246,7 +247,8 @@ impl Saving {
         const RECORD_BYTES: usize = 64;
         let Some(journal) = table.node.journal() else { return true };
         let room = DRAFT_BYTES_MAX.min(journal.store().draft_bytes_max() / 2);
-        let (mut content, mut first) = (table.content.lock(), first.into_iter().fuse());
+        let mut content = table.content.lock();
+        let mut first = first.into_iter().fuse();
         loop {
             let has_room = draft.len() + RECORD_BYTES * self.0.len() < room;
             let wanted = first.find(|key| content.unsaved.remove(key.as_bytes())).map(Box::from);

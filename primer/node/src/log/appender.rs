@@ -203,7 +203,8 @@ impl Appender {
         submission: Submission,
         patience: Option<Patience>,
     ) -> Result<Appending, Refused> {
-        let (logs, bytes) = (node.logs(), submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES);
+        let logs = node.logs();
+        let bytes = submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES;
         node.journal().map_or(Ok(()), |journal| journal.admits())?;
         let mut state = self.state.lock();
         let limits = [
@@ -232,7 +233,8 @@ impl Appender {
         chunk.confirmations.push(Arc::clone(&appending.confirmation));
         chunk.request.records.push(submission);
         state.chunks.push_back(chunk);
-        (state.number, state.bytes) = (state.number + 1, state.bytes + bytes);
+        state.number += 1;
+        state.bytes += bytes;
         if state.is_gathering {
             self.has_record.notify_one();
         }

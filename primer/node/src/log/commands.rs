@@ -84,7 +84,8 @@ async fn carry_out(node: &Node, command: &str, mut fields: Fields, room: usize) 
         "resetGroup" => {
             let group = filtered(node, &name, &mut fields)?.group(&fields.text("group")?);
             let to = start(&mut fields, "to")?.ok_or("`to` is missing: an offset, a time or an age")?;
-            let (by_key, at_most_once) = (fields.flag("by_key")?, fields.flag("at_most_once")?);
+            let by_key = fields.flag("by_key")?;
+            let at_most_once = fields.flag("at_most_once")?;
             fields.finish()?;
             let options = Definition { by_key, at_most_once, ..Definition::default() }.group();
             if by_key || at_most_once { group.options(options) } else { group }.reset(to).await?;
@@ -105,7 +106,8 @@ async fn carry_out(node: &Node, command: &str, mut fields: Fields, room: usize) 
 }
 
 async fn list(node: &Node, mut fields: Fields, mut room: usize) -> Outcome {
-    let (after, mut shown) = (fields.text_if_any("after")?.unwrap_or_default(), Vec::<Value>::new());
+    let after = fields.text_if_any("after")?.unwrap_or_default();
+    let mut shown = Vec::<Value>::new();
     fields.finish()?;
     for log in node.log_infos().iter().filter(|info| info.name > after).filter_map(|info| node.log(&info.name).ok()) {
         let Ok(info) = log.info().await.map(|info| json!(info)) else { continue };
@@ -143,7 +145,8 @@ fn start(fields: &mut Fields, name: &'static str) -> Result<Option<Start>, Strin
 async fn append(log: &Log, mut fields: Fields) -> Outcome {
     let payloads: Vec<String> = serde_json::from_value(fields.any("payloads").unwrap_or_default())
         .map_err(|_| "`payloads` is to be a list of texts in base64")?;
-    let (topic, producer) = (fields.text_if_any("topic")?, fields.text_if_any("producer")?);
+    let topic = fields.text_if_any("topic")?;
+    let producer = fields.text_if_any("producer")?;
     let sequence = fields.number_if_any("sequence", &(0..=u64::MAX / 2))?;
     let epoch = fields.text_if_any("epoch")?;
     fields.finish()?;

@@ -86,7 +86,8 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
         let is_removed = state.is_head && state.has_caught_up;
         return drop(asker.send(Answer::failed(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })));
     };
-    let (first, end) = (state.first, state.committed.offset);
+    let first = state.first;
+    let end = state.committed.offset;
     state.dealers.retain(|_, (inbox, _)| !inbox.is_closed());
     let (inbox, _) = state.dealers.entry(pull.group.clone()).or_insert_with(|| {
         let dealer =
@@ -118,7 +119,8 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
 
 impl Dealing {
     async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, oneshot::Sender<Answer>)>) {
-        let (mut fetching, mut arrived) = (None::<Fetching>, Vec::new());
+        let mut fetching = None::<Fetching>;
+        let mut arrived = Vec::new();
         pulls.recv_many(&mut arrived, usize::MAX).await;
         while self.is_in_charge() {
             arrived.drain(..).for_each(|(pull, asker)| self.handle(pull, asker));
@@ -154,7 +156,8 @@ impl Dealing {
         let has_room = self.dealer.bytes() == 0 || !self.logs.budget.lacks_room_to_keep();
         let offset =
             self.dealer.wanted().filter(|_| self.dealer.is_half_empty() && has_room && self.dealer.consumers() > 0)?;
-        let (logs, log) = (Arc::clone(&self.logs), Arc::clone(&self.log));
+        let logs = Arc::clone(&self.logs);
+        let log = Arc::clone(&self.log);
         Some(Box::pin(async move {
             let fetched = logs.fetch(&log, offset).await;
             if fetched == Err(LogError::Blocked) {
@@ -189,7 +192,8 @@ impl Dealing {
     }
 
     fn handle(&mut self, pull: Pull, asker: oneshot::Sender<Answer>) {
-        let (now_ms, consumer) = (self.logs.clock.now_ms(), pull.consumer);
+        let now_ms = self.logs.clock.now_ms();
+        let consumer = pull.consumer;
         let definition = Arc::clone(&self.log.state.lock().definition);
         let wants_records = pull.prefetch > 0;
         let options = ConsumeOptions {

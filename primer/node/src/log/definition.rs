@@ -158,8 +158,8 @@ impl LogDefinition {
     /// Returns a layout without ranges.
     pub(super) fn layout(&self, id: u64, name: &str) -> Result<Layout, LogError> {
         self.check(name)?;
-        let (definition, is_parallel) =
-            (serde_json::to_string(self).unwrap_or_default(), self.replication == Replication::Parallel);
+        let definition = serde_json::to_string(self).unwrap_or_default();
+        let is_parallel = self.replication == Replication::Parallel;
         Ok(Layout { id, name: name.to_owned(), definition, copies: self.copies, is_parallel, ..Layout::default() })
     }
 }

@@ -60,7 +60,8 @@ impl Driver {
         let logs = Arc::clone(node.logs());
         let disk =
             node.journal().map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
-        let (names, mut shared) = (disk.list().unwrap_or_default(), BTreeMap::new());
+        let names = disk.list().unwrap_or_default();
+        let mut shared = BTreeMap::new();
         for id in
             names.iter().filter_map(|name| history::read_name(name)).map(|(id, _)| id).chain(replicas.keys().copied())
         {
@@ -113,7 +114,8 @@ impl Driver {
     }
 
     async fn turn(&mut self, node: &Node) {
-        let (now_ms, inputs) = (self.logs.clock.now_ms(), std::mem::take(&mut *self.logs.inputs.lock()));
+        let now_ms = self.logs.clock.now_ms();
+        let inputs = std::mem::take(&mut *self.logs.inputs.lock());
         let deferred = inputs.iter().map(|input| self.deferrable_bytes(node, input)).sum::<Option<usize>>();
         let is_known = |life| self.logs.reach.borrow().nodes.contains_key(&life);
         let is_stranger = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
@@ -156,7 +158,8 @@ impl Driver {
     /// Returns the size of an input that may be answered before it is written.
     fn deferrable_bytes(&self, node: &Node, input: &Input) -> Option<usize> {
         let Input::Request(query, _) = input else { return None };
-        let (log, append) = (&query.log, query.append.as_ref()?);
+        let log = &query.log;
+        let append = query.append.as_ref()?;
         let is_lazy = node.journal()?.options.sync == Sync::Never
             || self.shared.get(log)?.state.lock().definition.sync == Keeping::Never;
         let may_wait = is_lazy
@@ -274,7 +277,8 @@ impl Driver {
         }
         self.deferred_bytes = 0;
         if !self.lives.is_durable || self.lives.own.is_stuck != self.is_backlogged {
-            (self.lives.is_durable, self.lives.own.is_stuck) = (true, self.is_backlogged);
+            self.lives.is_durable = true;
+            self.lives.own.is_stuck = self.is_backlogged;
             self.look(node);
         }
         for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
@@ -290,7 +294,8 @@ impl Driver {
 
     /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
     async fn commit(&mut self, node: &Node, journal: &Journal, mut commit: Commit, skips_sync: bool) {
-        let (store, began_ms) = (journal.store(), self.logs.clock.now_ms());
+        let store = journal.store();
+        let began_ms = self.logs.clock.now_ms();
         let submit = if skips_sync { Store::write } else { Store::submit };
         let mut id = submit(store, self.places.draft(&mut commit));
         loop {
@@ -335,7 +340,9 @@ impl Driver {
                 .shared
                 .entry(id)
                 .or_insert_with(|| SharedLog::new(id, History::open(Arc::clone(&self.disk), id, &[])));
-            let (mut state, layout, reach) = (log.state.lock(), replica.layout(), self.logs.reach.borrow());
+            let mut state = log.state.lock();
+            let layout = replica.layout();
+            let reach = self.logs.reach.borrow();
             if state.layout.epoch > 0 && layout.epoch > state.layout.epoch && layout.head() == reach.own {
                 let names: Vec<_> = layout.chain.iter().map(|life| reach.name_of(*life)).collect();
                 tracing::info!(
@@ -369,7 +376,8 @@ impl Driver {
                 self.machine.orphans().iter().filter(|orphan| self.machine.directory().named(&orphan.name).is_none())
             {
                 let Some(mut state) = self.shared.get(&orphan.id).map(|log| log.state.lock()) else { continue };
-                (state.layout, state.definition) = (orphan.clone(), Arc::new(LogDefinition::of(orphan)));
+                state.layout = orphan.clone();
+                state.definition = Arc::new(LogDefinition::of(orphan));
                 state.blocked_from_ms = Some(self.logs.clock.now_ms() + BLOCKED_MS);
                 directory.logs.push(orphan.clone());
             }

@@ -112,10 +112,11 @@ impl LogGroup {
             joined: Confirmation::of(1),
             error: Default::default(),
         });
-        let ((sender, deliveries), (verdicts, settled)) =
-            (mpsc::channel(prefetch as usize), mpsc::channel(4 * WINDOW_RECORDS_MAX));
+        let (sender, deliveries) = mpsc::channel(prefetch as usize);
+        let (verdicts, settled) = mpsc::channel(4 * WINDOW_RECORDS_MAX);
         let verdicts = Verdicts(verdicts, Arc::clone(&self.logs));
-        let (own, own_verdicts) = (Arc::clone(&member), verdicts.clone());
+        let own = Arc::clone(&member);
+        let own_verdicts = verdicts.clone();
         let task = self.logs.spawn(async move {
             let error = match own.join().await {
                 Ok(log) => {
@@ -184,7 +185,8 @@ impl LogGroup {
     }
 
     async fn first_progress(&self, log: &SharedLog, start: Start) -> Result<Progress, LogError> {
-        let (next, definition) = (self.logs.resolve(log, start).await?, Arc::clone(&log.state.lock().definition));
+        let next = self.logs.resolve(log, start).await?;
+        let definition = Arc::clone(&log.state.lock().definition);
         let next = next.min(self.logs.status(log).await?.end);
         let is_at_most_once = self.options.map_or(definition.at_most_once, |options| options.mode == Mode::AtMostOnce);
         let is_by_key = self.options.map_or(definition.by_key, |options| options.order == Order::ByKey);
@@ -200,8 +202,10 @@ pub(super) fn split_key(key: &str) -> (&str, Option<&str>) {
 impl Member {
     /// Creates the group if needed. Waits while the log is out of reach.
     async fn join(&self) -> Result<Arc<SharedLog>, LogError> {
-        let (group, logs) = (&self.group, &self.group.logs);
-        let (mut start, fixed) = (group.start, logs.fix(group.start));
+        let group = &self.group;
+        let logs = &self.group.logs;
+        let mut start = group.start;
+        let fixed = logs.fix(group.start);
         loop {
             let attempt = async {
                 let log = logs.find(&group.log).await?;
@@ -233,7 +237,8 @@ impl Member {
     /// Asks for records until the group or the log is gone.
     async fn pull(&self, log: &SharedLog, deliveries: &mpsc::Sender<LogDelivery>, verdicts: &Verdicts) -> LogError {
         while log.has_name(&self.group.log) {
-            let (head, consumer) = (log.state.lock().layout.head(), self.number.load(Ordering::Relaxed));
+            let head = log.state.lock().layout.head();
+            let consumer = self.number.load(Ordering::Relaxed);
             let ConsumeOptions { prefetch, is_adaptive, lease, .. } = self.options;
             let query = self.query(log, Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() });
             let Some(answer) = self.group.logs.ask(head, query).await else {
@@ -253,13 +258,12 @@ impl Member {
 
     /// Sends verdicts and signs of life until the consumer and all its deliveries are gone.
     async fn settle(self: Arc<Self>, log: Arc<SharedLog>, mut settled: mpsc::Receiver<Unsent>) {
-        let (mut unsent, mut has_left) = (Vec::new(), false);
+        let mut unsent = Vec::new();
+        let mut has_left = false;
         while !has_left && self.error.get().is_none() {
             has_left = timeout(BEAT, settled.recv_many(&mut unsent, usize::MAX)).await == Ok(0);
-            let (verdicts, is_closed) = (
-                unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect(),
-                self.is_closed.load(Ordering::Relaxed),
-            );
+            let verdicts = unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect();
+            let is_closed = self.is_closed.load(Ordering::Relaxed);
             let _a_stop_waits = Arc::clone(&self.group.logs.unfinished);
             if self
                 .group

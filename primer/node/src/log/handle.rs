@@ -229,7 +229,8 @@ impl Log {
     /// Fails if the log does not exist.
     pub async fn info(&self) -> Result<LogInfo, LogError> {
         let log = self.logs().find(&self.name).await?;
-        let (chain, mut answers) = (log.state.lock().layout.chain.clone(), Vec::new());
+        let chain = log.state.lock().layout.chain.clone();
+        let mut answers = Vec::new();
         for life in chain {
             answers.extend(self.logs().status_at(&log, life).await.map(|status| (life, status)));
         }

@@ -117,10 +117,12 @@ impl ReplicaInfo {
 impl LogInfo {
     /// `answers` are the statuses of replicas, in the order of the chain.
     pub(super) fn of(node: &Node, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
-        let (outbox_bytes, own_life) = (outbox::bytes(node, &log.name()) as u64, node.logs().reach.borrow().own);
+        let outbox_bytes = outbox::bytes(node, &log.name()) as u64;
+        let own_life = node.logs().reach.borrow().own;
         let dead_letters =
             node.find_queue(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.info().messages);
-        let (state, now_ms) = (log.state.lock(), node.inner.clock.now_ms());
+        let state = log.state.lock();
+        let now_ms = node.inner.clock.now_ms();
         let own = (own_life, state.status());
         let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
         let status_of = |life| answers.iter().chain([&own]).find(|one| one.0 == life).map(|one| &one.1);

@@ -61,13 +61,16 @@ impl Lives {
         let name = "an earlier disk of this node".to_owned();
         self.identity.known.push(KnownLife { life: self.own.life, has_ended: true, name, ..KnownLife::default() });
         self.identity.life = random();
-        (self.own.life, self.has_changed, self.is_durable) = (self.identity.life, true, false);
+        self.own.life = self.identity.life;
+        self.has_changed = true;
+        self.is_durable = false;
         self.own.life
     }
 
     /// Compares the members of the cluster with the known lives, and tells the cluster about the own life.
     pub(super) fn look(&mut self, node: &Node) -> Reach {
-        let (logs, cluster) = (node.logs(), node.cluster().filter(|cluster| !cluster.has_ended()));
+        let logs = node.logs();
+        let cluster = node.cluster().filter(|cluster| !cluster.has_ended());
         self.own.is_first = cluster.is_none_or(|cluster| cluster.is_first());
         let alone = || vec![Peer { id: NodeId(0), term: 0, member: Default::default(), link: None }];
         let mut peers = cluster.map_or_else(alone, |cluster| cluster.peers());
@@ -81,11 +84,13 @@ impl Lives {
             .filter_map(|peer| Some(peer.member.logs?.record_bytes_max));
         logs.common_record_bytes_max.store(sizes.fold(self.own.record_bytes_max, usize::min), Ordering::Relaxed);
         let mut reach = Reach { own: self.own.life, start: self.own.start, ..Reach::default() };
-        let (mut founders, mut is_wanted) = (Vec::new(), false);
+        let mut founders = Vec::new();
+        let mut is_wanted = false;
         for (peer, part) in
             peers.iter().filter(|peer| peer.is_steady()).filter_map(|peer| Some((peer, peer.member.logs?)))
         {
-            let (LogMember { life, start, .. }, member) = (part, &peer.member);
+            let LogMember { life, start, .. } = part;
+            let member = &peer.member;
             if peer.link.is_some() && !self.accept(peer, part) {
                 logs.send_to(peer.id, Frame { to: life, number: start, is_outdated: true, ..Frame::default() });
                 continue;

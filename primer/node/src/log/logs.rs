@@ -185,7 +185,8 @@ impl Logs {
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let runtime =
             self.node().and_then(|node| node.inner.runtime().cloned()).unwrap_or_else(tokio::runtime::Handle::current);
-        let (mut is_stopped, task) = (self.is_stopped.subscribe(), Box::pin(task));
+        let mut is_stopped = self.is_stopped.subscribe();
+        let task = Box::pin(task);
         runtime.spawn(async move {
             tokio::select! {
                 biased;
@@ -295,7 +296,8 @@ impl LogPort for Arc<Logs> {
     fn prepare(&self, address: &str, message: &Parts<'_>, origin: Origin<'_>) -> Result<Vec<PreparedRecord>, Refused> {
         let node = self.node().ok_or(Refused::Stopping)?;
         let prepare = |appender: Arc<Appender>| -> Result<PreparedRecord, Refused> {
-            let (record, node) = (appender.prepare(message, origin)?, node.clone());
+            let record = appender.prepare(message, origin)?;
+            let node = node.clone();
             Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
         };
         node.appenders_of(address)?.into_iter().map(prepare).collect()

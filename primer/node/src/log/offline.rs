@@ -58,7 +58,8 @@ impl FoundBatches {
     /// # Errors
     /// Fails if the folder cannot be listed.
     pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
-        let (mut restored, names) = (self.restore(state), disk.list()?);
+        let mut restored = self.restore(state);
+        let names = disk.list()?;
         let log = |layout: &Layout| {
             let mut replica = restored.replicas.remove(&layout.id).unwrap_or_default();
             let mut end = replica.checkpoint.committed;
@@ -91,7 +92,8 @@ impl StoredLog {
     /// # Errors
     /// Fails if a file does not open.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&Record)) -> io::Result<u64> {
-        let (mut offset, mut missing) = (self.first, 0);
+        let mut offset = self.first;
+        let mut missing = 0;
         while offset < self.header.next_offset {
             let recent = self.recent.get(self.recent.partition_point(|row| row.0 < offset)).cloned();
             let rows: Vec<_> = match self.history.read(offset)? {
@@ -180,7 +182,8 @@ impl LogImport {
     pub fn add(&mut self, (offset, unix_ms): (u64, u64), message: &Parts<'_>, origin: Origin<'_>) -> bool {
         let end = self.logs.last_mut().map(|(_, write)| &mut write.checkpoint.committed);
         let Some(end) = end.filter(|end| (self.next_offset..end.offset).contains(&offset)) else { return false };
-        (end.unix_ms, self.next_offset) = (end.unix_ms.max(unix_ms), offset + 1);
+        end.unix_ms = end.unix_ms.max(unix_ms);
+        self.next_offset = offset + 1;
         let record = record::encode(message, origin);
         self.rows.1 += record.len();
         self.rows.0.push((offset, end.unix_ms, record));
@@ -207,8 +210,8 @@ impl LogImport {
         let standing =
             Standing { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
         let replicas = self.logs.iter_mut().map(|(_, write)| std::mem::take(write)).collect();
-        let (identity, mut places) =
-            (Identity { life: self.directory.founder, ..Identity::default() }, Places::default());
+        let identity = Identity { life: self.directory.founder, ..Identity::default() };
+        let mut places = Places::default();
         let mut commits =
             places.plan(store, Some(&identity), &Writes { standing: Some(standing), replicas, deleted: Vec::new() });
         commits.iter_mut().map(|commit| places.draft(commit)).collect()

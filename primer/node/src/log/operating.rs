@@ -52,7 +52,8 @@ impl Node {
     /// Fails if the name or the definition is invalid, the log exists with another definition, there are too many logs,
     /// or no majority of the voters answers.
     pub async fn create_log(&self, name: &str, definition: LogDefinition) -> Result<Log, LogError> {
-        let (logs, mut layout) = (self.logs(), definition.layout(random(), name)?);
+        let logs = self.logs();
+        let mut layout = definition.layout(random(), name)?;
         if logs.catalog.borrow().directory.named(name).is_none() {
             logs.check_room(&layout)?;
             logs.tell(Input::Found);
@@ -75,7 +76,8 @@ impl Node {
     /// Panics if the node does not run yet, and the call is outside of a tokio runtime.
     pub fn define_log(&self, name: &str, definition: LogDefinition) -> Result<(), LogError> {
         definition.check(name)?;
-        let (logs, name) = (Arc::clone(self.logs()), name.to_owned());
+        let logs = Arc::clone(self.logs());
+        let name = name.to_owned();
         let is_pending = logs.defined.lock().insert(name.clone(), Arc::new(definition)).is_some();
         logs.bind();
         if !is_pending {
@@ -99,7 +101,8 @@ impl Node {
     /// Fails if a majority of the voters answers.
     pub async fn promote(&self) -> Result<(), LogError> {
         let logs = self.logs();
-        let (directory, reach) = (logs.catalog.borrow().directory.clone(), logs.reach.borrow().clone());
+        let directory = logs.catalog.borrow().directory.clone();
+        let reach = logs.reach.borrow().clone();
         if directory.voters.is_empty() || directory.is_majority(|voter| reach.view.get(voter).is_some()) {
             return Err(LogError::NotLost("enough voters answer"));
         }
@@ -110,7 +113,8 @@ impl Node {
     /// Returns true if the logs lose nothing, and go on, when this node hands over and stops.
     pub async fn are_logs_safe(&self) -> bool {
         let logs = self.logs();
-        let (directory, reach) = (logs.catalog.borrow().directory.clone(), logs.reach.borrow().clone());
+        let directory = logs.catalog.borrow().directory.clone();
+        let reach = logs.reach.borrow().clone();
         let is_draining =
             self.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
         let stays = |life| life != reach.own && reach.view.get(life).is_some_and(|peer| !peer.is_draining);
@@ -140,7 +144,8 @@ impl Node {
 
     /// Forgets all logs, which stay with the cluster that the node has left. Logs that are bound to topics begin anew.
     pub async fn leave_logs(&self) {
-        let (logs, mut bound) = (self.logs(), self.log_infos());
+        let logs = self.logs();
+        let mut bound = self.log_infos();
         bound.retain(|info| !info.definition.bind.is_empty());
         logs.defined.lock().extend(bound.iter().map(|info| (info.name.clone(), Arc::new(info.definition.clone()))));
         logs.tell(Input::Leave);
@@ -169,7 +174,8 @@ impl Log {
     /// Fails if a replica answers, or if no majority of the voters does.
     pub async fn force_close(&self) -> Result<(), LogError> {
         let log = self.logs().find(&self.name).await?;
-        let (layout, view) = (log.state.lock().layout.clone(), self.logs().reach.borrow().view.clone());
+        let layout = log.state.lock().layout.clone();
+        let view = self.logs().reach.borrow().view.clone();
         if layout.chain.iter().any(|life| view.get(*life).is_some()) {
             return Err(LogError::NotLost("a replica answers, and continues the log once enough voters do"));
         }
@@ -201,7 +207,8 @@ impl Logs {
     fn check_room(&self, new: &Layout) -> Result<(), LogError> {
         /// Bytes that the ranges of a log can take.
         const RANGES_BYTES: usize = 640;
-        let (bytes_max, catalog) = (DIRECTORY_BYTES_MAX.min(self.record_bytes_max() / 2), self.catalog.borrow());
+        let bytes_max = DIRECTORY_BYTES_MAX.min(self.record_bytes_max() / 2);
+        let catalog = self.catalog.borrow();
         let others = catalog.directory.logs.iter().filter(|old| old.id != new.id);
         let bytes = others.clone().map(|old| old.name.len() + old.definition.len() + RANGES_BYTES).sum::<usize>()
             + new.encoded_len();
@@ -216,7 +223,8 @@ impl Logs {
 
     /// Returns true once the latest definition of a log is carried out, or cannot be.
     async fn carry_out_definition(&self, name: &str) -> Option<bool> {
-        let (node, wanted) = (self.node()?, self.defined.lock().get(name).cloned()?);
+        let node = self.node()?;
+        let wanted = self.defined.lock().get(name).cloned()?;
         let done = match node.create_log(name, LogDefinition::clone(&wanted)).await {
             Err(LogError::Exists(_)) => node
                 .log(name)

@@ -64,8 +64,9 @@ pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append
 
 /// Adds a request whose record in the store is part of `draft`.
 pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mut Draft) -> Result<(), Refused> {
-    let (queue, now_ms, message) =
-        (get_or_add(node, log)?, node.inner.clock.now_ms(), crate::message::Message::new(request.encode_to_vec()));
+    let queue = get_or_add(node, log)?;
+    let now_ms = node.inner.clock.now_ms();
+    let message = crate::message::Message::new(request.encode_to_vec());
     let built = message.build(now_ms, queue.name()).map_err(|_| Refused::RecordTooLarge)?;
     let push = PushInDraft {
         message: &built,
@@ -87,7 +88,8 @@ fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
 /// Starts the task that empties the outbox of a log, if needed.
 pub(super) fn resume(node: &Node, log: &str) {
     if bytes(node, log) > 0 {
-        let (own, appender) = (node.clone(), node.logs().appender(log, true));
+        let own = node.clone();
+        let appender = node.logs().appender(log, true);
         node.logs().spawn(async move {
             drain(&own, &appender).await;
         });
@@ -95,7 +97,8 @@ pub(super) fn resume(node: &Node, log: &str) {
 }
 
 async fn drain(node: &Node, appender: &Appender) -> Option<()> {
-    let (_alone, logs) = (appender.draining.try_lock().ok()?, node.logs());
+    let _alone = appender.draining.try_lock().ok()?;
+    let logs = node.logs();
     let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
     let mut consumer = find(node, &appender.log)?.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;
     while bytes(node, &appender.log) > 0 && !consumer.is_deleted() {

@@ -83,8 +83,9 @@ impl Logs {
         if to == own {
             return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
         }
-        let (asked, (asker, answer), peer) =
-            (Asked(self, random()), oneshot::channel(), reach.borrow().view.get(to).cloned());
+        let asked = Asked(self, random());
+        let (asker, answer) = oneshot::channel();
+        let peer = reach.borrow().view.get(to).cloned();
         self.asked.lock().insert(asked.1, asker);
         let start = peer.map(|peer| peer.start);
         self.send(Frame { to, number: asked.1, start: start.unwrap_or(0), query: Some(query), ..Frame::default() })
@@ -160,7 +161,8 @@ impl Logs {
     /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
     /// other records. Returns false if the disk has failed.
     pub(super) async fn sync(&self) -> bool {
-        let (node, unsynced) = (self.node(), *self.unsynced.lock());
+        let node = self.node();
+        let unsynced = *self.unsynced.lock();
         match node.filter(|node| node.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
             Some(node) => node.sync().await,
             None => true,
@@ -184,7 +186,8 @@ impl Logs {
     }
 
     async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
-        let (log, (asker, answer)) = (self.catalog.borrow().logs.get(&query.log).cloned(), oneshot::channel());
+        let log = self.catalog.borrow().logs.get(&query.log).cloned();
+        let (asker, answer) = oneshot::channel();
         match (log, query.pull.take()) {
             (None, _) => drop(asker),
             (Some(log), Some(pull)) => dealing::pass_on(self, &log, pull, asker),

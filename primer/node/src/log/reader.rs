@@ -93,7 +93,9 @@ impl Reader {
             tried: Confirmation::of(1),
             awaits_log: end.is_none(),
         });
-        let (own, name, shared) = (Arc::clone(logs), name.to_owned(), Arc::clone(&opening));
+        let own = Arc::clone(logs);
+        let name = name.to_owned();
+        let shared = Arc::clone(&opening);
         let task = logs.spawn(async move {
             let opened = own.open(&name, bookmark, &shared).await;
             shared.tried.confirm(Ok(()));
@@ -209,7 +211,8 @@ impl Logs {
 
     /// Returns the offset for a start, unless the log has not got that far.
     pub(super) async fn resolve_within(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
-        let (offset, end) = (self.resolve(log, start).await?, self.status(log).await?.end);
+        let offset = self.resolve(log, start).await?;
+        let end = self.status(log).await?.end;
         if offset <= end { Ok(offset) } else { Err(LogError::BeyondEnd(end)) }
     }
 
@@ -232,7 +235,9 @@ impl Logs {
         let skipped = |status: &Status, next| {
             Err(LogError::Skipped { wanted: offset, next, missing: status.count(offset, next) })
         };
-        let (mut is_whole, mut member, mut next) = (self.reach.borrow().is_whole, None, u64::MAX);
+        let mut is_whole = self.reach.borrow().is_whole;
+        let mut member = None;
+        let mut next = u64::MAX;
         for life in self.sources(log) {
             match self.ask(life, Query { log: log.id, read: Some(offset), waits: true, ..Query::default() }).await {
                 Some(Answer { page: Some(page), .. }) if page.first == offset && page.end() > offset => {

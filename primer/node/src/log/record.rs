@@ -30,7 +30,8 @@ pub struct Record {
 impl Record {
     pub(super) fn decode((offset, unix_ms, bytes): (u64, u64, Bytes)) -> Option<Self> {
         let Content { message, publisher, key, hops } = Content::decode(bytes).ok()?;
-        let (message, key) = (message_bytes::message(&message, NEVER_MS)?, key.as_deref().map(Box::from));
+        let message = message_bytes::message(&message, NEVER_MS)?;
+        let key = key.as_deref().map(Box::from);
         Some(Self { offset, time: time_of(unix_ms), message, publisher, key, hops: hops as u8 })
     }
 

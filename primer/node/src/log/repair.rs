@@ -35,17 +35,21 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
 
 /// Fetches missing records while the disk has room, using half of the time at most.
 async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
-    let (logs, mut offset) = (node.logs(), 0);
+    let logs = node.logs();
+    let mut offset = 0;
     loop {
-        let (status, began) = (log.state.lock().status(), Instant::now());
+        let status = log.state.lock().status();
+        let began = Instant::now();
         offset = Some(status.next_missing(offset)).filter(|offset| status.is_member && *offset < status.end)?;
         Some(upkeep::room(node)).filter(|(used, allowed)| *used < allowed / 16 * 15)?;
-        let (end, mut rows, mut bytes) = (status.next_held(offset).unwrap_or(status.end), Vec::new(), 0);
+        let end = status.next_held(offset).unwrap_or(status.end);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while offset < end && bytes < MOVE_BYTES {
             match logs.fetch(log, offset).await {
                 Ok(Some(page)) => {
-                    (offset, bytes) =
-                        (page.end(), bytes + page.records.iter().map(|record| record.len()).sum::<usize>());
+                    offset = page.end();
+                    bytes += page.records.iter().map(|record| record.len()).sum::<usize>();
                     rows.extend(page.rows().take_while(|row| row.0 < end));
                 }
                 Err(LogError::Skipped { next, .. }) => offset = next,

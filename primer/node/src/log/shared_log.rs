@@ -105,9 +105,11 @@ impl LogState {
             return false;
         }
         if self.layout != *replica.layout() {
-            (self.layout, self.definition) = (replica.layout().clone(), Arc::new(LogDefinition::of(replica.layout())));
+            self.layout = replica.layout().clone();
+            self.definition = Arc::new(LogDefinition::of(replica.layout()));
         }
-        (self.committed, self.is_member) = (replica.committed(), replica.is_member());
+        self.committed = replica.committed();
+        self.is_member = replica.is_member();
         self.is_head = self.is_member && self.layout.head() == own;
         let entries = replica.entries();
         self.committed_first = u64::decode(entries.get(TRIM)).unwrap_or(0);
@@ -258,7 +260,10 @@ impl SharedLog {
     }
 
     fn note_files(&self, history: &History) {
-        let (held, mut state) = (history.held(), self.state.lock());
-        (state.in_files, state.file_bytes, state.damaged) = (held, history.bytes(), history.damaged());
+        let held = history.held();
+        let mut state = self.state.lock();
+        state.in_files = held;
+        state.file_bytes = history.bytes();
+        state.damaged = history.damaged();
     }
 }

@@ -224,7 +224,8 @@ impl Places {
             while let Some((_, position, _)) = place.batches.pop_back_if(is_refused) {
                 draft.change(Change::Gone { queue: place.queue, position, floor: 0, at: Whereabouts::Nowhere });
             }
-            let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+            let ticket = Arc::new(Ticket::new());
+            let mut destinations = Destinations::default();
             ticket.add();
             destinations.push(place.queue, place.next, &[]);
             draft.message(Arc::clone(&ticket), &destinations, None, &[bytes]);

@@ -37,7 +37,8 @@ struct Chores {
 }
 
 pub(super) async fn run(logs: Arc<Logs>) {
-    let (mut chores, mut charge) = (BTreeMap::<LogId, Chores>::new(), Charge::default());
+    let mut chores = BTreeMap::<LogId, Chores>::new();
+    let mut charge = Charge::default();
     while let Some(node) = logs.node() {
         let all = logs.all();
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
@@ -64,7 +65,8 @@ fn limit(node: &Node) -> u64 {
 
 /// Returns the bytes that the files of all logs have, and the bytes that they may have. The store comes first.
 pub(super) fn room(node: &Node) -> (u64, u64) {
-    let (limit, of_store) = (limit(node), node.journal().map_or(0, |journal| journal.store().figures().file_bytes));
+    let limit = limit(node);
+    let of_store = node.journal().map_or(0, |journal| journal.store().figures().file_bytes);
     let used = node.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
     (used, (limit / 8 * 7).saturating_sub(of_store).max(limit / 16))
 }
@@ -76,7 +78,8 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
             let state = log.state.lock();
             (state.file_bytes > 0, !state.is_member, state.file_bytes)
         };
-        let (log, (used, allowed)) = (all.iter().max_by_key(weight).cloned()?, room(node));
+        let log = all.iter().max_by_key(weight).cloned()?;
+        let (used, allowed) = room(node);
         // A head stops early, so that replicas with equal disks have room for all of its records.
         let leads = Some(log.state.lock()).is_some_and(|state| state.is_head && state.layout.chain.len() > 1);
         (used > if leads { allowed / 4 * 3 } else { allowed }).then_some(())?;
@@ -111,7 +114,8 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<(u64, u64
         return Err(io::Error::other("the store cannot sync the newest records"));
     }
     let written = log.with_files(move |files| {
-        let (held, before) = (files.held(), files.bytes());
+        let held = files.held();
+        let before = files.bytes();
         let new = rows.into_iter().filter(|row| row.0 >= first && !held.contains(row.0));
         let blocks: Vec<_> =
             Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| page.to_block()).collect();
@@ -139,12 +143,15 @@ impl Chores {
             );
         }
         outbox::resume(node, &log.name());
-        let (logs, state) = (node.logs(), log.state.lock());
+        let logs = node.logs();
+        let state = log.state.lock();
         if state.is_head
             && state.first > state.committed_first
             && self.announcing.as_ref().is_none_or(|task| task.0.is_finished())
         {
-            let (own, log, first) = (Arc::clone(logs), Arc::clone(log), state.first);
+            let own = Arc::clone(logs);
+            let log = Arc::clone(log);
+            let first = state.first;
             self.announcing = Some(OwnedTask(logs.spawn(async move { drop(announce_trim(&own, &log, first).await) })));
         }
         if node.cluster().is_some() {
@@ -168,7 +175,8 @@ impl Chores {
         write(node, log, rows).await?;
         log.state.lock().release(index);
         node.logs().tell(Input::Moved(log.id, index));
-        (self.moved_index, self.waiting_since_ms) = (index, None);
+        self.moved_index = index;
+        self.waiting_since_ms = None;
         Ok(())
     }
 
@@ -178,7 +186,8 @@ impl Chores {
             let state = log.state.lock();
             (state.status(), Arc::clone(&state.definition), state.is_head)
         };
-        let (mut first, unix_ms) = (status.first, node.inner.clock.unix_ms());
+        let mut first = status.first;
+        let unix_ms = node.inner.clock.unix_ms();
         let exceeds = |value: u64, limit: &u64| is_head && value > limit.saturating_add(limit / RETENTION_STEPS);
         if let Some(count) = definition.messages_max.filter(|count| exceeds(status.count(first, status.end), count)) {
             first += status.count(first, status.end) - count;

@@ -302,7 +302,8 @@ impl Page {
     ) -> impl Iterator<Item = Self> {
         let mut rows = rows.peekable();
         std::iter::from_fn(move || {
-            let (mut page, mut bytes) = (Self { first: rows.peek()?.0, ..Self::default() }, 0);
+            let mut page = Self { first: rows.peek()?.0, ..Self::default() };
+            let mut bytes = 0;
             while let Some((_, unix_ms, record)) =
                 rows.next_if(|(offset, ..)| *offset == page.end() && bytes < bytes_max)
             {

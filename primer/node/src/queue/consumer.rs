@@ -431,7 +431,9 @@ impl Delivery {
         let mut extra = item.extra();
         let state = self.lease.place.shared_queue.state.lock();
         let named = state.machine.groups().find(|(group, ..)| *group == self.lease.place.group);
-        (extra.id, extra.due_unix_ms, extra.expires_unix_ms) = (None, None, None);
+        extra.id = None;
+        extra.due_unix_ms = None;
+        extra.expires_unix_ms = None;
         extra.dead = Some(DeadLetter {
             queue: Arc::clone(&self.lease.place.shared_queue.name),
             group: named.map_or("", |(_, name, _)| name).into(),

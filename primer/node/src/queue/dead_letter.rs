@@ -133,14 +133,17 @@ impl SharedQueue {
     ) {
         let (Some(kept), Some(journal)) = (&state.kept, inner.journal()) else { return };
         let want = Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
-        let (inner, origin, position) = (Arc::clone(inner), Arc::clone(self), stub.position);
+        let inner = Arc::clone(inner);
+        let origin = Arc::clone(self);
+        let position = stub.position;
         journal.store().load(vec![want], move |loaded| {
             let (Some(journal), Some(one)) = (inner.journal(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
             match read(one, &stub) {
                 Some(item) => {
-                    let (item, of) = (Arc::new(item), Arc::clone(&origin));
+                    let item = Arc::new(item);
+                    let of = Arc::clone(&origin);
                     let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
                     match dead_letter.attempt(&inner, inner.clock.now_ms(), &mut draft) {
                         Ok(unsure) => begun = Some(unsure),
@@ -177,7 +180,8 @@ impl QueueState {
     /// those in the draft and false for those that have to be repeated.
     pub(super) fn dead_letter_all(&mut self, inner: &Arc<Inner>, now_ms: u64) -> Vec<(bool, PendingDeadLetter)> {
         let dead_letters = std::mem::take(&mut self.dead_letters);
-        let (draft, mut ended) = (&mut self.draft, Vec::new());
+        let draft = &mut self.draft;
+        let mut ended = Vec::new();
         let mut unsure = Vec::new();
         for dead_letter in dead_letters {
             let position = dead_letter.position;
@@ -210,7 +214,8 @@ impl PendingDeadLetters {
     /// Completes the moves whose commits are durable, and repeats those that have failed.
     pub(crate) fn look(&self, inner: &Arc<Inner>) {
         let Some(journal) = inner.journal() else { return };
-        let (mut failed, mut sure) = (std::mem::take(&mut *self.failed.lock()), Vec::new());
+        let mut failed = std::mem::take(&mut *self.failed.lock());
+        let mut sure = Vec::new();
         let mut leaving = self.leaving.lock();
         while let Some(Decided { value, result, .. }) = leaving.take_decided(journal) {
             match (value, result) {
@@ -221,7 +226,9 @@ impl PendingDeadLetters {
             }
         }
         drop(leaving);
-        let (mut draft, now_ms, mut begun) = (Draft::default(), inner.clock.now_ms(), Vec::new());
+        let mut draft = Draft::default();
+        let now_ms = inner.clock.now_ms();
+        let mut begun = Vec::new();
         for dead_letter in failed {
             let of = (Arc::clone(&dead_letter.origin), dead_letter.position);
             match dead_letter.attempt(inner, now_ms, &mut draft) {
@@ -241,7 +248,9 @@ impl PendingDeadLetter {
     /// Adds the move to the draft. Returns the pending move, with false if it has to be repeated.
     fn attempt(self, inner: &Arc<Inner>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
         let mut extra = self.item.extra();
-        (extra.id, extra.due_unix_ms, extra.dead) = (None, None, Some(self.letter.clone()));
+        extra.id = None;
+        extra.due_unix_ms = None;
+        extra.dead = Some(self.letter.clone());
         let wishes = Wishes { priority: self.item.priority, delay_ms: 0, ttl_ms: None, extra };
         let message = with_reason(&self.item.message, self.why.as_deref());
         let dead = inner.registry.dead_letters_of(&self.letter.queue);
@@ -268,7 +277,9 @@ impl PendingDeadLetter {
                     return Err(Ended);
                 }
                 let ((queue, position), groups) = self.leaves.split_first().ok_or(Ended)?;
-                let (queue, position, at) = (*queue, position.0, self.at.clone());
+                let queue = *queue;
+                let position = position.0;
+                let at = self.at.clone();
                 draft.when_durable(Move::Gone { queue, position, at });
                 for (queue, position) in groups {
                     let at = Whereabouts::Nowhere;
@@ -303,7 +314,8 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
     for property in others.chain(why) {
         let _it_is_short_enough = properties::put(&mut kept, property);
     }
-    let (topic, payload) = (message.topic(), message.payload());
+    let topic = message.topic();
+    let payload = message.payload();
     Message::new(&Parts { topic, properties: &kept, payload, expires_at_ms: NEVER_MS })
 }
 

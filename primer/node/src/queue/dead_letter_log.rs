@@ -54,7 +54,8 @@ impl DeadLetterLog {
             return;
         }
         unsaid.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
-        let (sums, others) = (std::mem::take(&mut unsaid.sums), std::mem::take(&mut unsaid.others));
+        let sums = std::mem::take(&mut unsaid.sums);
+        let others = std::mem::take(&mut unsaid.others);
         drop(unsaid);
         for ((queue, reason), Sum { messages, why }) in sums {
             tracing::warn!(%queue, reason, %why, messages, "messages have gone to the dead letters");

@@ -211,7 +211,8 @@ impl QueueState {
         let Some(kept) = &mut self.kept else { return };
         let Some(queue) = kept.groups.get(&group) else { return };
         kept.has_stored_gone = true;
-        let (position, at) = (position.0, Whereabouts::Nowhere);
+        let position = position.0;
+        let at = Whereabouts::Nowhere;
         self.draft.change(Change::Gone { queue: *queue, position, floor, at });
     }
 
@@ -292,7 +293,9 @@ impl SharedQueue {
         state: &mut QueueState,
         held: Vec<Held>,
     ) -> Option<CommitId> {
-        let (commit, known, runtime) = (state.submit(inner), state.await_summary(inner), inner.runtime()?);
+        let commit = state.submit(inner);
+        let known = state.await_summary(inner);
+        let runtime = inner.runtime()?;
         state.holding.pending.push_back(HeldBatch { commit, known, held });
         if !std::mem::replace(&mut state.holding.is_awaited, true) {
             runtime.spawn(Arc::clone(self).hand_over(Arc::clone(inner)));
@@ -367,8 +370,10 @@ impl SharedQueue {
         draft: &mut Draft,
     ) -> Result<PushedInDraft, Refused> {
         let ticket = inner.journal().map(|_| Arc::default());
-        let (unix_ms, ticket_of_it) = (inner.clock.unix_ms(), ticket.as_ref());
-        let (message_of_it, wishes) = (message.compact(), wishes.clone());
+        let unix_ms = inner.clock.unix_ms();
+        let ticket_of_it = ticket.as_ref();
+        let message_of_it = message.compact();
+        let wishes = wishes.clone();
         let offer = Offer {
             message: message_of_it,
             wishes,
@@ -383,7 +388,8 @@ impl SharedQueue {
         let mut state = self.state.lock();
         let taken = self.accept(inner, &mut state, now_ms, offer);
         let pushed = taken.map(|taken| {
-            let (position, is_duplicate) = (taken.position, taken.is_duplicate);
+            let position = taken.position;
+            let is_duplicate = taken.is_duplicate;
             let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, inner.journal()) else {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
             };
@@ -422,7 +428,8 @@ fn count(inner: &Inner, fate: Fate) {
 /// Writes deferred messages, and answers the waiting publishers after the commit.
 pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
     let Some((journal, runtime)) = inner.journal().zip(inner.runtime()).filter(|_| !due.is_empty()) else { return };
-    let (mut draft, mut waiting) = (Draft::default(), Vec::new());
+    let mut draft = Draft::default();
+    let mut waiting = Vec::new();
     for one in due {
         content::write(&mut draft, journal, one.ticket, one.place, &one.note, &one.message);
         waiting.extend(one.confirmation);
@@ -431,7 +438,8 @@ pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
         journal.store().write(draft);
         return;
     }
-    let (commit, inner) = (journal.store().submit(draft), Arc::clone(inner));
+    let commit = journal.store().submit(draft);
+    let inner = Arc::clone(inner);
     runtime.spawn(async move {
         let Some(journal) = inner.journal() else { return };
         let answer = if journal.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };

@@ -51,7 +51,8 @@ impl QueueState {
             let idle = idle.iter().find(|idle| idle.group == *group);
             let is_noted = |idle: &&Idle| now_ms.saturating_sub(idle.since_ms) >= NOTED_MS;
             let value = idle.filter(is_noted).map(|idle| record::idle(idle.since_ms, idle.has_worked));
-            let (queue, key) = (*id, record::IDLE.into());
+            let queue = *id;
+            let key = record::IDLE.into();
             match value {
                 Some(value) if kept.noted.insert(*group) => self.draft.change(Change::Put { queue, key, value }),
                 None if kept.noted.remove(group) => self.draft.change(Change::Remove { queue, key }),

@@ -192,7 +192,9 @@ impl Item {
         // Hash collisions are harmless: messages whose keys have the same hash wait for each other.
         let key = extra.key.as_ref().map(|key| foldhash::fast::FixedState::default().hash_one(key));
         let is_topic_key = extra.key.take_if(|key| **key == *message.topic_bytes()).is_some();
-        let (publisher, user, sent) = (extra.publisher.take(), extra.user.take(), std::mem::take(&mut extra.sent));
+        let publisher = extra.publisher.take();
+        let user = extra.user.take();
+        let sent = std::mem::take(&mut extra.sent);
         let rare = (!extra.is_empty()).then(|| Box::new(extra));
         Self { message, at, time_unix_ms, priority, key, is_topic_key, publisher, user, sent, rare }
     }
@@ -204,7 +206,9 @@ impl Item {
 
     /// Returns the data that the item was created with.
     pub(crate) fn extra(&self) -> Extra {
-        let (publisher, user, key) = (self.publisher.clone(), self.user.clone(), self.ordering_key().map(Box::from));
+        let publisher = self.publisher.clone();
+        let user = self.user.clone();
+        let key = self.ordering_key().map(Box::from);
         Extra { publisher, user, key, sent: self.sent, ..self.rare.as_deref().cloned().unwrap_or_default() }
     }
 

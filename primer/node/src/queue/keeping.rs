@@ -55,7 +55,8 @@ impl QueueState {
         let id = journal.store().new_queue();
         kept.groups.insert(group, id);
         self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
-        let (key, value) = (record::OPTIONS.into(), record::options(options, from));
+        let key = record::OPTIONS.into();
+        let value = record::options(options, from);
         self.draft.change(Change::Put { queue: id, key, value });
     }
 

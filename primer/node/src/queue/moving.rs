@@ -82,7 +82,8 @@ impl Queue {
             return None;
         }
         let mut extra = item.extra();
-        (extra.id, extra.due_unix_ms) = (None, None);
+        extra.id = None;
+        extra.due_unix_ms = None;
         if !target.name.starts_with(name::DEAD) {
             extra.dead = None;
         }
@@ -110,7 +111,8 @@ impl Queue {
 
     /// Submits a move. Other nodes keep the message in the old queue until the move is durable and copied.
     fn commit_move(&self, position: Position, draft: Draft, copied: Option<Arc<Confirmation>>) {
-        let (inner, place) = (Arc::clone(&self.node.inner), (self.shared_queue.key.0, position.0));
+        let inner = Arc::clone(&self.node.inner);
+        let place = (self.shared_queue.key.0, position.0);
         let Some(commit) = inner.journal().map(|journal| journal.store().submit(draft)) else {
             return inner.replicator.end_moved(place, copied);
         };
@@ -139,7 +141,8 @@ impl Queue {
         let Some(left) = left else { return false };
         state.replicated.iter_mut().for_each(|one| one.begin_move(position.0));
         if let Some(kept) = &state.kept {
-            let (queue, position) = (kept.id, position.0);
+            let queue = kept.id;
+            let position = position.0;
             let at = match &left {
                 Left::Item(item) => item.0.at.clone(),
                 Left::Stub(stub) => Whereabouts::At { sequence: stub.reference, len: stub.len },

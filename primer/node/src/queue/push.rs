@@ -209,7 +209,8 @@ impl Queue {
     pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
         let inner = &self.node.inner;
         let definition = Arc::clone(&self.shared_queue.state.lock().definition);
-        let (now_ms, topic) = (inner.clock.now_ms(), self.default_topic());
+        let now_ms = inner.clock.now_ms();
+        let topic = self.default_topic();
         let built: Vec<Result<(Stored, Wishes), MessageError>> = messages
             .iter()
             .map(|message| {
@@ -419,13 +420,18 @@ impl Queue {
             None => Wishes::of(&message, publisher, &state.definition),
         };
         wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
-        (wishes.extra.user, wishes.extra.sent) = (user.cloned(), sent);
+        wishes.extra.user = user.cloned();
+        wishes.extra.sent = sent;
         if let Some(note) = note {
-            (wishes.extra.key, wishes.extra.id, wishes.priority) = (Some(note.into()), None, 0);
+            wishes.extra.key = Some(note.into());
+            wishes.extra.id = None;
+            wishes.priority = 0;
         }
         if letter.is_some() {
             // The message's own delay and identifier were meant for the queue that did not take it.
-            (wishes.delay_ms, wishes.extra.id, wishes.extra.dead) = (0, None, letter);
+            wishes.delay_ms = 0;
+            wishes.extra.id = None;
+            wishes.extra.dead = letter;
         }
         self.offer_as(state, times, (message, wishes), (ticket, deferral), accepts_short)
     }
@@ -466,7 +472,8 @@ impl Queue {
             self.shared_queue.accept(inner, state, now_ms, offer)?;
         Ok(match (note, own.zip(copy)) {
             (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
-                let (due_ms, place) = (now_ms.saturating_add(delay_ms), (queue, position.0));
+                let due_ms = now_ms.saturating_add(delay_ms);
+                let place = (queue, position.0);
                 let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
                 let one = Unwritten { due_ms, ticket, place, note, message, confirmation: awaited.clone() };
                 state.deferred.get_or_insert_default().add(one);

@@ -31,7 +31,9 @@ impl SharedQueue {
         state.is_loading = true;
         let want = |stub: &Stub| Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
         let wants: Vec<Want> = stubs.iter().map(want).collect();
-        let (me, inner, mut last) = (Arc::clone(self), Arc::clone(inner), None);
+        let me = Arc::clone(self);
+        let inner = Arc::clone(inner);
+        let mut last = None;
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
         journal.store().load_with(
             wants,

@@ -210,7 +210,9 @@ pub fn read_note(bytes: &[u8]) -> Option<Note> {
 /// Like [`read_note`]. Shares the name of the `last` publisher, or replaces it.
 pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<Note> {
     let mut reader = RecordReader(bytes);
-    let (priority, flags, time_unix_ms) = (reader.u8()?, reader.u8()?, reader.u64()?);
+    let priority = reader.u8()?;
+    let flags = reader.u8()?;
+    let time_unix_ms = reader.u64()?;
     let mut extra = Extra::default();
     if flags & DUE != 0 {
         extra.due_unix_ms = Some(reader.u64()?);
@@ -232,13 +234,17 @@ pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Opti
         extra.id = Some(reader.bytes()?.into());
     }
     if flags & DEAD != 0 {
-        let (queue, group) = (text(reader.bytes()?)?, text(reader.bytes()?)?);
+        let queue = text(reader.bytes()?)?;
+        let group = text(reader.bytes()?)?;
         let reason = REASONS.get(usize::from(reader.u8()?))?;
-        let (deliveries, died_unix_ms) = (reader.u32()?, reader.u64()?);
+        let deliveries = reader.u32()?;
+        let died_unix_ms = reader.u64()?;
         extra.dead = Some(DeadLetter { queue, group, reason, deliveries, died_unix_ms });
     }
     if flags & SENT != 0 {
-        let (qos, retain, hops) = (reader.u8()?, reader.u8()? != 0, reader.u8()?);
+        let qos = reader.u8()?;
+        let retain = reader.u8()? != 0;
+        let hops = reader.u8()?;
         extra.sent = Sent { qos: qos.min(2), retain, hops };
     }
     if flags & USER != 0 {

@@ -253,7 +253,8 @@ impl Registry {
             if !agrees(&shared_queue, state, &mut wakers) {
                 return None;
             }
-            (state.is_ended, state.replicated) = (true, None);
+            state.is_ended = true;
+            state.replicated = None;
             let left = state.machine.drain();
             for inbox in std::mem::take(&mut state.inboxes).into_values() {
                 inbox.close(&mut wakers);
@@ -299,7 +300,8 @@ impl Registry {
         {
             // No new handle can appear while both maps are locked. `try_lock`, because the thread that holds the
             // queue's lock may be waiting for one of the maps.
-            let (mut by_name, mut by_key) = (self.by_name.write(), self.by_key.write());
+            let mut by_name = self.by_name.write();
+            let mut by_key = self.by_key.write();
             let Some(mut state) =
                 shared_queue.state.try_lock().filter(|_| Arc::strong_count(shared_queue) <= IDLE_HANDLES)
             else {
@@ -308,7 +310,8 @@ impl Registry {
             if state.is_ended || !self.holds_nothing(inner, shared_queue, &state) {
                 return false;
             }
-            (state.is_ended, state.replicated) = (true, None);
+            state.is_ended = true;
+            state.replicated = None;
             if let (Some(kept), Some(journal)) = (state.kept.take(), inner.journal()) {
                 // Before another queue can get this name. Two queues with the same name could not be restored after a
                 // crash.

@@ -230,7 +230,9 @@ impl SharedQueue {
         inputs: impl IntoIterator<Item = I>,
         mut act: impl FnMut(&mut QueueState, (u64, u64), I),
     ) {
-        let (now_ms, unix_ms, mut wakers) = (inner.clock.now_ms(), inner.clock.unix_ms(), Vec::new());
+        let now_ms = inner.clock.now_ms();
+        let unix_ms = inner.clock.unix_ms();
+        let mut wakers = Vec::new();
         let mut state = self.state.lock();
         for input in inputs {
             act(&mut state, (now_ms, unix_ms), input);
@@ -288,7 +290,8 @@ impl SharedQueue {
             record::note(&mut note, (priority, time_unix_ms), &extra, dot);
         }
         let item = Item::new(message, at, time_unix_ms, priority, extra);
-        let (machine, item) = (&mut state.machine, Shared(Arc::new(item)));
+        let machine = &mut state.machine;
+        let item = Shared(Arc::new(item));
         let pushed = match offer.copy_of {
             Some((_, window_ms)) => Pushed::New(
                 machine.push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),

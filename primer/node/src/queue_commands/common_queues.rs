@@ -17,7 +17,8 @@ pub(crate) const TABLE: &str = "queues";
 impl Queue {
     /// Tells the other nodes about a new definition.
     pub(crate) fn share_definition(&self) {
-        let (node, value) = (self.node(), serde_json::to_vec(&*self.definition()).ok());
+        let node = self.node();
+        let value = serde_json::to_vec(&*self.definition()).ok();
         if node.common_value(TABLE, self.name()) != value {
             node.share(TABLE, self.name(), value.as_deref());
         }
@@ -27,7 +28,8 @@ impl Queue {
 impl Node {
     /// Deletes a queue, and leaves a tombstone for the other nodes. Returns the number of messages.
     pub(crate) fn delete_everywhere(&self, name: &str) -> Result<usize, QueueError> {
-        let (inner, mut tombstone) = (&self.inner, None);
+        let inner = &self.inner;
+        let mut tombstone = None;
         let deleted = inner.replicator.is_on().then(|| self.shared_table(DELETED));
         let messages = inner.registry.remove(inner, name, |_, state, _| {
             tombstone =

@@ -100,7 +100,8 @@ fn existing(node: &Node, name: &str) -> Result<Queue, String> {
 fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
     let page = node.queues(after, limit);
     let is_last = page.len() < limit;
-    let (mut queues, mut bytes) = (Vec::new(), 0);
+    let mut queues = Vec::new();
+    let mut bytes = 0;
     for queue in &page {
         let shown = view::queue(node, &queue.info(), false);
         bytes += len(&shown);
@@ -149,11 +150,13 @@ async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) ->
 }
 
 async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, room: usize) -> Result<Value, String> {
-    let (clock, now_ms) = (&node.inner.clock, node.inner.clock.now_ms());
+    let clock = &node.inner.clock;
+    let now_ms = node.inner.clock.now_ms();
     let due_unix_ms = |due_ms: u64| clock.unix_ms().saturating_add(due_ms.saturating_sub(now_ms));
     let is_backward = matches!(browse.from, BrowseFrom::Newest | BrowseFrom::Before(_));
     let Page { messages, mut next, unreadable } = queue.browse(&browse).await;
-    let (mut shown, mut bytes) = (Vec::new(), 0);
+    let mut shown = Vec::new();
+    let mut bytes = 0;
     for seen in &messages {
         let one = view::message(seen, payload_max, due_unix_ms);
         bytes += len(&one);
@@ -178,8 +181,13 @@ async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, ro
 
 /// Returns the totals of all queues. Reads the queues page by page, so that other tasks get their turn.
 async fn stats(node: &Node) -> Value {
-    let (mut queues, mut messages, mut bytes, mut dead) = (0_usize, 0_usize, 0_usize, 0_usize);
-    let (mut groups, mut consumers, mut paused) = (0_usize, 0_usize, 0_usize);
+    let mut queues = 0_usize;
+    let mut messages = 0_usize;
+    let mut bytes = 0_usize;
+    let mut dead = 0_usize;
+    let mut groups = 0_usize;
+    let mut consumers = 0_usize;
+    let mut paused = 0_usize;
     let mut counts = Counts::default();
     let mut after: Option<String> = None;
     loop {

@@ -95,7 +95,8 @@ pub(super) fn command(name: &str, mut fields: Fields) -> Result<Command, String>
         "getQueue" => Command::GetQueue { name: fields.text("name")? },
         "createQueue" => Command::CreateQueue { name: fields.text("name")?, definition: fields.object("definition")? },
         "updateQueue" => {
-            let (name, definition) = (fields.text("name")?, fields.object("definition")?);
+            let name = fields.text("name")?;
+            let definition = fields.object("definition")?;
             if definition.is_empty() {
                 return Err("`definition` is missing: an object with what is to change".to_owned());
             }

@@ -58,10 +58,12 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
 
 /// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
 fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
-    let (rows, client_id) = (Rows::lock(hub)?, &*identity.client_id);
+    let rows = Rows::lock(hub)?;
+    let client_id = &*identity.client_id;
     let (row, stamp) = rows.session(client_id)?;
     reconcile::session(&rows, client_id);
-    let (row, session) = (row.filter(|row| row.is_persistent)?, hub.registry.get(client_id)?);
+    let row = row.filter(|row| row.is_persistent)?;
+    let session = hub.registry.get(client_id)?;
     let mut state = session.lock();
     let may_move = state.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
@@ -149,7 +151,9 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
             Some((_, ended)) => ended.unix_ms + 1,
             None => 0,
         };
-        (replica.note.served_ms, replica.gone_at_ms, replica.foreign) = (claim.unix_ms, None, None);
+        replica.note.served_ms = claim.unix_ms;
+        replica.gone_at_ms = None;
+        replica.foreign = None;
         state.store_note();
         state.count_dropped(hub); // also notifies the store
         state.announce_all(hub);
@@ -176,7 +180,8 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
 
 /// Returns a confirmation that is complete once all earlier changes are stored.
 fn when_stored(hub: &Hub) -> Arc<Confirmation> {
-    let (node, stored) = (hub.plane.node.clone(), Confirmation::of(1));
+    let node = hub.plane.node.clone();
+    let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
     tokio::spawn(async move {
         let _a_later_commit_repeats_the_changes = node.sync().await;

@@ -66,10 +66,12 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
     let (Some(cluster), Some(hub)) = (hub.plane.node.cluster(), hub.me()) else { return };
     let short = batch.short(&hub, burst.first().topic);
     for ((index, node), all) in addressed {
-        let (message, addressees) = (batch.own_message(burst, index), Addressees { all, is_repair: false });
+        let message = batch.own_message(burst, index);
+        let addressees = Addressees { all, is_repair: false };
         let forwarded = Forwarded { message: message.clone(), qos: 1, retain: false };
         let sent = cluster.send_to(node, forwarded, Some(addressees.encode_to_vec().into()), &mut batch.wakers);
-        let (hub, settled) = (Arc::clone(&hub), Confirmation::of(1));
+        let hub = Arc::clone(&hub);
+        let settled = Confirmation::of(1);
         answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
         sent.then(move |result| match result {
             Some(Ok(())) => settled.confirm(Ok(())),
@@ -115,7 +117,8 @@ fn stand_in(
     batch.finish(hub);
     let missing = holding.known + u64::from(holding.is_partial);
     if short == Short::Wait && missing > 0 && holding.refused.is_none() {
-        let (stored, outer) = (Confirmation::of(1), settled);
+        let stored = Confirmation::of(1);
+        let outer = settled;
         let both = Confirmation::all([Arc::clone(&stored), hub.replication.await_copies()]).unwrap_or_default();
         both.then(move |answer| outer.confirm(answer.unwrap_or(Ok(()))));
         settled = stored;
@@ -168,7 +171,8 @@ fn hold_all(
     (supply, stands_in): (Supply, bool),
 ) -> Holding {
     let publication = Publication::of_message(message, QoS::ExactlyOnce, false, batch.now_ms);
-    let (burst, mut holding) = (Burst::one(&publication), Holding::default());
+    let burst = Burst::one(&publication);
+    let mut holding = Holding::default();
     // The sender may not know yet that the disk has failed, and will hold the message itself.
     let may_decide = stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
     batch.next_burst();
@@ -180,9 +184,11 @@ fn hold_all(
         if schema::has_many_ids(&one.note) {
             note.ids = Ids::from_slice(&ids_of(hub, &session, message.topic()));
         }
-        let (ids, share) = (note.ids.as_slice(), note.share.as_ref());
+        let ids = note.ids.as_slice();
+        let share = note.share.as_ref();
         let wish = Wish { qos: note.qos, retain: note.retain, ids, share, is_direct: false };
-        let (dot, is_first) = (Dot { actor: one.actor, number: one.number }, one.is_first && may_decide);
+        let dot = Dot { actor: one.actor, number: one.number };
+        let is_first = one.is_first && may_decide;
         let mut state = session.lock();
         state.place(hub);
         let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {

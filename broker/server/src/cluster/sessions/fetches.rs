@@ -54,9 +54,11 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
         state.encode(&hub, &report)
     };
-    let (mut wakers, mut last) = (Vec::new(), None);
+    let mut wakers = Vec::new();
+    let mut last = None;
     for (Dot { actor, number }, message, note) in messages {
-        let (client_id, epoch) = (report.client_id.clone(), report.epoch);
+        let client_id = report.client_id.clone();
+        let epoch = report.epoch;
         let all = vec![Addressee { client_id, epoch, actor, number, note, ..Addressee::default() }];
         let addressees = Addressees { all, is_repair: true }.encode_to_vec().into();
         last = Some(cluster.send_to(to, Forwarded { message, qos: 1, retain: false }, Some(addressees), &mut wakers));
@@ -71,7 +73,8 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
 
 /// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.
 fn next_page(state: &SessionState, wanted: &DotSet) -> Option<Vec<(Dot, Source)>> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for (position, dot) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
         let stored = |sequence, expires_at_ms| {
             Some(Source::Store(Want { sequence, queue: state.durable.as_ref()?.queue, position }, expires_at_ms))
@@ -101,13 +104,15 @@ fn next_page(state: &SessionState, wanted: &DotSet) -> Option<Vec<(Dot, Source)>
 /// Returns the messages of a page with their notes. Drops messages whose records are damaged.
 async fn read(hub: &Hub, session: &SharedSession, page: Vec<(Dot, Source)>) -> Vec<(Dot, Message, Vec<u8>)> {
     let want = |(_, source): &(Dot, Source)| if let Source::Store(want, _) = source { Some(*want) } else { None };
-    let (wants, mut loaded) = (page.iter().filter_map(want).collect::<Vec<_>>(), Vec::new());
+    let wants = page.iter().filter_map(want).collect::<Vec<_>>();
+    let mut loaded = Vec::new();
     if let Some(journal) = hub.plane.journal().filter(|_| !wants.is_empty()) {
         let (sender, receiver) = oneshot::channel();
         journal.store().load(wants, move |loaded| drop(sender.send(loaded)));
         loaded = receiver.await.unwrap_or_default();
     }
-    let (mut loaded, mut messages) = (loaded.into_iter(), Vec::new());
+    let mut loaded = loaded.into_iter();
+    let mut messages = Vec::new();
     for (dot, source) in page {
         match source {
             Source::Memory(message, note) => messages.push((dot, message, note)),

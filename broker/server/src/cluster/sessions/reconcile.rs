@@ -34,7 +34,8 @@ pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
 
 /// Makes the sessions of a starting or joining node known. Rows of the cluster win over sessions from before.
 pub(super) fn begin(rows: &Rows<'_>) {
-    let (hub, first) = (rows.hub, claim::of(rows.cluster.first_stamp()));
+    let hub = rows.hub;
+    let first = claim::of(rows.cluster.first_stamp());
     for one in hub.registry.all() {
         let mut state = one.lock();
         if state.replica.is_none() && state.session_expiry_s > 0 {
@@ -130,7 +131,8 @@ fn while_connected(
 
 /// Makes a session without a connection equal to its row.
 fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
-    let (hub, home) = (rows.hub, NodeId(row.home));
+    let hub = rows.hub;
+    let home = NodeId(row.home);
     let mut guard = session.lock();
     let state = &mut *guard;
     if state.connected.is_some() || state.is_leaving || state.ended {
@@ -193,7 +195,8 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
 
 /// Carries out the rows of all subscriptions of a session.
 pub(super) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
-    let (prefix, mut all) = (key_of(&session.client_id, ""), session.lock().subscriptions.all());
+    let prefix = key_of(&session.client_id, "");
+    let mut all = session.lock().subscriptions.all();
     all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
     all.sort_unstable();
     all.dedup();
@@ -210,7 +213,8 @@ fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
     {
         return; // the replica is about to be discarded
     }
-    let (hub, key) = (rows.hub, key_of(&session.client_id, whole));
+    let hub = rows.hub;
+    let key = key_of(&session.client_id, whole);
     let (value, stamp) = rows.cluster.session_row(&key).unzip();
     let value = value.flatten();
     let valid =

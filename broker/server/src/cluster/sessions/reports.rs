@@ -32,11 +32,13 @@ pub(super) fn poll(hub: &Arc<Hub>, sessions: impl IntoIterator<Item = Arc<Shared
 
 fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !reports.is_empty()) else { return };
-    let (hub, clients) = (Arc::clone(hub), reports.iter().map(|one| one.client_id.clone()).collect::<Vec<_>>());
+    let hub = Arc::clone(hub);
+    let clients = reports.iter().map(|one| one.client_id.clone()).collect::<Vec<_>>();
     notice::send(cluster, node, Notice { reports, ..Notice::default() }).then(move |answer| {
         // An offer repeats everything that the node may have missed.
         for session in clients.iter().filter(|_| answer.is_none()).filter_map(|id| hub.registry.get(id)) {
-            let (mut state, at_ms) = (session.lock(), hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
+            let mut state = session.lock();
+            let at_ms = hub.plane.clock.now_ms() + SWEEP_PAUSE_MS;
             state.replica.iter_mut().for_each(|replica| replica.messages.offer(at_ms));
             state.schedule(&hub);
         }
@@ -49,7 +51,9 @@ pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>
         tracing::warn!("Ignored a damaged notice from another node: run the same version of Primer on all nodes");
         return None;
     };
-    let (from, mut merged, mut unknown) = (NodeId(from), Vec::new(), Vec::new());
+    let from = NodeId(from);
+    let mut merged = Vec::new();
+    let mut unknown = Vec::new();
     for one in reports {
         let Some(report) = one.report() else { continue };
         match merge(hub, from, &one, &report) {
@@ -97,7 +101,8 @@ fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
     reconcile::changed(hub, &keys);
     let is_ending = |state: &SessionState| !state.is_free() && state.close.is_some();
     let session = hub.registry.get(&row.key).filter(|session| is_ending(&session.lock()))?;
-    let (hub, released) = (Arc::clone(hub), Confirmation::of(1));
+    let hub = Arc::clone(hub);
+    let released = Confirmation::of(1);
     let confirmation = Arc::clone(&released);
     tokio::spawn(async move {
         let _the_rest_merges_later = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;

@@ -160,7 +160,8 @@ impl<'h> Rows<'h> {
         let epoch = session.lock().replica.as_ref()?.note.epoch;
         let mut keys = Vec::new();
         for (whole, value) in changes {
-            let (key, value) = (key_of(&session.client_id, whole), value.map(|value| subscription_row(epoch, &value)));
+            let key = key_of(&session.client_id, whole);
+            let value = value.map(|value| subscription_row(epoch, &value));
             if self.cluster.session_row(&key).and_then(|(known, _)| known).as_deref() != value.as_deref() {
                 self.write(&key, value.as_deref(), self.new_claim());
             }

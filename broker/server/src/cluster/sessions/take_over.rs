@@ -17,9 +17,11 @@ use crate::{
 
 /// Takes over a session if the local node is the successor of its home, and places the replica for the present view.
 pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
-    let (hub, view) = (rows.hub, rows.hub.replication.view());
+    let hub = rows.hub;
+    let view = rows.hub.replication.view();
     let Some((Some(row), stamp)) = rows.session(client_id) else { return };
-    let (home, session) = (NodeId(row.home), hub.registry.get(client_id));
+    let home = NodeId(row.home);
+    let session = hub.registry.get(client_id);
     session.iter().for_each(|session| session.lock().place(hub));
     let lost_at_ms = hub.replication.lost_at_ms(home);
     let is_early = hub.plane.clock.now_ms() < lost_at_ms;
@@ -43,8 +45,8 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     }
     if view.get(home).is_none() && !row.is_connected && row.will.is_none() {
         // Nothing is due before the expiry, and a link that flaps moves nothing.
-        let (now_ms, gone_at_ms) =
-            (hub.plane.clock.now_ms(), session.and_then(|one| one.lock().replica.as_ref()?.gone_at_ms));
+        let now_ms = hub.plane.clock.now_ms();
+        let gone_at_ms = session.and_then(|one| one.lock().replica.as_ref()?.gone_at_ms);
         let ends_at_ms = gone_at_ms.unwrap_or(now_ms) + u64::from(row.expiry_s) * 1000;
         if now_ms < ends_at_ms {
             return hub.replication.sweep_at(ends_at_ms.next_multiple_of(1000));

@@ -18,7 +18,8 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
     reconcile::begin(&rows);
     PacketIdRanges::new(hub).turn(hub, rows.cluster); // before the first client
-    let (hub, cluster) = (Arc::clone(hub), rows.cluster.clone());
+    let hub = Arc::clone(hub);
+    let cluster = rows.cluster.clone();
     tokio::spawn(async move {
         cluster.ready().await; // other nodes may have taken over since the last process
         while let Err(error) = tokio::spawn(run(Arc::clone(&hub), cluster.clone())).await
@@ -34,8 +35,10 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 
 async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
-    let (mut heals, mut last_failed) = (Heals::default(), None);
-    let (mut alarm, mut ranges) = (ShortAlarm::default(), PacketIdRanges::new(&hub));
+    let mut heals = Heals::default();
+    let mut last_failed = None;
+    let mut alarm = ShortAlarm::default();
+    let mut ranges = PacketIdRanges::new(&hub);
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
         replication.note_turn(Some(now_ms));
@@ -82,7 +85,8 @@ fn answer_awaiting(hub: &Hub, count: usize, answer: Result<(), Refused>) {
 
 /// Lets the busy replicas act. Returns true if all are in step.
 async fn poll_busy(hub: &Arc<Hub>) -> bool {
-    let (busy, mut is_in_step) = (std::mem::take(&mut hub.replication.work.lock().busy), true);
+    let busy = std::mem::take(&mut hub.replication.work.lock().busy);
+    let mut is_in_step = true;
     for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
         let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
             if let Some(replica) = &mut session.lock().replica {

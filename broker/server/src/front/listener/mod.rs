@@ -153,7 +153,8 @@ where
     }
     let deadline = Instant::now() + front.hub.options.connect_timeout; // for everything before the session
     let Some(counted) = count(&front.hub, &origin.listener) else { return };
-    let (front, heard) = (Arc::clone(front), Heard::default());
+    let front = Arc::clone(front);
+    let heard = Heard::default();
     let stream = Listened::new(stream, heard.clone());
     tokio::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
@@ -220,7 +221,8 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     origin: Origin,
     deadline: Instant,
 ) -> Option<Connection<S>> {
-    let (hub, peer) = (&front.hub, origin.peer);
+    let hub = &front.hub;
+    let peer = origin.peer;
     let mut first = Vec::with_capacity(512);
     let has_spoken = tokio::select! {
         read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
@@ -249,7 +251,8 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
             return None;
         }
     };
-    let (identity, terms) = (Arc::clone(&admitted.identity), admitted.terms.clone());
+    let identity = Arc::clone(&admitted.identity);
+    let terms = admitted.terms.clone();
     let session = Arc::clone(&admitted.session);
     let connection = Connection::new(Arc::clone(hub), stream, admitted);
     hub.counters.connects.add(1);

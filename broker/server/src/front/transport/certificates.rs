@@ -178,7 +178,8 @@ impl PemReader {
             return Err(TlsError::Mismatch { certificate: path.to_owned(), key: key_path.to_owned() });
         }
         warn_of_dates(path, &own);
-        let (names, expires_at_s) = (host_names(&own), own.validity().not_after.timestamp());
+        let names = host_names(&own);
+        let expires_at_s = own.validity().not_after.timestamp();
         Ok(Pair { key: CertifiedKey::new(chain, key), names, expires_at_s })
     }
 
@@ -333,7 +334,9 @@ fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
 /// Warns about a certificate outside of its validity period. The certificate is still served: devices that ignore the
 /// dates stay connected, and all other clients report the problem.
 fn warn_of_dates(path: &Path, certificate: &X509Certificate<'_>) {
-    let (validity, now, path) = (certificate.validity(), ASN1Time::now(), path.display());
+    let validity = certificate.validity();
+    let now = ASN1Time::now();
+    let path = path.display();
     if validity.not_after < now {
         tracing::warn!(
             "a certificate in {path} has expired on {}: renew it, clients will refuse it",

@@ -72,7 +72,8 @@ impl Tls {
         let provider = Arc::new(ring::default_provider());
         let watch = Mutex::new(Watch::new(files(options)));
         let serving = RwLock::new(Arc::new(Serving::load(options, alpn, &provider)?));
-        let (options, reading) = (options.clone(), Mutex::new(()));
+        let options = options.clone();
+        let reading = Mutex::new(());
         Ok(Self(Arc::new(Shared { options, alpn, provider, serving, watch, reading })))
     }
 

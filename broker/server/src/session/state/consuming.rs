@@ -118,7 +118,8 @@ fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
 
 /// Logs why a subscription gets no messages.
 fn tell_unserved(hub: &Hub, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
-    let (client, filter) = (client_id.escape_debug(), whole.escape_debug());
+    let client = client_id.escape_debug();
+    let filter = whole.escape_debug();
     hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
 }
 

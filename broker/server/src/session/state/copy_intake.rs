@@ -52,7 +52,8 @@ impl SessionState {
         which: impl Iterator<Item = usize>,
         answer: &mut impl FnMut(usize, Delivered),
     ) -> bool {
-        let (first, is_home) = (burst.first(), self.replica.as_ref().is_some_and(|replica| replica.is_home));
+        let first = burst.first();
+        let is_home = self.replica.as_ref().is_some_and(|replica| replica.is_home);
         let wish = Wish { qos: wish.qos.min(first.qos), ..*wish };
         let is_kept = |qos| qos != QoS::AtMostOnce || hub.options.queue_qos0;
         let is_addressed = is_kept(first.qos) && !wish.is_direct && !access::is_of_one_node(first.topic);
@@ -109,7 +110,8 @@ impl SessionState {
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else {
             return Delivered::Gone;
         };
-        let (own, holders) = (cluster.node(), replica.messages.holders().to_vec());
+        let own = cluster.node();
+        let holders = replica.messages.holders().to_vec();
         let short = batch.short(hub, burst.first().topic);
         let mut is_short = holders.len() < hub.options.cluster.node.redundancy.copies;
         if is_short && short == Short::Reject {
@@ -122,7 +124,8 @@ impl SessionState {
         } else {
             holders.first().copied()
         };
-        let (dot, is_first) = (replica.messages.next_dot(), first == Some(own));
+        let dot = replica.messages.next_dot();
+        let is_first = first == Some(own);
         let mut delivered = Delivered::Live;
         if holders.contains(&own) {
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
@@ -132,7 +135,8 @@ impl SessionState {
                 replica.messages.revoke_dot();
                 return delivered;
             }
-            (delivered, is_short) = (Delivered::Live, true);
+            delivered = Delivered::Live;
+            is_short = true;
         }
         hub.counters.short.add(u64::from(is_short && short == Short::Accept));
         for node in holders.into_iter().filter(|node| *node != own) {
@@ -194,7 +198,8 @@ impl SessionState {
     fn check_room(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(replica) = &self.replica else { return Ok(()) };
         let is_follower = !replica.is_home && !held.is_first;
-        let (bounds, share) = (hub.options.queue, if is_follower { 2 } else { 1 });
+        let bounds = hub.options.queue;
+        let share = if is_follower { 2 } else { 1 };
         let messages = self.queue.len() + replica.parked.messages.len();
         let bytes = self.queue.bytes() + replica.parked.bytes + held.burst.get(held.index).len();
         if messages / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
@@ -217,12 +222,14 @@ impl SessionState {
     /// Queues a message as a broker without a cluster does.
     fn hold_by_policy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
         self.unpark();
-        let (position, mut delivered) = (self.queue.next_position(), Delivered::Gone);
+        let position = self.queue.next_position();
+        let mut delivered = Delivered::Gone;
         // Recorded first, because the message may be sent, and be done, at once.
         if let Some(replica) = &mut self.replica {
             replica.messages.insert(position.0, held.dot);
         }
-        let (wish, which) = (&held.wish, std::iter::once(held.index));
+        let wish = &held.wish;
+        let which = std::iter::once(held.index);
         self.enqueue(hub, batch, (wish.qos, wish), held.burst, which, &mut |_, answer| delivered = answer);
         if let Some(replica) = self.replica.as_mut().filter(|_| self.queue.next_position() == position) {
             match delivered {
@@ -243,9 +250,13 @@ impl SessionState {
     ) -> Delivered {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         let Held { burst, index, wish, dot, .. } = *held;
-        let (publication, ids) = (burst.get(index), Ids::from_slice(wish.ids));
-        let (cost, expires_at_ms) = (delivery::cost(publication.len(), &ids), publication.expires_at_ms);
-        let (qos, retain, share) = (wish.qos, wish.retain, wish.share.map(Arc::clone));
+        let publication = burst.get(index);
+        let ids = Ids::from_slice(wish.ids);
+        let cost = delivery::cost(publication.len(), &ids);
+        let expires_at_ms = publication.expires_at_ms;
+        let qos = wish.qos;
+        let retain = wish.retain;
+        let share = wish.share.map(Arc::clone);
         let mut item = Queued { qos, retain, ids, share, cost, expires_at_ms, ..Queued::blank() };
         if is_stored {
             let ticket = batch.ticket(index);

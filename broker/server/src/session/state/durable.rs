@@ -272,7 +272,8 @@ impl SessionState {
             _ => return Ok(false),
         };
         let key = schema::by_packet_id(kind, packet_id);
-        let (is_received, is_complete) = (matches!(packet, Packet::PubRec(_)), matches!(packet, Packet::PubComp(_)));
+        let is_received = matches!(packet, Packet::PubRec(_));
+        let is_complete = matches!(packet, Packet::PubComp(_));
         let mut answer = Vec::new();
         let step = self.machine.handle(packet, &mut answer)?;
         let delivered = match step {
@@ -339,7 +340,8 @@ impl SessionState {
             let (position, sequence) = wanted.place();
             Want { sequence, queue, position: position.0 }
         };
-        let (wants, session) = (wanted.iter().map(want).collect(), Weak::clone(&durable.session));
+        let wants = wanted.iter().map(want).collect();
+        let session = Weak::clone(&durable.session);
         let hub = hub.me();
         journal.store().load(wants, move |loaded| {
             if let Some(session) = session.upgrade() {
@@ -404,7 +406,8 @@ fn read(hub: Option<&Hub>, session: &SharedSession, wanted: &Wanted, note: &[u8]
 
 /// Returns the identifiers of the session's subscriptions that match a topic.
 pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
-    let (trie, mut ids) = (hub.plane.routes.read(), Vec::new());
+    let trie = hub.plane.routes.read();
+    let mut ids = Vec::new();
     trie.matching(topic, |node| {
         let its = node.direct().filter(|(key, _)| *key == session.key);
         ids.extend(its.filter_map(|(_, subscription)| subscription.id));

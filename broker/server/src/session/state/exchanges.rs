@@ -42,7 +42,8 @@ impl SessionState {
         // Steady time keeps the versions rising over a restart.
         let clock = &hub.plane.clock;
         replica.version = (replica.version + 1).max(clock.to_steady_ms(clock.now_ms()).unwrap_or(0) << 10);
-        let (last_packet_id, settled) = (self.machine.last_packet_id().into(), replica.settled.clone());
+        let last_packet_id = self.machine.last_packet_id().into();
+        let settled = replica.settled.clone();
         Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, settled, ..open })
     }
 
@@ -90,7 +91,8 @@ impl SessionState {
     pub(crate) fn adopt_exchanges(&mut self, hub: &Hub) {
         let own_orphans = self.orphans();
         let foreign = self.replica.as_mut().and_then(|replica| replica.foreign.take()).unwrap_or_default();
-        let (adopted, mut last_packet_id) = (orphans::packet_ids(&foreign), self.machine.last_packet_id());
+        let adopted = orphans::packet_ids(&foreign);
+        let mut last_packet_id = self.machine.last_packet_id();
         if foreign.claim_ms > 0 {
             self.clear_exchanges();
             last_packet_id = foreign.last_packet_id as u16;
@@ -169,7 +171,8 @@ impl SessionState {
 impl SessionReplica {
     /// Reserves the packet identifiers with which another node has sent messages.
     pub(crate) fn resume(&mut self, exchanges: Exchanges) {
-        (self.told, self.settled) = (Some(Box::default()), exchanges.settled);
+        self.told = Some(Box::default());
+        self.settled = exchanges.settled;
         self.resumed =
             exchanges.sent.into_iter().map(|one| (Dot { actor: one.actor, number: one.number }, one)).collect();
     }

@@ -107,8 +107,8 @@ impl SessionState {
         let goes_at_all = credit > 0 && room > 0;
         // Messages that are sent immediately take no memory for long.
         let is_greedy = !goes_at_all && self.membership.is_greedy(&hub.plane.budget);
-        let (keeps_dead, rejects) =
-            (hub.options.overflow_to_dead_letters, hub.options.queue.overflow == OverflowPolicy::Reject);
+        let keeps_dead = hub.options.overflow_to_dead_letters;
+        let rejects = hub.options.queue.overflow == OverflowPolicy::Reject;
         // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
         // are not refused because of this session: its oldest messages are dropped instead.
         let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));

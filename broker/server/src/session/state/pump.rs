@@ -129,7 +129,8 @@ impl SessionState {
             };
             let at_most_once = item.qos == QoS::AtMostOnce;
             let resumed = self.replica.as_mut().and_then(|replica| replica.sends(position, item.qos));
-            let (resumed, replica) = (resumed.filter(|id| self.machine.is_free(*id)), self.replica.as_ref());
+            let resumed = resumed.filter(|id| self.machine.is_free(*id));
+            let replica = self.replica.as_ref();
             let sent = match (item.qos, resumed) {
                 (QoS::AtMostOnce, _) => self.machine.send_at_most_once(&delivery, &mut self.outbox),
                 (_, Some(id)) => {

@@ -199,7 +199,8 @@ impl SessionState {
             return false;
         }
         self.number_last(now_ms).into_iter().for_each(|dot| schema::add_dot(&mut note, dot));
-        let (mut draft, mut destinations) = (Draft::default(), Destinations::default());
+        let mut draft = Draft::default();
+        let mut destinations = Destinations::default();
         destinations.push(queue, self.queue.last_position().0, &note);
         let message = &kept.message;
         let head = schema::content_head(message.topic(), message.properties());

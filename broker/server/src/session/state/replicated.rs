@@ -294,7 +294,8 @@ impl SessionState {
 
 fn store_done(durable: &mut Option<Box<durable::Durable>>, actor: u64, done: &DotSet, must_write: bool) {
     let Some(durable) = durable else { return };
-    let (queue, key) = (durable.queue, schema::done_key(actor));
+    let queue = durable.queue;
+    let key = schema::done_key(actor);
     if done.is_empty() {
         return durable.remove(key);
     }

@@ -48,7 +48,9 @@ impl SessionState {
         if is_anothers {
             let name =
                 |identity: &Identity| identity.username.as_deref().unwrap_or_default().escape_debug().to_string();
-            let (client, user, owner) = (newcomer.client_id.escape_debug(), name(newcomer), name(owner));
+            let client = newcomer.client_id.escape_debug();
+            let user = name(newcomer);
+            let owner = name(owner);
             let what = format_args!("CONNECT of {client} as user '{user}': its session is that of user '{owner}'");
             hub.denials.tell(hub.plane.clock.now_ms(), what);
         }

@@ -22,7 +22,9 @@ pub(super) fn feed(
         File::open(file).and_then(primer_dump::unpack)
     };
     let input = opened.with_context(|| format!("the dump {name}"))?;
-    let (mut failed, mut last_unix_ms, mut is_found) = (None, 0, false);
+    let mut failed = None;
+    let mut last_unix_ms = 0;
+    let mut is_found = false;
     let read = primer_dump::peruse(input, &mut |message| {
         for given in given(&message, queue, &mut last_unix_ms) {
             is_found = true;

@@ -15,14 +15,16 @@ const DESTINATIONS_SHOWN: usize = 20;
 
 /// Returns the figures of a rule for people.
 pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
-    let (stage, source) = (check::stage(rule.stage()), plain(&rule.source().to_string()));
+    let stage = check::stage(rule.stage());
+    let source = plain(&rule.source().to_string());
     let mut shown =
         format!("rule {}: stage {stage}, on {source}, {}:{}\n", plain(rule.id()), plain(rule.file()), rule.line());
     let mut line = |name: &str, value: &str| {
         let _a_string_takes_all = writeln!(shown, "  {name:<11} {value}");
     };
-    let (seen, calls, changed) =
-        (units::count(figures.messages), units::count(figures.calls), units::count(figures.changed));
+    let seen = units::count(figures.messages);
+    let calls = units::count(figures.calls);
+    let changed = units::count(figures.changed);
     line("messages", &format!("{seen} seen, {calls} matched, {changed} changed"));
     if figures.calls == 0 {
         return shown;

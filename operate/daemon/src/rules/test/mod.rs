@@ -169,7 +169,8 @@ fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
     if is_json {
         let rules: Map<String, Value> =
             run.figures().map(|(rule, figures)| (rule.id().to_owned(), figures.to_json())).collect();
-        let (cases, seen) = (cases.rest_of_json(), run.seen());
+        let cases = cases.rest_of_json();
+        let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());
     }
     let mut all: Vec<String> = run.figures().map(|(rule, figures)| figures::people(rule, figures)).collect();

@@ -48,7 +48,8 @@ impl SharedQueue {
             return;
         }
         let Some(view) = inner.replicator.view.read().clone() else { return };
-        let (found, unix_ms) = (state.found_replica.take().unwrap_or_default(), inner.clock.unix_ms());
+        let found = state.found_replica.take().unwrap_or_default();
+        let unix_ms = inner.clock.unix_ms();
         let actor = unix_ms << 22 | RandomState::new().hash_one(view.own) >> 42 | 1;
         let (first_actor, stored) = found
             .entry
@@ -56,7 +57,8 @@ impl SharedQueue {
             .map_or((actor - 1, &[][..]), |(first, rest)| (u64::from_le_bytes(*first), rest));
         let mut replicated = Box::new(Replicated::new(actor, first_actor, view));
         state.number_messages(&mut replicated, &found);
-        let (stored, is_paused) = (Summary::decode(stored).unwrap_or_default(), state.machine.is_paused());
+        let stored = Summary::decode(stored).unwrap_or_default();
+        let is_paused = state.machine.is_paused();
         state.replicated = Some(replicated);
         state.machine.set_role(now_ms, Role::Follower);
         let mut wakers = Vec::new();
@@ -127,8 +129,8 @@ impl QueueState {
     /// Returns the confirmation that the messages so far have their copies; `None` without a replica. The last
     /// `messages` messages are counted if copies are missing.
     pub(crate) fn await_copies(&mut self, inner: &Inner, messages: u64) -> Option<Arc<Confirmation>> {
-        let (replicated, copied) =
-            (self.replicated.as_mut().filter(|_| inner.replicator.is_on())?, Confirmation::of(1));
+        let replicated = self.replicated.as_mut().filter(|_| inner.replicator.is_on())?;
+        let copied = Confirmation::of(1);
         replicated.replica.await_copies((Arc::clone(&copied), messages));
         replicated.replica.prune_waiters(|(waiter, _)| Arc::strong_count(waiter) > 1);
         Some(copied)
@@ -136,7 +138,8 @@ impl QueueState {
 
     /// Returns the confirmation that all reachable nodes know the groups and the done messages.
     pub(crate) fn await_summary(&mut self, inner: &Inner) -> Option<Arc<Confirmation>> {
-        let (replicated, known) = (self.replicated.as_mut().filter(|_| inner.replicator.is_on())?, Confirmation::of(1));
+        let replicated = self.replicated.as_mut().filter(|_| inner.replicator.is_on())?;
+        let known = Confirmation::of(1);
         replicated.replica.await_summary((Arc::clone(&known), 0));
         Some(known)
     }
@@ -224,7 +227,8 @@ impl QueueState {
         // Messages that came and went without a write do not justify one now.
         let must_write = std::mem::take(&mut kept.has_stored_gone) || is_urgent || header != replicated.stored_header;
         replicated.stored_header = header;
-        let (queue, key) = (kept.id, record::REPLICA.into());
+        let queue = kept.id;
+        let key = record::REPLICA.into();
         let value = [&replicated.first_actor.to_le_bytes()[..], &bytes].concat().into();
         self.draft.change(if must_write {
             Change::Put { queue, key, value }
@@ -239,7 +243,8 @@ impl QueueState {
             && let Some(view) = &*inner.replicator.view.read()
             && !Arc::ptr_eq(view, &replicated.view)
         {
-            (replicated.view, replicated.arranged) = (Arc::clone(view), None);
+            replicated.view = Arc::clone(view);
+            replicated.arranged = None;
             replicated.replica.place(now_ms, view);
         }
     }

@@ -49,7 +49,8 @@ pub(super) fn encode(inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) 
 }
 
 pub(super) fn decode(now_ms: u64, message: &QueueMessage) -> Option<(Item, Option<Dot>)> {
-    let (note, content) = (record::read_note(&message.note)?, Forwarded::decode(now_ms, &message.content)?);
+    let note = record::read_note(&message.note)?;
+    let content = Forwarded::decode(now_ms, &message.content)?;
     Some((Item::new(content.message, Whereabouts::Nowhere, note.time_unix_ms, note.priority, note.extra), note.dot))
 }
 
@@ -83,7 +84,8 @@ impl SharedQueue {
         let Some(Replicated { replica, peers, withheld, sent_below, .. }) = state.replicated.as_deref_mut() else {
             return false;
         };
-        let (peer, mut waiting) = (peers.entry(to).or_default(), None);
+        let peer = peers.entry(to).or_default();
+        let mut waiting = None;
         part.finished_ids = std::mem::take(&mut peer.finished_ids);
         part.update = replica.poll(now_ms, to, |position, dot| {
             let copy = |item: &Item| QueueMessage {
@@ -111,7 +113,8 @@ impl SharedQueue {
         if let Some(position) = waiting.filter(|_| room > 0 && now_ms >= peer.load_at_ms)
             && let Ok(permit) = Arc::clone(reads).try_acquire_owned()
         {
-            (peer.load_at_ms, peer.permit) = (u64::MAX, Some(permit));
+            peer.load_at_ms = u64::MAX;
+            peer.permit = Some(permit);
             self.load_for(inner, state, to, Position(position));
         }
         waiting.is_some()
@@ -135,7 +138,8 @@ impl SharedQueue {
             .collect();
         let wants =
             stubs.iter().map(|stub| Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 });
-        let (me, inner) = (Arc::clone(self), Arc::clone(inner));
+        let me = Arc::clone(self);
+        let inner = Arc::clone(inner);
         journal.store().load(wants.collect(), move |loaded| {
             me.with(&inner, |state, now_ms| {
                 let Some(peer) = state.replicated.as_mut().and_then(|one| one.peers.get_mut(&to)) else { return };
@@ -225,9 +229,11 @@ impl SharedQueue {
         if !is_home && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
-        let (extra, Item { message, time_unix_ms, priority, .. }) = (item.extra(), item);
+        let extra = item.extra();
+        let Item { message, time_unix_ms, priority, .. } = item;
         let is_acknowledged = extra.sent.qos > 0;
-        let (ticket, wishes) = (journal.map(|_| Arc::default()), Wishes { priority, delay_ms, ttl_ms: None, extra });
+        let ticket = journal.map(|_| Arc::default());
+        let wishes = Wishes { priority, delay_ms, ttl_ms: None, extra };
         let offer = Offer {
             message: message.clone(),
             wishes,

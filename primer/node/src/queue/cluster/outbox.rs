@@ -80,7 +80,9 @@ impl Outbox {
         self.seal();
         while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
             let bytes = self.unsent.pop_front().map_or(0, |packet| packet.payload().len());
-            let (window, replicator, sent) = (Arc::clone(&self.window), Arc::clone(replicator), Instant::now());
+            let window = Arc::clone(&self.window);
+            let replicator = Arc::clone(replicator);
+            let sent = Instant::now();
             answer.then(move |_| {
                 let mut window = window.lock();
                 if window.room(now_ms) == 0 {

@@ -279,10 +279,12 @@ impl SharedQueue {
         wakers: &mut Vec<Waker>,
     ) {
         let Some(replicated) = &mut state.replicated else { return };
-        let (own, peer) = (replicated.replica.next_dot().actor, replicated.peers.entry(from).or_default());
+        let own = replicated.replica.next_dot().actor;
+        let peer = replicated.peers.entry(from).or_default();
         if std::mem::replace(&mut peer.actor, part.actor) != part.actor {
             peer.offset_ms = None;
-            (peer.consumers, replicated.arranged) = (Vec::new(), None); // a new replica uses the same numbers
+            peer.consumers = Vec::new();
+            replicated.arranged = None; // a new replica uses the same numbers
             state.arrange_consumers(now_ms);
         }
         for verdict in part.verdicts.into_iter().filter(|verdict| verdict.receiver == own) {

@@ -133,7 +133,8 @@ impl Task {
 
     /// Updates the view, and the local node's part in the views of the others.
     fn look(&mut self, inner: &Inner, now_ms: u64) {
-        let (replicator, peers) = (&inner.replicator, self.cluster.peers());
+        let replicator = &inner.replicator;
+        let peers = self.cluster.peers();
         let (was_full, was_unwritable) =
             peers.first().map_or((false, false), |own| (own.member.is_full, own.member.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
@@ -190,7 +191,9 @@ impl Task {
 
     /// Lets one queue act, and adds its parts to the outboxes.
     fn poll(&mut self, inner: &Arc<Inner>, queue: &Arc<SharedQueue>) {
-        let (mut state, now_ms, mut wakers) = (queue.state.lock(), inner.clock.now_ms(), Vec::new());
+        let mut state = queue.state.lock();
+        let now_ms = inner.clock.now_ms();
+        let mut wakers = Vec::new();
         let is_awake = now_ms < inner.replicator.awake_until_ms.load(Ordering::Acquire);
         state.replicated.iter_mut().for_each(|one| one.is_scheduled = true);
         state.place(inner, now_ms);
@@ -208,7 +211,8 @@ impl Task {
             .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
         let mut has_more = false;
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
-            let (outbox, mut part) = (self.outboxes.entry(to).or_default(), Part::default());
+            let outbox = self.outboxes.entry(to).or_default();
+            let mut part = Part::default();
             let room = outbox.room(now_ms);
             let has_copies =
                 holds.is_none() && queue.send_copies(inner, &mut state, now_ms, (to, room, &outbox.reads), &mut part);

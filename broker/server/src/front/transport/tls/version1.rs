@@ -36,7 +36,8 @@ impl AlsoVersion1 {
         if named.is_empty() {
             return Err(CertificateError::UnknownIssuer);
         }
-        let (signed, signature) = (certificate.tbs_certificate.as_ref(), &*certificate.signature_value.data);
+        let signed = certificate.tbs_certificate.as_ref();
+        let signature = &*certificate.signature_value.data;
         let signer = named.iter().find(|authority| self.has_signed(authority, signed, signature));
         let signer = signer.ok_or(CertificateError::BadSignature)?;
         let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);

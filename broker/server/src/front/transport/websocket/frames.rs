@@ -142,7 +142,9 @@ impl Decoder {
     /// Moves the payload of data frames to the start of `bytes`. Returns the length of this payload, the payload of the
     /// last ping, and the end if it has arrived. After the end, there is nothing to decode.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> (usize, Option<Vec<u8>>, Option<End>) {
-        let (mut at, mut kept, mut ping) = (0, 0, None);
+        let mut at = 0;
+        let mut kept = 0;
+        let mut ping = None;
         while at < bytes.len() {
             if self.left == 0 {
                 let Some(byte) = bytes.get(at).copied() else { break };
@@ -160,7 +162,8 @@ impl Decoder {
             self.left -= n as u64;
             let Some(opcode) = self.control else {
                 bytes.copy_within(at..at + n, kept);
-                (at, kept) = (at + n, kept + n);
+                at += n;
+                kept += n;
                 continue;
             };
             self.payload.extend_from_slice(payload);
