@@ -72,7 +72,7 @@ pub(crate) struct Poster<'p> {
 }
 
 impl<'p> Poster<'p> {
-    pub(crate) fn new((bridge, index): (&'p Bridge, usize), orders: &Orders, address: usize, slowness: u32) -> Self {
+    pub(crate) fn new(bridge: &'p Bridge, index: usize, orders: &Orders, address: usize, slowness: u32) -> Self {
         let plan = Arc::clone(&orders.plan);
         let lanes = Lanes::new(&orders.lanes, 2 * orders.plan.definition.batch);
         let (pace, connection, batches, posting) = Default::default();
@@ -222,9 +222,9 @@ impl<'p> Poster<'p> {
         let address = self.address;
         let (body, content_type) = body(&plan, batch);
         let topic = batch.first().map(|first| percent_encoded(&plan.map_out(first.topic()).0, "/")).unwrap_or_default();
-        let rates =
-            (plan.definition.rate.map(|rate| rate / batch.len() as f64), plan.definition.rate_bytes.map(|size| size.0));
-        let held = self.pace.spend(Instant::now(), rates, body.len());
+        let rate = plan.definition.rate.map(|rate| rate / batch.len() as f64);
+        let rate_bytes = plan.definition.rate_bytes.map(|size| size.0);
+        let held = self.pace.spend(Instant::now(), rate, rate_bytes, body.len());
         let mut counters = self.bridge.counters.lock();
         counters.sent += batch.len() as u64;
         counters.held_s += held.as_secs_f64();
@@ -235,7 +235,7 @@ impl<'p> Poster<'p> {
         Box::pin(async move {
             let endpoint = &plan.endpoints[address];
             let password = greeting::password(&plan).await?;
-            let request = || request(&plan, endpoint, (&topic, password.as_deref()), &content_type, body.clone());
+            let request = || request(&plan, endpoint, &topic, password.as_deref(), &content_type, body.clone());
             // A server closes an idle connection at any time.
             if let Some(known) = known.filter(|known| !known.is_closed()) {
                 match exchange(patience, known, request()?).await {
@@ -314,7 +314,8 @@ fn retry_after(value: &str) -> Option<Duration> {
 fn request(
     plan: &Plan,
     Endpoint { server, http_target, .. }: &Endpoint,
-    (topic, password): (&str, Option<&str>),
+    topic: &str,
+    password: Option<&str>,
     content_type: &str,
     body: Bytes,
 ) -> Result<Request<Full<Bytes>>, String> {

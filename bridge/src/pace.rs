@@ -20,12 +20,7 @@ impl Pace {
     }
 
     /// Charges a message at the rates of messages and of bytes a second. Returns the delay that this adds.
-    pub(crate) fn spend(
-        &mut self,
-        now: Instant,
-        (rate, rate_bytes): (Option<f64>, Option<u64>),
-        bytes: usize,
-    ) -> Duration {
+    pub(crate) fn spend(&mut self, now: Instant, rate: Option<f64>, rate_bytes: Option<u64>, bytes: usize) -> Duration {
         if rate.is_none() && rate_bytes.is_none() {
             self.paid_at = None;
             return Duration::ZERO;
@@ -51,7 +46,7 @@ mod tests {
             let mut sent = 0;
             for now in (0..1_000).map(|ms| begun + Duration::from_millis(ms)) {
                 while pace.wait_until(now).is_none() {
-                    pace.spend(now, rates, 100);
+                    pace.spend(now, rates.0, rates.1, 100);
                     sent += 1;
                 }
             }

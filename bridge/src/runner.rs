@@ -154,7 +154,7 @@ impl Runner {
         let mut first = None;
         let mut is_closing = false;
         let mut link =
-            Link::new((&bridge, self.index), &self.orders, opened, format!("{shown} {client_id}"), &mut self.memory);
+            Link::new(&bridge, self.index, &self.orders, opened, format!("{shown} {client_id}"), &mut self.memory);
         let ending = loop {
             tokio::select! {
                 biased;
@@ -185,7 +185,7 @@ impl Runner {
     async fn post(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
-        let mut poster = Poster::new((&bridge, self.index), &self.orders, self.redial.address, self.slowness);
+        let mut poster = Poster::new(&bridge, self.index, &self.orders, self.redial.address, self.slowness);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
             tokio::select! {

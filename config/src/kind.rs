@@ -109,11 +109,11 @@ impl Kind {
         };
         let read = match self {
             Self::Boolean => boolean(given).map(Value::Boolean),
-            Self::Integer(min, max) => return self.number(given, integer(given), (*min, *max), Value::Integer),
-            Self::Size(min, max) => return self.number(given, bytes(given), (*min, *max), Value::Size),
+            Self::Integer(min, max) => return self.number(given, integer(given), *min, *max, Value::Integer),
+            Self::Size(min, max) => return self.number(given, bytes(given), *min, *max, Value::Size),
             Self::Time(min, max, step) => {
                 let ms = milliseconds(given).filter(|ms| ms % i128::from(*step) == 0);
-                return self.number(given, ms, (*min, *max), |ms| Value::Time(Duration::from_millis(ms)));
+                return self.number(given, ms, *min, *max, |ms| Value::Time(Duration::from_millis(ms)));
             }
             Self::Choice(words) => text(given).and_then(|text| choice(text, words)).map(Value::Choice),
             Self::Text => text(given).map(|text| Value::Text(text.to_owned())),
@@ -242,7 +242,8 @@ impl Kind {
         &self,
         given: Given<'_>,
         number: Option<i128>,
-        (min, max): (u64, u64),
+        min: u64,
+        max: u64,
         value: impl FnOnce(u64) -> Value,
     ) -> Result<Value, String> {
         let shown = self.shown(given);

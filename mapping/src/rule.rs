@@ -263,7 +263,8 @@ pub(crate) fn module() -> Shared<Module> {
 
 fn declare(
     ctx: &NativeCallContext<'_>,
-    (id, source): (&str, &str),
+    id: &str,
+    source: &str,
     options: Option<Map>,
     silence: Option<Silence>,
     function: FnPtr,
@@ -303,7 +304,7 @@ pub(crate) mod declarations {
         source: ImmutableString,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
-        declare(&ctx, (&id, &source), None, None, function)
+        declare(&ctx, &id, &source, None, None, function)
     }
 
     /// The same with options.
@@ -315,7 +316,7 @@ pub(crate) mod declarations {
         options: Map,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
-        declare(&ctx, (&id, &source), Some(options), None, function)
+        declare(&ctx, &id, &source, Some(options), None, function)
     }
 
     /// Makes a rule that notices silence: its function is called once for each topic that has sent nothing for a time
@@ -343,6 +344,6 @@ pub(crate) mod declarations {
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
         let silence = read_silence(&after, &mut options).map_err(|error| format!("silence {:?}: {error}", &*id))?;
-        declare(&ctx, (&id, &source), Some(options), Some(silence), function)
+        declare(&ctx, &id, &source, Some(options), Some(silence), function)
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Exchanges {
 }
 
 impl Exchanges {
-    pub(super) fn new(node: &Node, (bridge, index): (&str, usize), address: &str, keeps_session: bool) -> Self {
+    pub(super) fn new(node: &Node, bridge: &str, index: usize, address: &str, keeps_session: bool) -> Self {
         let own = format!("{bridge}/{index}/");
         let remote = BrokerName::of_foreign(&[address.as_bytes()]);
         let is_stored = keeps_session && node.journal().is_some() && node.cluster().is_none();

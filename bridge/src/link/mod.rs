@@ -152,7 +152,8 @@ struct Times {
 
 impl<'l> Link<'l> {
     pub(crate) fn new(
-        (bridge, index): (&'l Bridge, usize),
+        bridge: &'l Bridge,
+        index: usize,
         orders: &Orders,
         opened: Opened,
         session: String,
@@ -161,7 +162,7 @@ impl<'l> Link<'l> {
         let Opened { stream, rest, terms } = opened;
         let plan = &orders.plan;
         let now = Instant::now();
-        let mut exchanges = Exchanges::new(bridge.broker.node(), (&bridge.name, index), &session, terms.keeps_session);
+        let mut exchanges = Exchanges::new(bridge.broker.node(), &bridge.name, index, &session, terms.keeps_session);
         exchanges.tidy(terms.is_resumed);
         if memory.session.as_ref() != Some(&session) {
             memory.window = Window::default();
@@ -181,7 +182,7 @@ impl<'l> Link<'l> {
             aliases: AliasesOut::new(terms.aliases_max),
             exchanges,
             receiver: Receiver::new(bridge, plan, &terms, received),
-            subscriptions: Subscriptions::new((bridge, index), &session, (plan, &terms), lanes.backlog()),
+            subscriptions: Subscriptions::new(bridge, index, &session, plan, &terms, lanes.backlog()),
             lanes,
             acknowledged: Vec::new(),
             finished: 0,

@@ -135,8 +135,8 @@ impl Link<'_> {
             else {
                 break;
             };
-            match self.publish((now, now_ms), &delivery, is_live) {
-                Ok(Some((id, awaits, history))) => self.await_answer(now, (id, awaits), Some((delivery, history))),
+            match self.publish(now, now_ms, &delivery, is_live) {
+                Ok(Some((id, awaits, history))) => self.await_answer(now, id, awaits, Some((delivery, history))),
                 Ok(None) => self.finish(delivery),
                 Err(Obstacle::Wait) => {
                     self.lanes.put_back(delivery);
@@ -159,7 +159,8 @@ impl Link<'_> {
     /// Writes a message. Returns the identifier and the answer to wait for; `None` at QoS 0.
     fn publish(
         &mut self,
-        (now, now_ms): (Instant, u64),
+        now: Instant,
+        now_ms: u64,
         delivery: &Delivery,
         is_live: bool,
     ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
@@ -218,7 +219,8 @@ impl Link<'_> {
         if is_two_way && self.expects_echoes() {
             *self.bridge.echoes.lock().renew(now_ms, hash((&*topic, message.payload())), 0) += 1;
         }
-        let held = self.memory.pace.spend(now, rates(&self.plan, &self.terms), len);
+        let (rate, rate_bytes) = rates(&self.plan, &self.terms);
+        let held = self.memory.pace.spend(now, rate, rate_bytes, len);
         let mut counters = self.bridge.counters.lock();
         counters.sent += 1;
         counters.held_s += held.as_secs_f64();
@@ -301,7 +303,8 @@ impl Link<'_> {
     pub(super) fn await_answer(
         &mut self,
         now: Instant,
-        (id, awaits): (PacketId, Awaits),
+        id: PacketId,
+        awaits: Awaits,
         message: Option<(Delivery, History)>,
     ) {
         if self.memory.window.flights().is_empty() {
@@ -394,7 +397,7 @@ impl Link<'_> {
     pub(super) fn release(&mut self, now: Instant, id: PacketId) {
         self.exchanges.set(Way::Out, id, None);
         encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.terms.dialect.version, &mut self.wire.output);
-        self.await_answer(now, (id, Awaits::PubComp), None);
+        self.await_answer(now, id, Awaits::PubComp, None);
     }
 
     /// Gives up a message on which the remote has hung up each time.
@@ -429,6 +432,6 @@ impl Link<'_> {
             payload,
         };
         frame.encode(self.terms.dialect.version, &mut self.wire.output);
-        packet_id.into_iter().for_each(|id| self.await_answer(now, (id, Awaits::PubAck), None));
+        packet_id.into_iter().for_each(|id| self.await_answer(now, id, Awaits::PubAck, None));
     }
 }

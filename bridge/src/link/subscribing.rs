@@ -54,9 +54,11 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     pub(super) fn new(
-        (bridge, index): (&Bridge, usize),
+        bridge: &Bridge,
+        index: usize,
         session: &str,
-        (plan, terms): (&Plan, &RemoteTerms),
+        plan: &Plan,
+        terms: &RemoteTerms,
         backlog: usize,
     ) -> Self {
         let mut all: BTreeMap<String, Filters> = bridge.recall(FILTERS);
@@ -176,7 +178,7 @@ impl Link<'_> {
             }),
             (false, filters) => Packet::Unsubscribe(Unsubscribe { packet_id, properties: Properties::EMPTY, filters }),
         });
-        self.await_answer(now, (packet_id, Awaits::Request), None);
+        self.await_answer(now, packet_id, Awaits::Request, None);
         self.subscriptions.asked.insert(packet_id, filters.to_vec());
     }
 

@@ -329,13 +329,16 @@ impl Acl {
             ("group", "") => return Err(RuleError::NoGroup),
             ("user", name) => *heading = Heading::User(name.into()),
             ("group", name) => *heading = Heading::Group(name.into()),
-            (word @ ("topic" | "pattern"), rest) => self.insert(heading, word == "pattern", rule(rest)?),
+            (word @ ("topic" | "pattern"), rest) => {
+                let (access, filter) = rule(rest)?;
+                self.insert(heading, word == "pattern", access, filter);
+            }
             _ => return Err(RuleError::Word),
         }
         Ok(())
     }
 
-    fn insert(&mut self, heading: &Heading, is_pattern: bool, (access, filter): (Access, &str)) {
+    fn insert(&mut self, heading: &Heading, is_pattern: bool, access: Access, filter: &str) {
         let (rules, patterns) = match heading {
             Heading::Group(name) => {
                 let group = self.groups.entry(name.clone()).or_default();

@@ -77,7 +77,7 @@ impl Hook {
         else {
             return Ruling::NotMine(None);
         };
-        let login = Login::new(&self.service.url, (user, attempt.client_id), password, self.keep);
+        let login = Login::new(&self.service.url, user, attempt.client_id, password, self.keep);
         let yes = |grant| Ruling::Yes { user: Some(Arc::from(user)), grant };
         let is_expired = |grant: &Grant| grant.is_expired(node.clock().unix_ms());
         let refusal = match self.request(attempt, password).await {

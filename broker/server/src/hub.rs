@@ -351,7 +351,7 @@ impl Hub {
     /// Holds a message until `due_ms`. With `is_known`, the message was accepted before, and the budget does not apply.
     pub(crate) fn hold(&self, due_ms: u64, later: Later, is_known: bool) -> Result<Accepted, Refused> {
         let bytes = later.message.len() + later.by.as_ref().map_or(0, |by| by.bytes());
-        let (accepted, is_first) = self.plane.delayed.hold(&self.plane.budget, due_ms, (bytes, is_known), later)?;
+        let (accepted, is_first) = self.plane.delayed.hold(&self.plane.budget, due_ms, bytes, is_known, later)?;
         if is_first {
             self.timers_changed.notify_one();
         }

@@ -129,7 +129,7 @@ impl Found {
                 continue;
             }
             let session = hub.registry.create(&hub.queue_bounds, &Arc::from(client_id));
-            let is_over = self.restore_session(hub, journal, &session, (queue, known), &stubs);
+            let is_over = self.restore_session(hub, journal, &session, queue, known, &stubs);
             let is_possible = text::is_clean(client_id);
             if !is_possible {
                 // Earlier versions accepted such client identifiers.
@@ -220,7 +220,8 @@ impl Found {
         hub: &Hub,
         journal: &Journal,
         session: &Arc<SharedSession>,
-        (queue, known): (QueueId, &QueueState),
+        queue: QueueId,
+        known: &QueueState,
         stubs: &[Stub],
     ) -> bool {
         let now_ms = hub.plane.clock.now_ms();
@@ -252,7 +253,7 @@ impl Found {
         state.durable = Some(Box::new(durable));
         // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
         if gone_at != 0 {
-            self.restore_replica(hub, state, (queue, known), gone_at);
+            self.restore_replica(hub, state, queue, known, gone_at);
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
         if !is_over && state.session_expiry_s != SESSION_NEVER_EXPIRES {
@@ -277,7 +278,8 @@ impl Found {
         &self,
         hub: &Hub,
         state: &mut crate::session::SessionState,
-        (queue, known): (QueueId, &QueueState),
+        queue: QueueId,
+        known: &QueueState,
         gone_at: u64,
     ) {
         let mut done = DotSet::default();

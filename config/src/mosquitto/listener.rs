@@ -44,6 +44,15 @@ enum ListenAt {
     Path(String),
 }
 
+/// Context that decides what a listener's `allow_anonymous` means.
+#[derive(Clone, Copy)]
+struct Anonymous {
+    /// True if the line applies to this listener alone.
+    is_own: bool,
+    /// True if a plugin judges the logins, which makes the value false.
+    has_plugin: bool,
+}
+
 impl Listener {
     /// Returns the last line that sets an option.
     pub(super) fn get(&self, word: &str) -> Option<&Line> {
@@ -91,8 +100,9 @@ impl Listener {
             // Mosquitto accepts any path, and its clients request `/`, `/mqtt` and `/ws`.
             written.of_listener(transport, &name, "path", &quoted("*"), &line.origin, report);
         }
+        let anonymous = Anonymous { is_own, has_plugin };
         for line in self.lines.iter().filter(|line| !unsafe_lines.contains(&line.word.as_str())) {
-            self.line(line, transport, &name, (is_own, has_plugin), written, report);
+            self.line(line, transport, &name, anonymous, written, report);
         }
     }
 
@@ -101,7 +111,7 @@ impl Listener {
         line: &Line,
         transport: Transport,
         name: &str,
-        (is_own, has_plugin): (bool, bool),
+        anonymous: Anonymous,
         written: &mut Written,
         report: &mut Report,
     ) {
@@ -139,9 +149,9 @@ impl Listener {
                 );
                 ("proxies", Some("[\"0.0.0.0/0\", \"::/0\"]".to_owned()))
             }
-            "allow_anonymous" | "listener_allow_anonymous" if is_own || line.word != "allow_anonymous" => {
+            "allow_anonymous" | "listener_allow_anonymous" if anonymous.is_own || line.word != "allow_anonymous" => {
                 let value = boolean(line, report);
-                ("allow_anonymous", value.map(|value| if has_plugin { "false".to_owned() } else { value }))
+                ("allow_anonymous", value.map(|value| if anonymous.has_plugin { "false".to_owned() } else { value }))
             }
             // These options determine the listen address, or apply to the whole broker and are already converted.
             "port" | "bind_address" | "protocol" | "socket_domain" | "allow_anonymous" | "password_file"

@@ -108,8 +108,10 @@ impl Claim {
     pub fn judge(
         &self,
         unix_ms: u64,
-        (key, used): (&str, u64),
-        (name, known): (&str, Option<&Registration>),
+        key: &str,
+        used: u64,
+        name: &str,
+        known: Option<&Registration>,
     ) -> Result<Stage, ClaimError> {
         if unix_ms >= self.until_unix_ms {
             return Err(ClaimError::Ended);
@@ -180,15 +182,15 @@ mod tests {
         let (names, groups) = ("*".to_owned(), Vec::new());
         let claim = Claim { secret: [0; 32], names, count: 1, until_unix_ms: 10, groups, is_manual: false };
         let known = |stage, key: &str| Registration { stage, claim: Some(key.to_owned()), ..Registration::default() };
-        assert_eq!(claim.judge(9, ("k", 0), ("a", None)), Ok(Stage::Unused));
-        assert_eq!(claim.judge(10, ("k", 0), ("a", None)), Err(ClaimError::Ended));
-        assert_eq!(claim.judge(9, ("k", 1), ("a", None)), Err(ClaimError::UsedUp));
-        assert_eq!(claim.judge(9, ("k", 1), ("a", Some(&known(Stage::Unused, "k")))), Ok(Stage::Unused));
-        assert_eq!(claim.judge(9, ("k", 1), ("a", Some(&known(Stage::Pending, "k")))), Ok(Stage::Pending));
-        assert_eq!(claim.judge(9, ("k", 1), ("a", Some(&known(Stage::Active, "k")))), Err(ClaimError::Taken));
-        assert_eq!(claim.judge(9, ("k", 0), ("a", Some(&known(Stage::Unused, "other")))), Err(ClaimError::Taken));
+        assert_eq!(claim.judge(9, "k", 0, "a", None), Ok(Stage::Unused));
+        assert_eq!(claim.judge(10, "k", 0, "a", None), Err(ClaimError::Ended));
+        assert_eq!(claim.judge(9, "k", 1, "a", None), Err(ClaimError::UsedUp));
+        assert_eq!(claim.judge(9, "k", 1, "a", Some(&known(Stage::Unused, "k"))), Ok(Stage::Unused));
+        assert_eq!(claim.judge(9, "k", 1, "a", Some(&known(Stage::Pending, "k"))), Ok(Stage::Pending));
+        assert_eq!(claim.judge(9, "k", 1, "a", Some(&known(Stage::Active, "k"))), Err(ClaimError::Taken));
+        assert_eq!(claim.judge(9, "k", 0, "a", Some(&known(Stage::Unused, "other"))), Err(ClaimError::Taken));
         for name in ["", "a/b", "+", "$SYS", "provision", "a\n", "a\u{202e}"] {
-            assert!(matches!(claim.judge(9, ("k", 0), (name, None)), Err(ClaimError::Name(_))), "{name:?}");
+            assert!(matches!(claim.judge(9, "k", 0, name, None), Err(ClaimError::Name(_))), "{name:?}");
         }
     }
 }

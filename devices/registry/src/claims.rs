@@ -55,7 +55,8 @@ impl Claims {
     /// Registers the device of a request from `peer`. Returns its name, and its token or certificate.
     pub(crate) fn redeem(
         &self,
-        (registry, presences): (&Registry, &Presences),
+        registry: &Registry,
+        presences: &Presences,
         peer: IpAddr,
         payload: &[u8],
     ) -> Result<(String, String), ClaimError> {
@@ -71,7 +72,7 @@ impl Claims {
         let unix_ms = self.host.node().clock().unix_ms();
         let _turn = self.turn.lock();
         let known = registry.get(&name);
-        let stage = claim.judge(unix_ms, (key, registry.claimed(key)), (&name, known.as_ref()))?;
+        let stage = claim.judge(unix_ms, key, registry.claimed(key), &name, known.as_ref())?;
         let is_in_use = || self.host.knows_user(&name) || registry.knows_user(&name) || presences.get(&name).is_some();
         if known.is_none() && is_in_use() {
             return Err(ClaimError::Taken);

@@ -68,7 +68,7 @@ impl Service {
         if let Err(why) = self.saver.admits() {
             return Handling::Refused(why);
         }
-        let result = self.claims.redeem((&self.registry, &self.presences), identity.peer.ip(), payload);
+        let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
         match &result {
             Ok((name, _)) => tracing::info!("The device {name:?} at {} has got credentials by a claim", identity.peer),
             Err(error) => self.host.note_refusal(identity, &format_args!("claim: {error}")),

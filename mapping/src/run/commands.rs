@@ -58,6 +58,7 @@ impl Commands for Taker {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table with one short arm for each command")]
 async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room: usize) -> Result<Value, String> {
     match command {
         "listRules" => {

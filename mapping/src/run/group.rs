@@ -172,8 +172,7 @@ fn work(shared: &Shared, member: &Member, batch: Vec<Delivery>) -> Worked {
     for delivery in rest.by_ref() {
         let clock = shared.node.clock();
         let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
-        let now = (clock.unix_ms(), clock.now_ms());
-        let mut called = member.call(&rule, &message, &mut state, now, &shared.tracers);
+        let mut called = member.call(&rule, &message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         if matches!(called.result, Ok(Verdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects
         }

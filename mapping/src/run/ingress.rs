@@ -178,7 +178,8 @@ impl Gate {
     fn step(&self, member: &Arc<Member>, passing: &mut Passing) -> Step {
         let rule = member.rule();
         let stats = &member.stats;
-        let now = (self.clock.unix_ms(), self.clock.now_ms());
+        let unix_ms = self.clock.unix_ms();
+        let now_ms = self.clock.now_ms();
         let failed = || match rule.options().on_error {
             OnError::Refuse => {
                 Stats::add(&stats.refused, 1);
@@ -193,15 +194,15 @@ impl Gate {
                 Step::On
             }
         };
-        if member.breaker.is_on(now.1) {
+        if member.breaker.is_on(now_ms) {
             Stats::add(&stats.rested, 1);
             return failed();
         }
         let called = if rule.uses_state() {
-            member.call(&rule, &passing.message, &mut member.state.lock(), now, &self.tracers)
+            member.call(&rule, &passing.message, &mut member.state.lock(), unix_ms, now_ms, &self.tracers)
         } else {
             // Without state, publishers on different threads share no lock.
-            member.call(&rule, &passing.message, &mut RuleState::new(0, 0), now, &self.tracers)
+            member.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
         };
         let verdict = match called.result {
             Ok(verdict) => verdict,

@@ -117,7 +117,8 @@ impl Member {
         rule: &Rule,
         message: &Msg,
         state: &mut RuleState,
-        (now_unix_ms, now_ms): (u64, u64),
+        now_unix_ms: u64,
+        now_ms: u64,
         tracers: &Tracers,
     ) -> Called {
         let is_traced = tracers.wants(&self.id, &message.content().topic);

@@ -178,8 +178,7 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     let due = rule.silent(&state, running_ms, BATCH_MAX);
     let mut calls = Vec::with_capacity(due.len());
     for message in &due {
-        let now = (clock.unix_ms(), clock.now_ms());
-        let mut called = member.call(&rule, message, &mut state, now, &shared.tracers);
+        let mut called = member.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         match &called.result {
             Ok(verdict) => member.stats.said(verdict),
             Err(_it_was_noted) => {}

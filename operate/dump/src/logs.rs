@@ -54,7 +54,7 @@ pub(super) fn add(import: &mut LogImport, record: &Record<'_>) -> Result<(), Wro
         key: record.key.as_ref().map(|key| &*key.0),
         ..Origin::default()
     };
-    let is_added = import.add((record.offset, record.time_unix_ms), &parts, origin);
+    let is_added = import.add(record.offset, record.time_unix_ms, &parts, origin);
     is_added.then_some(()).ok_or_else(|| {
         wrong(format!("a record with the offset {}", record.offset), "ascending offsets behind the line of their log")
     })

@@ -69,7 +69,7 @@ impl Budget {
     /// bytes on the disk, and may take `room`. Messages that cannot be evicted may take [`SHARE`] times the bytes left
     /// to all others, used or not.
     #[must_use]
-    pub fn lacks_disk_to_keep(&self, (taken, room): (u64, u64)) -> bool {
+    pub fn lacks_disk_to_keep(&self, taken: u64, room: u64) -> bool {
         // Small messages take more bytes in memory, where `stored` is counted.
         let stored = taken.min(self.stored.load(Ordering::Relaxed) as u64);
         stored > room.saturating_sub(stored).saturating_mul(SHARE as u64)
@@ -150,7 +150,7 @@ mod tests {
         let mut queue = Charge::default();
         let mut lacks = |bytes, taken| {
             queue.keep(&budget, bytes, bytes);
-            budget.lacks_disk_to_keep((taken, 100))
+            budget.lacks_disk_to_keep(taken, 100)
         };
         assert!(!lacks(80, 80));
         assert!(!lacks(80, 100), "others have the rest, and make room of it");

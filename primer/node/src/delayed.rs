@@ -39,7 +39,8 @@ impl<D> DelayedStore<D> {
         &self,
         budget: &Budget,
         due_ms: u64,
-        (bytes, is_known): (usize, bool),
+        bytes: usize,
+        is_known: bool,
         value: D,
     ) -> Result<(Accepted, bool), Refused> {
         let mut state = self.state.lock();
@@ -88,10 +89,10 @@ mod tests {
     #[test]
     fn what_is_held_is_charged_until_it_leaves() {
         let (store, budget) = (DelayedStore::new(9), Budget::new(1000));
-        let Ok((_accepted, true)) = store.hold(&budget, 5, (900, false), "later") else {
+        let Ok((_accepted, true)) = store.hold(&budget, 5, 900, false, "later") else {
             panic!("the first is the first due")
         };
-        assert_eq!(store.hold(&budget, 1, (1, false), "no room").unwrap_err(), Refused::MemoryFull);
+        assert_eq!(store.hold(&budget, 1, 1, false, "no room").unwrap_err(), Refused::MemoryFull);
         assert_eq!((store.pop_due(&budget, 4), store.pop_due(&budget, 5)), (None, Some("later")));
         assert_eq!(budget.used(), 0);
     }

@@ -198,7 +198,8 @@ impl Journal {
     /// Returns the reason why such messages are refused.
     pub fn admits_kept(&self, budget: &Budget) -> Result<(), Refused> {
         self.admits()?;
-        if budget.lacks_disk_to_keep(self.store.taken_of_room()) { Err(Refused::DiskFull) } else { Ok(()) }
+        let (taken, room) = self.store.taken_of_room();
+        if budget.lacks_disk_to_keep(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
     }
 
     /// Returns true if the store has used more than `percent` of its disk limit.

@@ -66,7 +66,7 @@ struct Entry {
 
 impl Login {
     /// Creates the login of a client. An answer may depend on the client identifier, so the key includes both names.
-    pub(super) fn new(url: &ServiceUrl, (user, client_id): (&str, &str), password: &str, keep: Duration) -> Self {
+    pub(super) fn new(url: &ServiceUrl, user: &str, client_id: &str, password: &str, keep: Duration) -> Self {
         let [user, client] = [&format!("{}\0{user}", url.whole()), client_id].map(|text| {
             BASE64_URL_SAFE_NO_PAD.encode(&digest::digest(&digest::SHA256, text.as_bytes()).as_ref()[..DIGEST_BYTES])
         });
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_waiting_login_has_a_fixed_size() {
         let url: ServiceUrl = "http://localhost/".parse().unwrap();
-        let digest_of = |password: &str| Login::new(&url, ("u", "c"), password, Duration::ZERO).password;
+        let digest_of = |password: &str| Login::new(&url, "u", "c", password, Duration::ZERO).password;
         assert_eq!(digest_of(&"p".repeat(65_535)).len(), 43);
         assert_ne!(digest_of("a"), digest_of("b"));
     }

@@ -201,7 +201,7 @@ impl Session {
     /// Writes a QoS 0 publish.
     pub fn send_at_most_once(&mut self, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
-        write_publish(link, delivery, (false, false), None, out)
+        write_publish(link, delivery, false, false, None, out)
     }
 
     /// Writes a new QoS 1 or 2 publish for the message at `position`. The caller must have
@@ -220,7 +220,7 @@ impl Session {
         let Some(link) = &mut self.link else { return Sent::Offline };
         let before = self.outbound.last_packet_id;
         let Some(packet_id) = self.outbound.next_packet_id() else { return Sent::Offline };
-        let sent = write_publish(link, delivery, (false, held), Some(packet_id), out);
+        let sent = write_publish(link, delivery, false, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
             let phase = Phase::first(delivery.qos);
@@ -239,13 +239,14 @@ impl Session {
     pub fn send_resumed(
         &mut self,
         delivery: &Delivery<'_>,
-        (position, packet_id): (Position, PacketId),
+        position: Position,
+        packet_id: PacketId,
         held: bool,
         out: &mut Vec<u8>,
     ) -> Sent {
         assert!(self.is_free(packet_id), "a packet identifier has one exchange");
         let Some(link) = &mut self.link else { return Sent::Offline };
-        let sent = write_publish(link, delivery, (true, held), Some(packet_id), out);
+        let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
             self.outbound
@@ -321,7 +322,7 @@ impl Session {
     /// Retransmits a publish with the same packet identifier and with DUP [MQTT-3.3.1-1].
     pub fn send_again(&mut self, resend: Resend, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
-        let sent = write_publish(link, delivery, (true, false), Some(resend.packet_id), out);
+        let sent = write_publish(link, delivery, true, false, Some(resend.packet_id), out);
         match sent {
             Sent::Written => {
                 link.unacked = link.unacked.saturating_add(1);
@@ -458,7 +459,8 @@ impl Session {
 fn write_publish(
     link: &mut Link,
     delivery: &Delivery<'_>,
-    (dup, held): (bool, bool),
+    dup: bool,
+    held: bool,
     packet_id: Option<PacketId>,
     out: &mut Vec<u8>,
 ) -> Sent {

@@ -96,7 +96,7 @@ impl Inlet {
             };
             let trust = if is_dealt { Trust::None } else { Trust::Number };
             let screened =
-                bridged::publish(hub, &mut batch, &mut self.acks, (&from, trust), &[Arrival { incoming, token }]);
+                bridged::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
             repeats.iter_mut().zip(screened.repeats).for_each(|(sum, count)| *sum += count);
             note.filter(|_| !screened.has_refusal).into_iter().for_each(|note| batch.draft.when_durable(note));
         }

@@ -23,7 +23,7 @@ use crate::{
     access::{Action, Identity, Reading, Standing},
     hub::Hub,
     limits::SWEEP_SLICE,
-    loops::Passage,
+    loops::{Exit, Passage},
     publish::{
         batch::{Batch, Publication, qos_of},
         bridged, pipeline,
@@ -148,7 +148,8 @@ impl Bridging {
     pub fn mark_anew(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
         let now_ms = self.0.plane.clock.now_ms();
         let passage = Passage { is_anew: true, ..Passage::default() };
-        self.0.loops.handle_exit((now_ms, self.0.broker_name(now_ms)), (passage, rules), (message, 1), out);
+        let exit = Exit { now_ms, own: self.0.broker_name(now_ms), passage, rules, exits: 1 };
+        self.0.loops.handle_exit(exit, message, out);
     }
 
     /// Returns the milliseconds for which bridges have to send nothing, because the broker probes for a ring.

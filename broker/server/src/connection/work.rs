@@ -89,6 +89,18 @@ struct Tally {
 }
 
 impl Tally {
+    fn count(&mut self, packet: &Packet<'_>) {
+        self.packets += 1;
+        match packet {
+            Packet::Publish(publish) => {
+                self.publishes[publish.qos as usize] += 1;
+                self.payload_bytes += publish.payload.len() as u64;
+            }
+            Packet::PingReq | Packet::PubRec(_) | Packet::PubRel(_) => self.answers += 1,
+            _ => {}
+        }
+    }
+
     /// Returns the number of publishes at QoS 1 and 2.
     const fn answerable(&self) -> u64 {
         self.publishes[1] + self.publishes[2]
@@ -110,8 +122,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let answerable_before = tally.answerable();
             let parsed = self.parse(bytes.get(used..).unwrap_or_default(), &mut steps, &mut tally, batch.now_ms);
             if hub.watch.is_on() {
-                let read = (bytes.get(used..used + parsed.used).unwrap_or_default(), &self.rules);
-                if let Some((at, answer)) = hub.watch.read(batch.now_ms, &self.identity.client_id, read, &steps)
+                let read = bytes.get(used..used + parsed.used).unwrap_or_default();
+                if let Some((at, answer)) =
+                    hub.watch.read(batch.now_ms, &self.identity.client_id, read, &self.rules, &steps)
                     && let timer = &mut self.session.lock().ack_timer
                     && !timer.as_deref().is_some_and(AckTimer::has_sample)
                 {
@@ -181,15 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 break; // earlier packets are answered first
             }
             parsed.used += len;
-            tally.packets += 1;
-            match &packet {
-                Packet::Publish(publish) => {
-                    tally.publishes[publish.qos as usize] += 1;
-                    tally.payload_bytes += publish.payload.len() as u64;
-                }
-                Packet::PingReq | Packet::PubRec(_) | Packet::PubRel(_) => tally.answers += 1,
-                _ => {}
-            }
+            tally.count(&packet);
             match state.handle(&self.hub, packet) {
                 Ok(Step::Nothing) => {}
                 Ok(Step::Credit) => got_credit = true,

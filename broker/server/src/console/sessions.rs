@@ -279,7 +279,8 @@ impl Console {
             subscription_rights::reading(
                 &*hub.decider,
                 reader,
-                (whole, address),
+                whole,
+                address,
                 subscription_rights::is_routed(&hub.plane.node, address),
             )
         };

@@ -78,7 +78,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
     if !has_method {
         match admit(hub, &mut request, origin, turn).await {
             Ok(admitted) => admission = admitted,
-            Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
+            Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
         }
     } else {
         match authenticate(front, stream, &mut buffer, &request).await {
@@ -89,14 +89,15 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             }
             Err(Refusal::Refused(reason, why)) => {
                 end_turn(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
-                return refuse(hub, stream, (&request, origin), reason, why).await;
+                return refuse(hub, stream, &request, origin, reason, why).await;
             }
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
     }
-    let (identity, permit) = match judge(hub, &mut request, origin, admission) {
+    let (standing, grant) = admission;
+    let (identity, permit) = match judge(hub, &mut request, origin, standing, grant) {
         Ok((identity, permit)) => (Arc::new(identity), permit),
-        Err((reason, why)) => return refuse(hub, stream, (&request, origin), reason, why).await,
+        Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
     };
     let opened = open(&front.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
     match opened {
@@ -108,7 +109,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             bans::enforce_on(hub, &session);
             Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer })
         }
-        Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, (&request, origin), reason, why).await,
+        Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
             say_last(stream, &farewell).await?;
             Err(Refusal::Overtaken)
@@ -121,7 +122,8 @@ fn judge(
     hub: &Hub,
     request: &mut Request,
     origin: &Origin,
-    (standing, grant): (Standing, Option<Grant>),
+    standing: Standing,
+    grant: Option<Grant>,
 ) -> Result<(Identity, Option<Permit>), Denial> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let username = request.username.as_ref().filter(|name| !name.is_empty());
@@ -192,7 +194,8 @@ async fn open(
 async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(
     hub: &Hub,
     stream: &mut S,
-    (request, origin): (&Request, &Origin),
+    request: &Request,
+    origin: &Origin,
     reason: ReasonCode,
     why: &'static str,
 ) -> Result<Admitted, Refusal> {

@@ -56,8 +56,8 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     of_topics.into_iter().for_each(|one| topics.entry(&one.topic).or_default().losses.push(one));
     let mut lanes: BTreeMap<_, Lane<'_>> = BTreeMap::new();
     for (topic, one) in topics {
-        let way =
-            way_of(hub, topic, one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain)));
+        let (qos, retain) = one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
+        let way = way_of(hub, topic, qos, retain);
         let kinds = [&way.rules, &way.queues, &way.subscribers]
             .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
         let lane = lanes
@@ -117,7 +117,7 @@ fn passed(sample: &&Sample) -> Passed {
     }
 }
 
-fn way_of(hub: &Hub, whole: &str, (qos, retain): (QoS, bool)) -> Way {
+fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
     let node = &hub.plane.node;
     let topic = crate::publish::targets::undelayed(whole);
     let mut queues = match Address::of(topic) {

@@ -104,7 +104,8 @@ impl Watch {
         &self,
         now_ms: u64,
         client: &str,
-        (bytes, rules): (&[u8], &Rules),
+        bytes: &[u8],
+        rules: &Rules,
         steps: &[Step<'_>],
     ) -> Option<(usize, Answer)> {
         let mut last = None;

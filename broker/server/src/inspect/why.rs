@@ -91,7 +91,7 @@ fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
         Action::Read => {
             let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
-            (subscription_rights::reading(decider, identity, (topic, address), false) != Reading::None, plain)
+            (subscription_rights::reading(decider, identity, topic, address, false) != Reading::None, plain)
         }
     };
     (!is_allowed).then(|| decider.explain(identity, topic, action))

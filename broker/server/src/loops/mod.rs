@@ -92,6 +92,19 @@ pub(crate) struct Claim {
     is_confirmed: bool,
 }
 
+/// Circumstances in which messages leave for other brokers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Exit {
+    pub(crate) now_ms: u64,
+    /// Name of this broker.
+    pub(crate) own: BrokerName,
+    pub(crate) passage: Passage,
+    /// Number of rules that the messages have passed.
+    pub(crate) rules: u8,
+    /// Number of brokers that get the messages.
+    pub(crate) exits: u32,
+}
+
 impl Claim {
     pub(crate) fn confirm(mut self) {
         self.is_confirmed = true;
@@ -166,9 +179,11 @@ impl Loops {
     /// confirm once the message is committed.
     pub(crate) fn handle_entry(
         self: &Arc<Self>,
-        (now_ms, own): (u64, BrokerName),
+        now_ms: u64,
+        own: BrokerName,
         source: Source<'_>,
-        (message, is_acknowledged): (&Parts<'_>, bool),
+        message: &Parts<'_>,
+        is_acknowledged: bool,
     ) -> Result<(Passage, u8, Option<Claim>), Repeat> {
         let mut mark = Mark::of(message.properties);
         let mut state = self.state.lock();
@@ -214,14 +229,9 @@ impl Loops {
         Ok((passage, rules, claim))
     }
 
-    /// Appends the properties with which a message leaves for `exits` other brokers.
-    pub(crate) fn handle_exit(
-        &self,
-        (now_ms, own): (u64, BrokerName),
-        (passage, rules): (Passage, u8),
-        (message, exits): (&Parts<'_>, u32),
-        out: &mut Vec<u8>,
-    ) {
+    /// Appends the properties with which a message leaves for other brokers.
+    pub(crate) fn handle_exit(&self, exit: Exit, message: &Parts<'_>, out: &mut Vec<u8>) {
+        let Exit { now_ms, own, passage, rules, exits } = exit;
         let came_from = passage.came_from.filter(|_| !passage.is_anew);
         let known = Mark::of(message.properties).filter(|_| !passage.is_anew);
         let mut mark = known.unwrap_or_else(|| Mark::new(came_from.unwrap_or(own), 0));

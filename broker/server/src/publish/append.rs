@@ -40,9 +40,9 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
             hops: batch.hops,
         };
         if batch.has_publisher() || collector.is_awaited() {
-            collector.count(index, append(hub, batch, appender, (&parts, origin), one.qos));
+            collector.count(index, append(hub, batch, appender, &parts, origin, one.qos));
         } else {
-            let _it_was_counted = appender.append_with(&hub.plane.node, (&parts, origin), &mut batch.draft);
+            let _it_was_counted = appender.append_with(&hub.plane.node, &parts, origin, &mut batch.draft);
         }
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn append_product(
     qos: QoS,
 ) -> Result<Delivered, Refused> {
     match (hub.plane.node.appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
-        (Ok([appender]), Ok(built)) => Ok(append(hub, batch, appender, (&built.parts(), message.origin()), qos)),
+        (Ok([appender]), Ok(built)) => Ok(append(hub, batch, appender, &built.parts(), message.origin(), qos)),
         (_, Ok(_)) => Err(Refused::NoSuchLog),
         (_, Err(_)) => Err(Refused::InvalidTopic),
     }
@@ -66,7 +66,8 @@ fn append(
     hub: &Hub,
     batch: &mut Batch<'_>,
     appender: &Arc<Appender>,
-    (parts, origin): (&Parts<'_>, Origin<'_>),
+    parts: &Parts<'_>,
+    origin: Origin<'_>,
     qos: QoS,
 ) -> Delivered {
     let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);

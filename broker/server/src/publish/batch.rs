@@ -407,7 +407,7 @@ impl<'b> Batch<'b> {
     }
 
     /// Adds a session's queue to the destinations of a publication. The session has already added itself to the ticket.
-    pub(crate) fn destination(&mut self, index: usize, queue: QueueId, position: u64, (qos, wish): (QoS, &Wish<'_>)) {
+    pub(crate) fn destination(&mut self, index: usize, queue: QueueId, position: u64, qos: QoS, wish: &Wish<'_>) {
         schema::note(&mut self.note, qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
         if let Some(dot) = self.dot {
             schema::add_dot(&mut self.note, dot);

@@ -18,7 +18,7 @@ use crate::{
     access::Identity,
     hub::Hub,
     limits::UNWRITTEN_MS,
-    loops::{Passage, Source, Trust},
+    loops::{Exit, Passage, Source, Trust},
     outlet::{Outlet, OutletRoute},
     publish::{
         ack_collector::{AckCollector, Acks},
@@ -53,11 +53,12 @@ pub(crate) fn publish(
     hub: &Hub,
     batch: &mut Batch<'_>,
     acks: &mut Acks,
-    (from, trust): (&Publisher<'_>, Trust),
+    from: &Publisher<'_>,
+    trust: Trust,
     arrivals: &[Arrival<'_, '_>],
 ) -> Screened {
     let source = Source { client_id: &from.identity.client_id, came_from: from.bridge, trust };
-    let here = (batch.now_ms, hub.broker_name(batch.now_ms));
+    let own = hub.broker_name(batch.now_ms);
     let mut screened = Screened::default();
     let mut claims = Vec::new();
     let mut begin = 0;
@@ -70,7 +71,7 @@ pub(crate) fn publish(
             payload: incoming.payload,
             expires_at_ms: NEVER_MS,
         };
-        let entered = hub.loops.handle_entry(here, source, (&parts, arrival.token.is_some()));
+        let entered = hub.loops.handle_entry(batch.now_ms, own, source, &parts, arrival.token.is_some());
         if entered.as_ref().ok().is_none_or(|(passage, hops, _)| (*passage, *hops) != (batch.passage, batch.hops)) {
             screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..index]);
             begin = index;
@@ -131,7 +132,7 @@ pub(crate) fn give_to_bridges(
             });
         }
         for (outlet, route) in routes {
-            give_to_outbox(hub, batch, marked, (outlet, route), collector);
+            give_to_outbox(hub, batch, marked, outlet, route, collector);
         }
     });
 }
@@ -141,7 +142,7 @@ pub(crate) fn give_again(hub: &Hub, batch: &mut Batch<'_>, publication: &Publica
     let burst = Burst::one(publication);
     let Some(route) = route_of(hub, batch, burst, outlet) else { return false };
     with_marks(hub, batch, burst, 1, |batch, marked| {
-        give_to_outbox(hub, batch, marked, (outlet, route), &mut AckCollector::of_nobody(&mut Acks::default()));
+        give_to_outbox(hub, batch, marked, outlet, route, &mut AckCollector::of_nobody(&mut Acks::default()));
     });
     true
 }
@@ -154,11 +155,12 @@ fn with_marks(
     exits: u32,
     give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
 ) {
-    let here = (batch.now_ms, hub.broker_name(batch.now_ms));
+    let own = hub.broker_name(batch.now_ms);
+    let exit = Exit { now_ms: batch.now_ms, own, passage: batch.passage, rules: batch.hops, exits };
     let mut properties = Vec::with_capacity(64 * burst.len());
     let mut ends = Vec::with_capacity(burst.len());
     for one in burst.iter() {
-        hub.loops.handle_exit(here, (batch.passage, batch.hops), (&one.parts(), exits), &mut properties);
+        hub.loops.handle_exit(exit, &one.parts(), &mut properties);
         ends.push(properties.len());
     }
     let mut begin = 0;
@@ -194,7 +196,8 @@ fn give_to_outbox(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    (outlet, route): (&Outlet, &OutletRoute),
+    outlet: &Outlet,
+    route: &OutletRoute,
     collector: &mut AckCollector<'_>,
 ) {
     let is_connected = outlet.state.is_connected.load(Ordering::Relaxed);
@@ -207,7 +210,7 @@ fn give_to_outbox(
     };
     let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
     let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
-    enqueue::enqueue_in_transit(hub, batch, burst, (&route.queue, terms), |index, delivered| {
+    enqueue::enqueue_in_transit(hub, batch, burst, &route.queue, terms, |index, delivered| {
         if !route.is_live_only {
             collector.count_queue(index, delivered);
         }

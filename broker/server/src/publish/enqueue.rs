@@ -96,7 +96,8 @@ pub(crate) fn enqueue_in_transit(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    (queue, terms): (&Queue, InTransit),
+    queue: &Queue,
+    terms: InTransit,
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let is_written = hub.plane.journal().is_some() && terms.deferral.is_none();

@@ -56,7 +56,7 @@ pub(crate) fn route(
     let destinations: usize = nodes.clone().map(Subscribers::destinations).sum();
     batch.has_many = destinations > 1;
     let is_heavy = batch.is_heavy_with(destinations * burst.len());
-    heavy::run(is_heavy, || to_all(hub, batch, burst, (nodes, audience), &mut answer));
+    heavy::run(is_heavy, || to_all(hub, batch, burst, nodes, audience, &mut answer));
     drop(trie);
     if batch.has_addressed() {
         copies::send(hub, batch, burst, &mut answer);
@@ -67,7 +67,8 @@ fn to_all<'n>(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    (nodes, audience): (impl Iterator<Item = &'n Node> + Clone, Option<&Audience>),
+    nodes: impl Iterator<Item = &'n Node> + Clone,
+    audience: Option<&Audience>,
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let is_alone = nodes.clone().nth(1).is_none();
@@ -87,7 +88,7 @@ fn to_all<'n>(
             }
             let mut gone = 0;
             let may_pass_on = audience.is_none_or(|audience| !audience.is_final);
-            to_group(hub, batch, burst, (group, may_pass_on), |index, delivered| {
+            to_group(hub, batch, burst, group, may_pass_on, |index, delivered| {
                 gone += u64::from(matches!(delivered, Delivered::Gone));
                 answer(index, delivered);
             });
@@ -114,7 +115,7 @@ fn to_each(
 ) {
     batch.is_shared = node.direct_len() > 1;
     for (key, subscription) in node.direct() {
-        if subscription.options.no_local && is_left_out(hub, batch, burst, (key, subscription)) {
+        if subscription.options.no_local && is_left_out(hub, batch, burst, key, subscription) {
             continue;
         }
         to_one(hub, batch, burst, 0..burst.len(), subscription, &mut *answer);
@@ -127,11 +128,12 @@ fn is_left_out(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    (key, subscription): (SubscriberKey, &Subscription),
+    key: SubscriberKey,
+    subscription: &Subscription,
 ) -> bool {
     let is_for_all =
         batch.marking.as_ref().map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
-    if !batch.is_foreign && gets_mark(batch, burst, (key, subscription), is_for_all) {
+    if !batch.is_foreign && gets_mark(batch, burst, key, subscription, is_for_all) {
         batch.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
         return true;
     }
@@ -143,7 +145,8 @@ fn is_left_out(
 fn gets_mark(
     batch: &Batch<'_>,
     burst: Burst<'_, '_>,
-    (key, Subscription { options, id, .. }): (SubscriberKey, &Subscription),
+    key: SubscriberKey,
+    Subscription { options, id, .. }: &Subscription,
     is_for_all: bool,
 ) -> bool {
     let asks = *id == Some(WANTS_MARKS);
@@ -166,7 +169,9 @@ pub(crate) fn route_to_bridges(
     });
     if hub.options.overlap == Overlap::CopyEach {
         // The other subscriptions of a session have got their copies.
-        let is_marked = |one: &(SubscriberKey, &Subscription)| gets_mark(batch, burst, *one, marking.is_for_all);
+        let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
+            gets_mark(batch, burst, key, subscription, marking.is_for_all)
+        };
         let marked: BTreeSet<SubscriberKey> = matches.iter().filter(|one| is_marked(one)).map(|one| one.0).collect();
         matches.retain(|one| is_marked(one) || !marked.contains(&one.0));
     }
@@ -210,7 +215,7 @@ fn to_each_once<'n>(
 ) {
     let all = nodes.flat_map(Subscribers::direct);
     let mut matches: Vec<_> =
-        all.filter(|one| !(one.1.options.no_local && is_left_out(hub, batch, burst, *one))).collect();
+        all.filter(|&(key, one)| !(one.options.no_local && is_left_out(hub, batch, burst, key, one))).collect();
     if let Some(marking) = &batch.marking {
         matches.retain(|(key, _)| !marking.subscribers.contains(key));
     }
@@ -289,7 +294,8 @@ fn to_group(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    (group, may_pass_on): (&ShareGroup, bool),
+    group: &ShareGroup,
+    may_pass_on: bool,
     mut answer: impl FnMut(usize, Delivered),
 ) {
     if may_pass_on && lacks_room(hub, burst, group) && to_other_nodes(hub, batch, burst, group, &mut answer) {
@@ -368,7 +374,7 @@ pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, sh
             group.members().first().is_some_and(|(_, member)| member.share.as_deref() == Some(share))
         };
         if let Some(group) = node.group(&share.group).filter(is_it) {
-            to_group(hub, batch, burst, (group, true), |_, answer| delivered = answer);
+            to_group(hub, batch, burst, group, true, |_, answer| delivered = answer);
         }
     });
     drop(trie);

@@ -31,7 +31,8 @@ pub(crate) fn commit(
     batch: &mut Batch<'_>,
     ingress: &Arc<dyn Ingress>,
     publications: &[Publication<'_>],
-    (collector, delay): (&mut AckCollector<'_>, Option<Delay<'_>>),
+    collector: &mut AckCollector<'_>,
+    delay: Option<Delay<'_>>,
 ) {
     // Consecutive unchanged publications continue together.
     let mut passed = 0;

@@ -76,7 +76,7 @@ pub(crate) fn publish(
     arrivals: &[Arrival<'_, '_>],
 ) {
     if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
-        bridged::publish(hub, batch, acks, (from, bridged::trust(hub, from.identity)), arrivals);
+        bridged::publish(hub, batch, acks, from, bridged::trust(hub, from.identity), arrivals);
     } else {
         route(hub, batch, acks, from, arrivals);
     }
@@ -159,7 +159,7 @@ fn pass_on(
 ) {
     let ingress = publications.first().and_then(|first| hub.plane.node.ingress_of(first.topic));
     match ingress {
-        Some(ingress) => ingress::commit(hub, batch, ingress, publications, (collector, delay)),
+        Some(ingress) => ingress::commit(hub, batch, ingress, publications, collector, delay),
         None => commit_now_or_later(hub, batch, publications, collector, delay),
     }
 }

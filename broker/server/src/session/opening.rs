@@ -279,7 +279,7 @@ impl Entering<'_> {
             drop(guard);
             return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
         }
-        if let Some(commit) = store_opening(hub, session, state, self.identity, (terms, will)) {
+        if let Some(commit) = store_opening(hub, session, state, self.identity, terms, will) {
             state.is_leaving = true;
             return Attempt::Stored(commit);
         }
@@ -332,7 +332,8 @@ fn store_opening(
     session: &Arc<SharedSession>,
     state: &mut SessionState,
     identity: &Identity,
-    (terms, will): (&Terms, Option<&Will>),
+    terms: &Terms,
+    will: Option<&Will>,
 ) -> Option<CommitId> {
     let journal = hub.plane.journal()?;
     if state.durable.is_none() && terms.session_expiry_s == 0 {

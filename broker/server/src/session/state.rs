@@ -323,7 +323,7 @@ impl SharedSession {
             state.send_now(hub, batch, wish, burst, which.clone());
             which.for_each(|index| answer(index, Delivered::Live));
         } else {
-            state.enqueue(hub, batch, (qos, wish), burst, which, &mut answer);
+            state.enqueue(hub, batch, &Wish { qos, ..*wish }, burst, which, &mut answer);
         }
         self.note_room(&state);
         state.touch(hub, &mut batch.wakers);

@@ -309,7 +309,7 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
     let (filter, group) = split(whole);
     let address = hub.address_of(whole);
     let is_routed = is_routed(&hub.plane.node, address);
-    let reading = reading(&*hub.decider, identity, (whole, address), is_routed);
+    let reading = reading(&*hub.decider, identity, whole, address, is_routed);
     let mut wanted =
         Wanted { whole, filter, group, options, refused: None, why: None, is_new: true, address, is_routed, reading };
     if let Some(FilterAddress::Invalid(advice)) = address {

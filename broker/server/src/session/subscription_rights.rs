@@ -29,7 +29,8 @@ pub(crate) fn split(whole: &str) -> (&str, Option<&str>) {
 pub(crate) fn reading(
     decider: &dyn Decider,
     identity: &Identity,
-    (whole, address): (&str, Option<FilterAddress<'_>>),
+    whole: &str,
+    address: Option<FilterAddress<'_>>,
     is_routed: bool,
 ) -> Reading {
     let asked = |filter: &str| decider.may_subscribe(identity, filter);
@@ -59,13 +60,13 @@ pub(crate) fn reading(
 pub(crate) fn is_readable(decider: &dyn Decider, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
     let address = FilterAddress::of(whole, dialect);
     let may_be_routed = !matches!(address, Some(FilterAddress::Queue { may_be_shared: false, .. }));
-    reading(decider, identity, (whole, address), may_be_routed) == Reading::All
+    reading(decider, identity, whole, address, may_be_routed) == Reading::All
 }
 
 /// Returns true if the client may consume from the queue of a filter.
 pub(crate) fn may_consume(decider: &dyn Decider, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
     let address = FilterAddress::of(whole, dialect);
-    reading(decider, identity, (whole, address), false) == Reading::All
+    reading(decider, identity, whole, address, false) == Reading::All
 }
 
 /// Returns true if a filter goes into the routing table.

@@ -189,7 +189,7 @@ impl Presences {
         if is_interruption {
             self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason: reason.into() });
         } else {
-            self.go_offline(&mut state, id, node, (unix_ms, reason));
+            self.go_offline(&mut state, id, node, unix_ms, reason);
         }
     }
 
@@ -198,7 +198,7 @@ impl Presences {
         let mut state = self.state.lock();
         if let Some(presence) = self.get(id) {
             state.set_disconnected(id);
-            self.go_offline(&mut state, id, presence.link.node, (self.unix_ms(), reason));
+            self.go_offline(&mut state, id, presence.link.node, self.unix_ms(), reason);
         }
     }
 
@@ -300,7 +300,7 @@ impl Presences {
         self.state.lock().outbox.durable = events;
     }
 
-    fn go_offline(&self, state: &mut State, id: &str, node: u64, (unix_ms, reason): (u64, &str)) {
+    fn go_offline(&self, state: &mut State, id: &str, node: u64, unix_ms: u64, reason: &str) {
         self.change(state, id, |row| {
             let presence = row.as_mut().filter(|presence| presence.link.node == node)?;
             presence.disconnect(unix_ms, reason).then_some(true)

@@ -133,7 +133,7 @@ impl Presences {
             self.take_back(&mut state, id);
             let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };
             if node == 0 || node == state.node || state.reachable.first() == Some(&state.node) {
-                self.go_offline(&mut state, id, node, (unix_ms, &reason));
+                self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
                 self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason }); // in case the first node dies too
             }

@@ -41,15 +41,15 @@ pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges
         let known = bridges.iter().filter_map(|one| Some((&one.name, Sample::Real(ms(one)? / 1e3))));
         all.family(name, help).by("bridge", known);
     }
-    by_kind(all, bridges, ("primer_bridge_dropped_total", "Messages that never reach the remote.", "reason"), |one| {
+    by_kind(all, bridges, "primer_bridge_dropped_total", "Messages that never reach the remote.", "reason", |one| {
         let full = sum(one, |lane| lane.dropped);
         let expired = sum(one, |lane| lane.expired);
         [("full", full), ("expired", expired), ("denied", one.counters.denied)]
     });
-    by_kind(all, bridges, ("primer_bridge_refused_total", "Messages that a broker has refused.", "side"), |one| {
+    by_kind(all, bridges, "primer_bridge_refused_total", "Messages that a broker has refused.", "side", |one| {
         [("remote", one.counters.refused.values().sum()), ("local", one.counters.refused_here.values().sum())]
     });
-    by_kind(all, bridges, ("primer_bridge_skipped_total", "Messages left out on purpose.", "reason"), |one| {
+    by_kind(all, bridges, "primer_bridge_skipped_total", "Messages left out on purpose.", "reason", |one| {
         let counters = &one.counters;
         [
             ("looped", counters.looped),
@@ -67,7 +67,9 @@ pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges
 fn by_kind<const N: usize>(
     all: &mut Scrape,
     bridges: &[BridgeStatus],
-    (name, help, label): (&str, &str, &'static str),
+    name: &str,
+    help: &str,
+    label: &'static str,
     figures: impl Fn(&BridgeStatus) -> [(&'static str, u64); N],
 ) {
     let family = all.family(name, help);

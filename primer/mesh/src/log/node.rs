@@ -53,12 +53,7 @@ pub struct LogNode {
 impl LogNode {
     /// Starts from the durable state. `start` differs from that of all earlier processes of this life.
     #[must_use]
-    pub fn new(
-        now_ms: u64,
-        (own, start): (Life, u64),
-        standing: Standing,
-        stored: BTreeMap<LogId, StoredReplica>,
-    ) -> Self {
+    pub fn new(now_ms: u64, own: Life, start: u64, standing: Standing, stored: BTreeMap<LogId, StoredReplica>) -> Self {
         let mut node = Self {
             own,
             register: Register::new(own, start, standing.voter),

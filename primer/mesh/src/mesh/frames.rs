@@ -181,7 +181,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 }
                 self.look_at_presence(now_ms, node);
             }
-            Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, (from, to), *frame),
+            Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, from, to, *frame),
             Frame::Rows(batch) => {
                 if batch.rows.is_empty() {
                     peer.life.is_comparing = false; // the peer repeats what may be lost
@@ -241,7 +241,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Handles a frame that came through `through`, or passes it on to its receiver.
-    fn on_relay(&mut self, now_ms: u64, through: NodeId, (from, to): (Origin, Origin), frame: Frame<Value<V>, C>) {
+    fn on_relay(&mut self, now_ms: u64, through: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
         if to.node != self.origin.node {
             let direct = self.peers.get(&to.node).and_then(|peer| peer.sending).filter(|path| path.is_direct());
             if let Some(Path::Direct(connection)) = direct {

@@ -83,7 +83,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             if let Some(next) = next.filter(|next| self.takes_more(*next))
                 && let Some(parcel) = self.outgoing_mut(lost).and_then(|outgoing| outgoing.answered(number))
             {
-                self.redirect((lost, number), next, parcel);
+                self.redirect(lost, number, next, parcel);
             }
         }
     }
@@ -104,7 +104,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         all().chain(absent).find(|node| self.takes_more(*node)).or_else(|| all().next())
     }
 
-    fn redirect(&mut self, (from, number): (NodeId, u64), to: NodeId, parcel: Parcel<C>) {
+    fn redirect(&mut self, from: NodeId, number: u64, to: NodeId, parcel: Parcel<C>) {
         if let Some(sent) = self.forward(to, parcel) {
             self.tell(Event::Redirected { from, number, sent });
         }
@@ -121,7 +121,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let next = self.other_member(by, &parcel).filter(|next| parcel.refusal.is_none() || self.is_steady(*next));
             match next {
                 Some(next) if self.outgoing(next).is_some_and(|outgoing| !outgoing.is_full()) => {
-                    return self.redirect((by, number), next, parcel);
+                    return self.redirect(by, number, next, parcel);
                 }
                 Some(_) => answer = Err(QUOTA_EXCEEDED),
                 None => answer = Err(parcel.refusal.unwrap_or(code)),

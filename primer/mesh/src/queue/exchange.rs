@@ -25,10 +25,10 @@ pub enum Lookup {
 
 impl<W> QueueReplica<W> {
     /// Handles an update of the replica `actor` at another node.
-    pub fn handle(&mut self, now_ms: u64, (from, actor): (NodeId, u64), update: &Update) -> Changes {
+    pub fn handle(&mut self, now_ms: u64, from: NodeId, actor: u64, update: &Update) -> Changes {
         // Messages of a former round still count. On a slow link, a large message can take longer than any round lasts.
         let follows = self.unbroken.remove(&from) == Some((actor, update.round, update.number.wrapping_sub(1)));
-        let Some(takes_copies) = self.continue_round(now_ms, (from, actor), update).or(follows.then_some(true)) else {
+        let Some(takes_copies) = self.continue_round(now_ms, from, actor, update).or(follows.then_some(true)) else {
             return Changes::default();
         };
         if takes_copies {
@@ -38,7 +38,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Returns whether the round takes the messages of an update; `None` for an update outside of the round.
-    fn continue_round(&mut self, now_ms: u64, (from, actor): (NodeId, u64), update: &Update) -> Option<bool> {
+    fn continue_round(&mut self, now_ms: u64, from: NodeId, actor: u64, update: &Update) -> Option<bool> {
         self.last_round = self.last_round.max(update.round);
         let round = self.rounds.get_mut(&from)?;
         let is_for_us = update.receiver == 0 || update.receiver == self.last.actor;

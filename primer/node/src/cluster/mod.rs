@@ -153,7 +153,7 @@ impl Cluster {
         transport: Arc<dyn Transport>,
         host: Box<dyn Host>,
     ) -> Self {
-        Self(Arc::new(Shared::new(clock, term, options, (transport, host))))
+        Self(Arc::new(Shared::new(clock, term, options, transport, host)))
     }
 
     /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
@@ -415,7 +415,8 @@ impl Shared {
         clock: Clock,
         term: u64,
         options: ClusterOptions,
-        (transport, host): (Arc<dyn Transport>, Box<dyn Host>),
+        transport: Arc<dyn Transport>,
+        host: Box<dyn Host>,
     ) -> Self {
         let started_unix_ms = clock.unix_ms().saturating_sub(clock.now_ms());
         let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;

@@ -12,7 +12,8 @@ pub(crate) fn write(
     draft: &mut Draft,
     journal: &Journal,
     ticket: Arc<Ticket>,
-    (queue, position): (QueueId, u64),
+    queue: QueueId,
+    position: u64,
     note: &[u8],
     message: &Message,
 ) {

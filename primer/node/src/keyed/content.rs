@@ -81,7 +81,7 @@ impl Content {
         if is_stored {
             self.unsaved.insert(key, &[]);
         }
-        self.count(budget, size_of_row(row), true);
+        self.count(budget, RowSize::of(row), true);
         self.rows.insert(key, &row.pack(place));
     }
 
@@ -94,22 +94,27 @@ impl Content {
     /// Subtracts a row from the counts, and returns its place.
     fn uncount(&mut self, budget: &Budget, key: &str) -> Option<Place> {
         let (row, place) = find(&self.rows, key)?;
-        self.count(budget, size_of_row(row), false);
+        self.count(budget, RowSize::of(row), false);
         place
     }
 
-    fn count(&mut self, budget: &Budget, (bytes, deletions): (usize, usize), is_added: bool) {
-        (self.bytes, self.deletions) = match is_added {
-            true => (self.bytes + bytes, self.deletions + deletions),
-            false => (self.bytes - bytes, self.deletions - deletions),
-        };
+    fn count(&mut self, budget: &Budget, size: RowSize, is_added: bool) {
+        let RowSize { bytes, deletions } = size;
+        if is_added {
+            self.bytes += bytes;
+            self.deletions += deletions;
+        } else {
+            self.bytes -= bytes;
+            self.deletions -= deletions;
+        }
         self.charge.keep(budget, self.bytes, self.bytes);
     }
 
     /// Adds a row to a draft, in place of its last record. Returns the new record; `None` for a plain deletion.
     pub(super) fn write(
         &mut self,
-        (journal, name): (&Journal, &str),
+        journal: &Journal,
+        name: &str,
         key: &str,
         draft: &mut Draft,
     ) -> Option<StoredMessage> {
@@ -193,9 +198,17 @@ fn rows_from<'r>(rows: &'r PackedMap, start: Bound<&str>) -> impl Iterator<Item 
     rows.iter_from(start.map(str::as_bytes)).filter_map(KeyedRow::unpack).map(|(row, _)| row)
 }
 
-/// Returns the bytes and the number of deletions that a row counts as.
-fn size_of_row(row: KeyedRow<'_>) -> (usize, usize) {
-    (row.len() + ROW_OVERHEAD_BYTES, row.value.is_none().into())
+/// Share of one row in the counts of its table.
+#[derive(Clone, Copy)]
+struct RowSize {
+    bytes: usize,
+    deletions: usize,
+}
+
+impl RowSize {
+    fn of(row: KeyedRow<'_>) -> Self {
+        Self { bytes: row.len() + ROW_OVERHEAD_BYTES, deletions: row.value.is_none().into() }
+    }
 }
 
 const fn record_at((position, sequence, len): Place) -> StoredMessage {
@@ -246,7 +259,7 @@ impl FoundRows {
             let Some(name) = read_keyed_name(&known.name) else { continue };
             let next_position = known.next_free().max(self.ends.get(&queue).copied().unwrap_or(0));
             let mut content = Content { queue: Some(queue), next_position, ..Content::default() };
-            self.rows_of(queue).for_each(|row| content.count(budget, size_of_row(row), true));
+            self.rows_of(queue).for_each(|row| content.count(budget, RowSize::of(row), true));
             content.rows = self.rows.remove(&queue).unwrap_or_default();
             tables.0.lock().insert(name.into(), Arc::new(Mutex::new(content)));
         }

@@ -255,7 +255,7 @@ impl Saving {
             let Some(key) = wanted.or_else(|| has_room.then(|| content.pop_unsaved()).flatten()) else {
                 return content.unsaved.is_empty();
             };
-            let record = content.write((journal, &table.name), &key, draft);
+            let record = content.write(journal, &table.name, &key, draft);
             self.0.push((table.clone(), key, record));
         }
     }

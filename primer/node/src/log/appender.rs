@@ -182,7 +182,8 @@ impl Appender {
     pub fn append_with(
         &self,
         node: &Node,
-        (message, origin): (&Parts<'_>, Origin<'_>),
+        message: &Parts<'_>,
+        origin: Origin<'_>,
         draft: &mut Draft,
     ) -> Result<(), Refused> {
         let request = self.prepare(message, origin).map(|record| Append { records: vec![record], ..Append::default() });

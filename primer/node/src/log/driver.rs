@@ -81,7 +81,7 @@ impl Driver {
         if standing.voter.decided.rank.is_shared && node.journal().is_some_and(|journal| journal.is_damaged) {
             lives.renew();
         }
-        let machine = LogNode::new(logs.clock.now_ms(), (lives.own.life, lives.own.start), standing, replicas);
+        let machine = LogNode::new(logs.clock.now_ms(), lives.own.life, lives.own.start, standing, replicas);
         let (waiting, abandoned, flushes) = Default::default();
         let mut driver = Box::new(Self {
             logs,
@@ -226,7 +226,8 @@ impl Driver {
                 self.lives = Lives::new(&self.logs, None);
                 self.machine = LogNode::new(
                     now_ms,
-                    (self.lives.own.life, self.lives.own.start),
+                    self.lives.own.life,
+                    self.lives.own.start,
                     Standing::default(),
                     BTreeMap::new(),
                 );

@@ -179,7 +179,7 @@ impl LogImport {
 
     /// Adds a record to the last log. Returns false if there is none, or if the offset is out of order.
     #[must_use]
-    pub fn add(&mut self, (offset, unix_ms): (u64, u64), message: &Parts<'_>, origin: Origin<'_>) -> bool {
+    pub fn add(&mut self, offset: u64, unix_ms: u64, message: &Parts<'_>, origin: Origin<'_>) -> bool {
         let end = self.logs.last_mut().map(|(_, write)| &mut write.checkpoint.committed);
         let Some(end) = end.filter(|end| (self.next_offset..end.offset).contains(&offset)) else { return false };
         end.unix_ms = end.unix_ms.max(unix_ms);

@@ -47,6 +47,15 @@ pub(crate) struct PendingDeadLetter {
     at: Whereabouts,
 }
 
+/// Undeliverable message that becomes a [`PendingDeadLetter`] once it is read from the store.
+struct UnreadDeadLetter {
+    stub: Stub,
+    letter: DeadLetter,
+    why: Option<Box<str>>,
+    leaves: Vec<(QueueId, Position)>,
+    at: Whereabouts,
+}
+
 /// Message that leaves its queue with a pending commit.
 #[derive(Debug)]
 enum Leaving {
@@ -81,7 +90,8 @@ impl SharedQueue {
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         state: &mut QueueState,
-        (position, left): (Position, Left<Shared>),
+        position: Position,
+        left: Left<Shared>,
         verdict: &Verdict,
     ) {
         let leaves = state.leaves(position, verdict);
@@ -93,7 +103,7 @@ impl SharedQueue {
         };
         if self.is_dead() {
             inner.drops.add(Reason::RejectedByConsumer, 1);
-            inner.replicator.end_moved((self.key.0, position.0), None);
+            inner.replicator.end_moved(self.key.0, position.0, None);
             leave(&mut state.draft, &leaves, at);
             return;
         }
@@ -117,20 +127,15 @@ impl SharedQueue {
                 let origin = Arc::clone(self);
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
-            Left::Stub(stub) => self.dead_letter_stored(inner, state, stub, (letter, why), leaves, at),
+            Left::Stub(stub) => {
+                self.dead_letter_stored(inner, state, UnreadDeadLetter { stub, letter, why, leaves, at })
+            }
         }
     }
 
     /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
-    fn dead_letter_stored(
-        self: &Arc<Self>,
-        inner: &Arc<Inner>,
-        state: &QueueState,
-        stub: Stub,
-        (letter, why): (DeadLetter, Option<Box<str>>),
-        leaves: Vec<(QueueId, Position)>,
-        at: Whereabouts,
-    ) {
+    fn dead_letter_stored(self: &Arc<Self>, inner: &Arc<Inner>, state: &QueueState, unread: UnreadDeadLetter) {
+        let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
         let (Some(kept), Some(journal)) = (&state.kept, inner.journal()) else { return };
         let want = Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
         let inner = Arc::clone(inner);
@@ -265,7 +270,8 @@ impl PendingDeadLetter {
         };
         if matches!(pushed, Ok(_) | Err(Refused::QueueFull)) {
             inner.replicator.end_moved(
-                (self.origin.key.0, self.position.0),
+                self.origin.key.0,
+                self.position.0,
                 dead.ok().and_then(|dead| dead.await_copies(inner, 1)),
             );
         }

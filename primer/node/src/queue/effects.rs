@@ -116,13 +116,13 @@ impl SharedQueue {
                 Event::Done { group, position, fate, attempts, left } => match (fate, left) {
                     (Fate::Dead(death), Some(left)) => {
                         let verdict = Verdict { group: Some(group), deliveries: attempts, death, is_gone: false };
-                        self.dead_letter(inner, state, (position, left), &verdict);
+                        self.dead_letter(inner, state, position, left, &verdict);
                     }
                     _ => state.group_is_done(group, position),
                 },
                 Event::Gone { group, position, fate: Fate::Dead(death), attempts, left } => {
                     let verdict = Verdict { group, deliveries: attempts, death, is_gone: true };
-                    self.dead_letter(inner, state, (position, left), &verdict);
+                    self.dead_letter(inner, state, position, left, &verdict);
                 }
                 Event::Gone { group, position, fate, attempts, left } => {
                     count(inner, fate);
@@ -397,7 +397,7 @@ impl SharedQueue {
                 // The definition of the queue has to be stored before its first message, and before concurrent pushes.
                 journal.store().note(std::mem::take(&mut state.draft));
             }
-            content::write(draft, journal, ticket, (queue, position.0), &note, message);
+            content::write(draft, journal, ticket, queue, position.0, &note, message);
             let is_held = is_held && !is_duplicate;
             if is_held {
                 state.machine.hold();
@@ -431,7 +431,8 @@ pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
     let mut draft = Draft::default();
     let mut waiting = Vec::new();
     for one in due {
-        content::write(&mut draft, journal, one.ticket, one.place, &one.note, &one.message);
+        let (queue, position) = one.place;
+        content::write(&mut draft, journal, one.ticket, queue, position, &one.note, &one.message);
         waiting.extend(one.confirmation);
     }
     if waiting.is_empty() {

@@ -165,7 +165,8 @@ impl Wishes {
         message: &Message,
         publisher: Option<&Arc<str>>,
         definition: &Definition,
-        (priority, ttl_ms): (u8, Option<u64>),
+        priority: u8,
+        ttl_ms: Option<u64>,
     ) -> Self {
         let key = (definition.key == KeyOf::Topic).then(|| message.topic_bytes().into());
         let ttl_ms = if message.expires_at_ms() == NEVER_MS { ttl_ms } else { Some(u64::MAX) };

@@ -112,9 +112,9 @@ impl Queue {
     /// Submits a move. Other nodes keep the message in the old queue until the move is durable and copied.
     fn commit_move(&self, position: Position, draft: Draft, copied: Option<Arc<Confirmation>>) {
         let inner = Arc::clone(&self.node.inner);
-        let place = (self.shared_queue.key.0, position.0);
+        let queue = self.shared_queue.key.0;
         let Some(commit) = inner.journal().map(|journal| journal.store().submit(draft)) else {
-            return inner.replicator.end_moved(place, copied);
+            return inner.replicator.end_moved(queue, position.0, copied);
         };
         inner.dead_letters.moved(commit, &self.shared_queue, position);
         if inner.replicator.is_on() {
@@ -122,7 +122,7 @@ impl Queue {
                 if let Some(journal) = inner.journal()
                     && journal.store().ended(commit).await
                 {
-                    inner.replicator.end_moved(place, copied);
+                    inner.replicator.end_moved(queue, position.0, copied);
                 }
             });
         }

@@ -230,7 +230,7 @@ impl Queue {
             for one in built {
                 begun.push(
                     one.map_err(PushError::from)
-                        .and_then(|(message, wishes)| self.take_in(state, (now_ms, unix_ms), message, wishes)),
+                        .and_then(|(message, wishes)| self.take_in(state, now_ms, unix_ms, message, wishes)),
                 );
             }
             let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
@@ -254,7 +254,8 @@ impl Queue {
     fn take_in(
         &self,
         state: &mut QueueState,
-        (now_ms, unix_ms): (u64, u64),
+        now_ms: u64,
+        unix_ms: u64,
         message: Stored,
         wishes: Wishes,
     ) -> Result<Taken, PushError> {
@@ -275,8 +276,7 @@ impl Queue {
         if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
             (ticket, copy, taken.note.take(), inner.journal())
         {
-            let at = (queue, taken.position.0);
-            content::write(&mut state.draft, journal, ticket, at, &note, &copy);
+            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &copy);
         }
         Ok(taken)
     }
@@ -390,7 +390,7 @@ impl Queue {
     pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
         self.shared_queue.with(inner, |state, now_ms| {
-            self.offer_locked(state, (now_ms, inner.clock.unix_ms()), message.compact(), how)
+            self.offer_locked(state, now_ms, inner.clock.unix_ms(), message.compact(), how)
         })
     }
 
@@ -400,8 +400,8 @@ impl Queue {
         messages: impl ExactSizeIterator<Item = (Stored, Offering<'h>)>,
     ) -> Vec<Result<Offered, Refused>> {
         let mut results = Vec::with_capacity(messages.len());
-        self.shared_queue.with_each(&self.node.inner, messages, |state, times, (message, how)| {
-            results.push(self.offer_locked(state, times, message.compact(), how));
+        self.shared_queue.with_each(&self.node.inner, messages, |state, (now_ms, unix_ms), (message, how)| {
+            results.push(self.offer_locked(state, now_ms, unix_ms, message.compact(), how));
         });
         results
     }
@@ -409,14 +409,15 @@ impl Queue {
     fn offer_locked(
         &self,
         state: &mut QueueState,
-        times: (u64, u64),
+        now_ms: u64,
+        unix_ms: u64,
         message: Stored,
         how: Offering<'_>,
     ) -> Result<Offered, Refused> {
         let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_short, in_transit } = how;
         let deferral = in_transit.and_then(|terms| terms.deferral);
         let mut wishes = match in_transit {
-            Some(terms) => Wishes::in_transit(&message, publisher, &state.definition, (terms.priority, terms.ttl_ms)),
+            Some(terms) => Wishes::in_transit(&message, publisher, &state.definition, terms.priority, terms.ttl_ms),
             None => Wishes::of(&message, publisher, &state.definition),
         };
         wishes.delay_ms = delay_ms.unwrap_or(wishes.delay_ms);
@@ -433,7 +434,9 @@ impl Queue {
             wishes.extra.id = None;
             wishes.extra.dead = letter;
         }
-        self.offer_as(state, times, (message, wishes), (ticket, deferral), accepts_short)
+        let offer =
+            Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false, accepts_short, copy_of: None };
+        self.offer_as(state, now_ms, offer, deferral)
     }
 
     /// Accepts a message from the program, with the queueing options of `message`. `built` is the result of
@@ -449,25 +452,32 @@ impl Queue {
     ) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
         self.shared_queue.with(inner, |state, now_ms| {
-            let offer = (built.compact(), message.wishes(built, &state.definition));
-            self.offer_as(state, (now_ms, inner.clock.unix_ms()), offer, (ticket, None), false)
+            let offer = Offer {
+                message: built.compact(),
+                wishes: message.wishes(built, &state.definition),
+                unix_ms: inner.clock.unix_ms(),
+                time_unix_ms: None,
+                ticket,
+                is_own: false,
+                accepts_short: false,
+                copy_of: None,
+            };
+            self.offer_as(state, now_ms, offer, None)
         })
     }
 
     fn offer_as(
         &self,
         state: &mut QueueState,
-        (now_ms, unix_ms): (u64, u64),
-        (message, wishes): (Stored, Wishes),
-        (ticket, deferral): (Option<&Arc<Ticket>>, Option<Deferral>),
-        accepts_short: bool,
+        now_ms: u64,
+        offer: Offer<'_>,
+        deferral: Option<Deferral>,
     ) -> Result<Offered, Refused> {
         let inner = &self.node.inner;
         let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
-        let ticket = own.as_ref().map(|(_, own)| own).or(ticket).filter(|_| state.may_keep(inner));
-        let copy = own.is_some().then(|| message.clone());
-        let offer =
-            Offer { message, wishes, unix_ms, time_unix_ms: None, ticket, is_own: false, accepts_short, copy_of: None };
+        let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(inner));
+        let copy = own.is_some().then(|| offer.message.clone());
+        let offer = Offer { ticket, ..offer };
         let Taken { position, accepted, note, is_at_once, is_duplicate } =
             self.shared_queue.accept(inner, state, now_ms, offer)?;
         Ok(match (note, own.zip(copy)) {

@@ -37,7 +37,7 @@ impl SharedQueue {
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
         journal.store().load_with(
             wants,
-            move |index, one| decode((one.note, one.content), &stubs[index], &mut last).map(Arc::new),
+            move |index, one| decode(one.note, one.content, &stubs[index], &mut last).map(Arc::new),
             move |loaded| {
                 me.with(&inner, |state, now_ms| {
                     state.is_loading = false;
@@ -64,11 +64,11 @@ impl SharedQueue {
 /// Decodes a message that was read from the store.
 pub(crate) fn read(loaded: &Loaded, stub: &Stub) -> Option<Item> {
     let message = loaded.message.as_ref()?;
-    decode((&message.note, &message.content), stub, &mut None)
+    decode(&message.note, &message.content, stub, &mut None)
 }
 
 /// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
-fn decode((note, content): (&[u8], &[u8]), stub: &Stub, last: &mut Option<Arc<str>>) -> Option<Item> {
+fn decode(note: &[u8], content: &[u8], stub: &Stub, last: &mut Option<Arc<str>>) -> Option<Item> {
     let note = record::read_note_after(note, last)?;
     let message = content::message(content, stub.expires_at_ms)?;
     let at = Whereabouts::At { sequence: stub.reference, len: stub.len };

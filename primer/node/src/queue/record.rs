@@ -137,7 +137,7 @@ pub(crate) fn read_idle(value: &[u8]) -> Option<(u64, bool)> {
 }
 
 /// Writes the note of a message in a queue.
-pub(crate) fn note(out: &mut Vec<u8>, (priority, time_unix_ms): (u8, u64), extra: &Extra, dot: Option<Dot>) {
+pub(crate) fn note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: &Extra, dot: Option<Dot>) {
     write_note(out, priority, time_unix_ms, Some(extra));
     dot.into_iter().for_each(|dot| out.extend_from_slice(&dot.to_bytes()));
 }
@@ -319,7 +319,7 @@ mod tests {
             sent: Sent { qos: 2, retain: true, hops: 3 },
         };
         let mut bytes = Vec::new();
-        note(&mut bytes, (7, 5), &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()).extra(), None);
+        note(&mut bytes, 7, 5, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()).extra(), None);
         let read = read_note(&bytes).unwrap();
         assert_eq!((read.priority, read.time_unix_ms, read.extra.due_unix_ms), (7, 5, Some(77)));
         assert_eq!(read.extra.expires_unix_ms, Some(88));
@@ -330,7 +330,7 @@ mod tests {
         let by_topic = Extra { key: Some(message.topic_bytes().into()), ..Extra::default() };
         let item = Item::new(message, Whereabouts::Nowhere, 5, 4, by_topic.clone());
         assert!(item.rare.is_none() && item.extra().key == by_topic.key);
-        note(&mut bytes, (4, 5), &Extra::default(), None);
+        note(&mut bytes, 4, 5, &Extra::default(), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
         let wanted = GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey };

@@ -287,7 +287,7 @@ impl SharedQueue {
         let mut note = Vec::new();
         if state.kept.is_some() {
             note.reserve(NOTE_BYTES);
-            record::note(&mut note, (priority, time_unix_ms), &extra, dot);
+            record::note(&mut note, priority, time_unix_ms, &extra, dot);
         }
         let item = Item::new(message, at, time_unix_ms, priority, extra);
         let machine = &mut state.machine;

@@ -159,7 +159,7 @@ async fn delayed_messages_and_wills_are_published_again() {
         batch.store(hub, crate::publish::batch::Burst::one(&publication));
         end(hub, batch, false).await;
         let later = Later { message: delayed, qos: QoS::AtLeastOnce, retain: true, kept: Some(kept), by: None };
-        let (_proof_for_nobody, _) = hub.plane.delayed.hold(&hub.plane.budget, 0, (1, false), later).unwrap();
+        let (_proof_for_nobody, _) = hub.plane.delayed.hold(&hub.plane.budget, 0, 1, false, later).unwrap();
         // A will that is only in memory.
         let will = WillPacket { topic: "will", ..will_of("due") };
         let will = Some(Box::new(Will::from_connect(&will)));

@@ -112,7 +112,7 @@ fn stand_in(
         return settled.confirm(Err(Refused::TooFewCopies));
     }
     let mut batch = Batch::begin(hub);
-    let holding = hold_all(hub, &mut batch, message, &addressees.all, (Supply::Repaired, true));
+    let holding = hold_all(hub, &mut batch, message, &addressees.all, Supply::Repaired, true);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     let missing = holding.known + u64::from(holding.is_partial);
@@ -158,7 +158,7 @@ pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addre
         return Holding { is_partial: true, ..Holding::default() };
     };
     let mut holding =
-        hold_all(hub, batch, message, &all, (if is_repair { Supply::Repaired } else { Supply::Published }, false));
+        hold_all(hub, batch, message, &all, if is_repair { Supply::Repaired } else { Supply::Published }, false);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding
 }
@@ -168,7 +168,8 @@ fn hold_all(
     batch: &mut Batch<'_>,
     message: &Message,
     addressees: &[Addressee],
-    (supply, stands_in): (Supply, bool),
+    supply: Supply,
+    stands_in: bool,
 ) -> Holding {
     let publication = Publication::of_message(message, QoS::ExactlyOnce, false, batch.now_ms);
     let burst = Burst::one(&publication);

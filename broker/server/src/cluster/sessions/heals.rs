@@ -64,7 +64,7 @@ impl Heals {
         let is_complete = hub.replication.is_in_step.load(Ordering::Acquire) && hub.plane.node.are_queues_in_step();
         if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
             let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
-            report(hub, cluster, &returned, (until_ms, is_complete));
+            report(hub, cluster, &returned, until_ms, is_complete);
         }
     }
 }
@@ -87,7 +87,7 @@ fn withdraw_wills(hub: &Hub) {
     }
 }
 
-fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, (until_ms, is_complete): (u64, bool)) {
+fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, until_ms: u64, is_complete: bool) {
     let Some(first) = returned.values().min_by_key(|absence| absence.since_ms) else { return };
     let peers = cluster.peers();
     let side = |has_returned: bool| -> Vec<&str> {

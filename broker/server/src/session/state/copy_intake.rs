@@ -74,7 +74,7 @@ impl SessionState {
             Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
         for index in which {
             if is_kept(wish.qos) {
-                let delivered = self.copy(hub, batch, (burst, index, wish), &addressee);
+                let delivered = self.copy(hub, batch, burst, index, wish, &addressee);
                 let is_short = self
                     .replica
                     .as_ref()
@@ -104,7 +104,9 @@ impl SessionState {
         &mut self,
         hub: &Hub,
         batch: &mut Batch<'_>,
-        (burst, index, wish): (Burst<'_, '_>, usize, Wish<'_>),
+        burst: Burst<'_, '_>,
+        index: usize,
+        wish: Wish<'_>,
         addressee: &Addressee,
     ) -> Delivered {
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else {
@@ -179,7 +181,7 @@ impl SessionState {
             _ => match replica.messages.admit(batch.now_ms, held.dot, held.supply) {
                 admission if room.is_ok() && (!decides || admission != Admission::Append) => {
                     let is_stored = self.durable.is_some() && !is_volatile;
-                    let delivered = self.hold_copy(hub, batch, held, (admission, is_stored));
+                    let delivered = self.hold_copy(hub, batch, held, admission, is_stored);
                     refusal.filter(|_| is_volatile).unwrap_or(delivered)
                 }
                 _ => self.hold_by_policy(hub, batch, held),
@@ -230,7 +232,7 @@ impl SessionState {
         }
         let wish = &held.wish;
         let which = std::iter::once(held.index);
-        self.enqueue(hub, batch, (wish.qos, wish), held.burst, which, &mut |_, answer| delivered = answer);
+        self.enqueue(hub, batch, wish, held.burst, which, &mut |_, answer| delivered = answer);
         if let Some(replica) = self.replica.as_mut().filter(|_| self.queue.next_position() == position) {
             match delivered {
                 Delivered::Queued(Err(_)) => drop(replica.messages.remove(position.0)),
@@ -246,7 +248,8 @@ impl SessionState {
         hub: &Hub,
         batch: &mut Batch<'_>,
         held: &Held<'_>,
-        (admission, is_stored): (Admission, bool),
+        admission: Admission,
+        is_stored: bool,
     ) -> Delivered {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         let Held { burst, index, wish, dot, .. } = *held;
@@ -287,7 +290,7 @@ impl SessionState {
             let wait = journal.store().delivery_wait();
             durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
         }
-        batch.destination(index, durable.queue, position.0, (qos, &wish));
+        batch.destination(index, durable.queue, position.0, qos, &wish);
         Delivered::Stored
     }
 }

@@ -97,7 +97,7 @@ impl SessionState {
         &mut self,
         hub: &Hub,
         batch: &mut Batch<'_>,
-        (qos, wish): (QoS, &Wish<'_>),
+        wish: &Wish<'_>,
         burst: Burst<'_, '_>,
         which: impl ExactSizeIterator<Item = usize>,
         answer: &mut impl FnMut(usize, Delivered),
@@ -143,11 +143,12 @@ impl SessionState {
             }
             let answered = if self.durable.is_none() {
                 let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
-                let item = Queued::new(message, qos, wish.retain, ids, share);
+                let item = Queued::new(message, wish.qos, wish.retain, ids, share);
                 Delivered::Queued(self.queue.push(batch.now_ms, item))
             } else {
-                let item = Queued { qos, retain: wish.retain, ids, share, ..Queued::blank() };
-                self.store(hub, batch, wish, (publication, index, goes_at_once), item)
+                let message = goes_at_once.then(|| batch.message(publication));
+                let item = Queued { message, qos: wish.qos, retain: wish.retain, ids, share, ..Queued::blank() };
+                self.store(hub, batch, wish, publication, index, item)
             };
             answer(index, answered);
         }
@@ -161,14 +162,15 @@ impl SessionState {
         }
     }
 
-    /// Adds a publication to the queue of a persistent session, in the store as well. Keeps the content in memory only
+    /// Adds a publication to the queue of a persistent session, in the store as well. `item` has the content only
     /// if the message is sent immediately.
     fn store(
         &mut self,
         hub: &Hub,
         batch: &mut Batch<'_>,
         wish: &Wish<'_>,
-        (publication, index, goes_at_once): (&Publication<'_>, usize, bool),
+        publication: &Publication<'_>,
+        index: usize,
         mut item: Queued,
     ) -> Delivered {
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return Delivered::Gone };
@@ -181,7 +183,7 @@ impl SessionState {
         item.at = Whereabouts::With(Arc::clone(&ticket));
         item.cost = delivery::cost(publication.len(), &item.ids);
         item.expires_at_ms = publication.expires_at_ms;
-        item.message = goes_at_once.then(|| batch.message(publication));
+        let goes_at_once = item.message.is_some();
         let qos = item.qos;
         match self.queue.push(batch.now_ms, item) {
             Ok(_the_store_will_say) => {
@@ -190,7 +192,7 @@ impl SessionState {
                 if goes_at_once && qos != QoS::ExactlyOnce {
                     durable.promptness.on_arrival(batch.now_ms, journal.store().delivery_wait(), position, &ticket);
                 }
-                batch.destination(index, durable.queue, position, (qos, wish));
+                batch.destination(index, durable.queue, position, qos, wish);
                 Delivered::Stored
             }
             Err(why) => {

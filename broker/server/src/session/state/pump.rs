@@ -135,7 +135,7 @@ impl SessionState {
                 (QoS::AtMostOnce, _) => self.machine.send_at_most_once(&delivery, &mut self.outbox),
                 (_, Some(id)) => {
                     let out = if is_held { &mut held } else { &mut self.outbox };
-                    self.machine.send_resumed(&delivery, (position, id), is_held, out)
+                    self.machine.send_resumed(&delivery, position, id, is_held, out)
                 }
                 // Without a free identifier, the message waits for the end of an exchange.
                 _ if replica.is_some_and(|one| !one.choose_id(hub, item.qos, &mut self.machine)) => Sent::Offline,

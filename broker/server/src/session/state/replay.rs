@@ -152,7 +152,7 @@ impl SessionState {
         let qos = replay.qos.min(published);
         let ids = replay.id.map_or(Ids::None, Ids::One);
         if qos != QoS::AtMostOnce {
-            if !self.push_retained(hub, kept, (qos, ids), now_ms) {
+            if !self.push_retained(hub, kept, qos, ids, now_ms) {
                 self.count_dropped(hub);
                 return true; // counted; the message exceeds the bounds of the queue, or those in flight fill it
             }
@@ -181,7 +181,7 @@ impl SessionState {
 
     /// Adds a retained message to the queue and, for a persistent session, to the store. The store does not write a
     /// message that the client has acknowledged by then. Returns false if the queue has refused the message.
-    fn push_retained(&mut self, hub: &Hub, kept: &RetainedMessage, (qos, ids): (QoS, Ids), now_ms: u64) -> bool {
+    fn push_retained(&mut self, hub: &Hub, kept: &RetainedMessage, qos: QoS, ids: Ids, now_ms: u64) -> bool {
         let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
         let (Some(queue), Some(journal)) = (self.durable.as_ref().map(|one| one.queue), hub.plane.journal()) else {
             return self.queue.push(now_ms, item).map(|_| self.number_last(now_ms)).is_ok();

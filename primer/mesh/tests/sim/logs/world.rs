@@ -180,7 +180,7 @@ impl World {
         let Host { peer, standing, stored, waiting, .. } = &mut self.hosts[at];
         peer.start += 1;
         waiting.clear();
-        LogNode::new(self.now_ms, (peer.life, peer.start), standing.clone(), BTreeMap::from([(LOG, stored.clone())]))
+        LogNode::new(self.now_ms, peer.life, peer.start, standing.clone(), BTreeMap::from([(LOG, stored.clone())]))
     }
 
     fn view(&mut self, own: Life) -> LogView {

@@ -288,7 +288,7 @@ impl World {
         if self.is(Mutant::MergeOnlyAdds) {
             update.summary = update.summary.header();
         }
-        let takes_copies = self.nodes[to].replica.handle(self.now_ms, sender, &update).takes_copies;
+        let takes_copies = self.nodes[to].replica.handle(self.now_ms, sender.0, sender.1, &update).takes_copies;
         if is_full && !copies.is_empty() && !self.is(Mutant::HidesRefusal) {
             self.nodes[to].replica.refuse(self.now_ms);
         }

@@ -16,9 +16,11 @@ use primer_mesh::{
     replica::Dot,
     wire::Content as _,
 };
-use tokio::sync::Semaphore;
 
-use super::replicated::{Peer, Replicated};
+use super::{
+    outbox::Outbox,
+    replicated::{Peer, Replicated},
+};
 use crate::{
     cluster::Forwarded,
     inner::Inner,
@@ -43,7 +45,7 @@ pub(super) fn encode(inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) 
         window_ms: 0,
         content: Vec::with_capacity(item.message.len() + 16),
     };
-    record::note(&mut message.note, (item.priority, item.time_unix_ms), &item.extra(), dot);
+    record::note(&mut message.note, item.priority, item.time_unix_ms, &item.extra(), dot);
     Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, &mut message.content);
     message
 }
@@ -71,16 +73,18 @@ impl Peer {
 }
 
 impl SharedQueue {
-    /// Adds the next update for a node to `part`, with about `room` bytes. Returns true if a message had to wait.
-    /// A page from the store takes a permit of `reads` until the page is sent.
+    /// Adds the next update for a node to `part`, as far as its outbox has room. Returns true if a message had to
+    /// wait. A page from the store takes a permit of the outbox until the page is sent.
     pub(super) fn send_copies(
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         state: &mut QueueState,
         now_ms: u64,
-        (to, mut room, reads): (NodeId, usize, &Arc<Semaphore>),
+        to: NodeId,
+        outbox: &Outbox,
         part: &mut Part,
     ) -> bool {
+        let mut room = outbox.room(now_ms);
         let Some(Replicated { replica, peers, withheld, sent_below, .. }) = state.replicated.as_deref_mut() else {
             return false;
         };
@@ -111,7 +115,7 @@ impl SharedQueue {
             (peer.loaded, peer.permit) = Default::default();
         }
         if let Some(position) = waiting.filter(|_| room > 0 && now_ms >= peer.load_at_ms)
-            && let Ok(permit) = Arc::clone(reads).try_acquire_owned()
+            && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
         {
             peer.load_at_ms = u64::MAX;
             peer.permit = Some(permit);
@@ -162,11 +166,12 @@ impl SharedQueue {
         inner: &Inner,
         state: &mut QueueState,
         now_ms: u64,
-        (from, part): (NodeId, &Part),
+        from: NodeId,
+        part: &Part,
         wakers: &mut Vec<Waker>,
     ) {
         let (Some(replicated), Some(update)) = (&mut state.replicated, &part.update) else { return };
-        let changes = replicated.replica.handle(now_ms, (from, part.actor), update);
+        let changes = replicated.replica.handle(now_ms, from, part.actor, update);
         // A queue that the sender is about to delete must not come back.
         let is_current = update.summary.deleted_ms == replicated.replica.summary().deleted_ms;
         state.apply(inner, &changes, wakers);
@@ -179,7 +184,7 @@ impl SharedQueue {
             }
         }
         for copy in part.copies.iter().filter(|_| changes.takes_copies) {
-            match self.hold(inner, state, now_ms, (from, copy)) {
+            match self.hold(inner, state, now_ms, from, copy) {
                 Ok(true) if update.is_backlog => inner.replicator.count_merged(&self.name),
                 Ok(_) => {}
                 Err(why) => {
@@ -197,7 +202,8 @@ impl SharedQueue {
         inner: &Inner,
         state: &mut QueueState,
         now_ms: u64,
-        (from, copy): (NodeId, &QueueMessage),
+        from: NodeId,
+        copy: &QueueMessage,
     ) -> Result<bool, Refused> {
         let (Some(replicated), Some((item, Some(dot)))) = (&mut state.replicated, decode(now_ms, copy)) else {
             return Err(Refused::InvalidTopic);
@@ -246,7 +252,7 @@ impl SharedQueue {
         };
         let taken = self.accept(inner, state, now_ms, offer)?;
         if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {
-            content::write(&mut state.draft, journal, ticket, (queue, taken.position.0), &note, &message);
+            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &message);
             if is_acknowledged {
                 state.draft.sync_soon();
             }

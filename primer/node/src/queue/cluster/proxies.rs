@@ -121,13 +121,7 @@ impl QueueState {
 
     /// Adds consumers and verdicts for a node to `part`, and about `room` bytes of deliveries. Returns true if more are
     /// waiting.
-    pub(super) fn send_deals(
-        &mut self,
-        inner: &Inner,
-        now_ms: u64,
-        (to, room): (NodeId, usize),
-        part: &mut Part,
-    ) -> bool {
+    pub(super) fn send_deals(&mut self, inner: &Inner, now_ms: u64, to: NodeId, room: usize, part: &mut Part) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
         let peer = replicated.peers.entry(to).or_default();
         part.verdicts = std::mem::take(&mut peer.verdicts);
@@ -216,7 +210,8 @@ impl QueueState {
         &mut self,
         inner: &Inner,
         now_ms: u64,
-        (node, actor): (NodeId, u64),
+        node: NodeId,
+        actor: u64,
         deal: &wire::Deal,
         wakers: &mut Vec<Waker>,
     ) {
@@ -275,7 +270,8 @@ impl SharedQueue {
         inner: &Arc<Inner>,
         state: &mut QueueState,
         now_ms: u64,
-        (from, part): (NodeId, Part),
+        from: NodeId,
+        part: Part,
         wakers: &mut Vec<Waker>,
     ) {
         let Some(replicated) = &mut state.replicated else { return };
@@ -296,7 +292,7 @@ impl SharedQueue {
             state.receive_consumers(now_ms, from, consumers.all);
         }
         for deal in part.deals.iter().filter(|deal| deal.receiver == own) {
-            state.receive_deal(inner, now_ms, (from, part.actor), deal, wakers);
+            state.receive_deal(inner, now_ms, from, part.actor, deal, wakers);
         }
     }
 }

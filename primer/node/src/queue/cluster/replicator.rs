@@ -80,7 +80,7 @@ impl Replicator {
     }
 
     /// Ends a moved message at all nodes, once its new queue has the copies.
-    pub(crate) fn end_moved(self: &Arc<Self>, (queue, position): (u64, u64), copied: Option<Arc<Confirmation>>) {
+    pub(crate) fn end_moved(self: &Arc<Self>, queue: u64, position: u64, copied: Option<Arc<Confirmation>>) {
         if self.is_on() {
             let own = Arc::clone(self);
             copied.unwrap_or_default().then(move |_| own.add(|work| work.moved.push((queue, position))));

@@ -128,7 +128,7 @@ impl Task {
         }
         inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
         self.cluster.answer(&packets.iter().filter_map(|one| Some((one.reply_to?, Ok(())))).collect::<Vec<_>>());
-        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send((&self.cluster, *to), &inner.replicator, now_ms));
+        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
 
     /// Updates the view, and the local node's part in the views of the others.
@@ -178,11 +178,11 @@ impl Task {
                 queue.with(inner, |state, now_ms| {
                     queue.replicate(inner, state, now_ms);
                     state.place(inner, now_ms);
-                    queue.receive_copies(inner, state, now_ms, (NodeId(from), &part), &mut wakers);
+                    queue.receive_copies(inner, state, now_ms, NodeId(from), &part, &mut wakers);
                     if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
                         state.sync_first(inner, queue.key, Holds::Updates);
                     }
-                    queue.receive_deals(inner, state, now_ms, (NodeId(from), part), &mut wakers);
+                    queue.receive_deals(inner, state, now_ms, NodeId(from), part, &mut wakers);
                 });
             }
         }
@@ -214,9 +214,8 @@ impl Task {
             let outbox = self.outboxes.entry(to).or_default();
             let mut part = Part::default();
             let room = outbox.room(now_ms);
-            let has_copies =
-                holds.is_none() && queue.send_copies(inner, &mut state, now_ms, (to, room, &outbox.reads), &mut part);
-            let has_rest = state.send_deals(inner, now_ms, (to, room), &mut part) || has_copies;
+            let has_copies = holds.is_none() && queue.send_copies(inner, &mut state, now_ms, to, outbox, &mut part);
+            let has_rest = state.send_deals(inner, now_ms, to, room, &mut part) || has_copies;
             if has_rest && room == 0 {
                 outbox.line_up(queue.key.0);
             }
