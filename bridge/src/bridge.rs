@@ -151,7 +151,8 @@ impl Bridge {
     /// Moves a message that the remote will never take to the dead letters.
     pub(crate) fn give_up(&self, delivery: Delivery, reason: &str, why: &str) {
         self.count_refusal(reason);
-        let _it_comes_again_if_its_lease_is_over = delivery.reject(why);
+        // If the lease has ended, the message comes again.
+        let _ = delivery.reject(why);
     }
 
     /// Returns a part of the bridge's lasting state.

@@ -122,7 +122,7 @@ pub(crate) fn percent_encoded(text: &str, kept: &str) -> String {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || kept.as_bytes().contains(&byte) {
             all.push(byte.into());
         } else {
-            let _a_string_takes_all = write!(all, "%{byte:02X}");
+            let _ = write!(all, "%{byte:02X}");
         }
         all
     })

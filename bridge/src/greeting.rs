@@ -344,7 +344,8 @@ impl Opened {
             self.stream.write_all(&[0xE0, 0]).await?;
             self.stream.shutdown().await
         };
-        let _it_is_a_courtesy = timeout(Duration::from_secs(1), goodbye).await;
+        // The connection ends whether the remote gets this or not.
+        let _ = timeout(Duration::from_secs(1), goodbye).await;
     }
 }
 

@@ -229,7 +229,8 @@ impl Lanes {
                 lane.resume_at = Some(now + lane.pause);
             }
         }
-        let _its_lease_has_no_end = delivery.release();
+        // The lease of an outbox never ends, so that the release cannot fail.
+        let _ = delivery.release();
     }
 
     /// Notes that the remote has accepted a message.
@@ -327,7 +328,8 @@ impl Lane {
 
     fn close(&mut self) {
         self.consumer = None;
-        let _its_lease_has_no_end = self.first.take().map(Delivery::release);
+        // The lease of an outbox never ends, so that the release cannot fail.
+        let _ = self.first.take().map(Delivery::release);
     }
 }
 

@@ -67,8 +67,8 @@ async fn supervise(registry: Arc<Registry>) {
     let broker = &registry.around.broker;
     loop {
         let is_electing = broker.node().cluster().is_some() && !registry.state.lock().running.is_empty();
-        let _it_is_time_anyway =
-            timeout(if is_electing { TICK.1 } else { TICK.0 }, registry.around.changed.notified()).await;
+        // A change and the end of the tick both lead to the next round.
+        let _ = timeout(if is_electing { TICK.1 } else { TICK.0 }, registry.around.changed.notified()).await;
         {
             let mut state = registry.state.lock();
             if state.is_stopped {
@@ -116,7 +116,8 @@ impl Registry {
         };
         self.around.changed.notify_one();
         for task in tasks {
-            let _the_rest_waits_in_the_outbox = timeout_at(until + Duration::from_secs(1), task).await;
+            // Messages that are not sent in time stay in the outbox.
+            let _ = timeout_at(until + Duration::from_secs(1), task).await;
         }
         // Lets another node take over at once.
         let all = std::mem::take(&mut self.state.lock().running);
@@ -232,8 +233,8 @@ impl Registry {
         if let Some(table) = self.node().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none()) {
             let is_stale = |(name, part): (&str, &str)| part == SYNCED && !wanted.contains_key(name);
             for (key, _) in table.entries("") {
-                let _the_next_start_tries_again =
-                    key.split_once('/').is_some_and(is_stale).then(|| table.set(&key, None));
+                // After a failure, the next start tries again.
+                let _ = key.split_once('/').is_some_and(is_stale).then(|| table.set(&key, None));
             }
         }
         for (name, (definition, is_configured)) in wanted.into_iter().take(BRIDGES_MAX) {
@@ -274,7 +275,8 @@ impl Registry {
         let me = self.me.clone();
         tokio::spawn(async move {
             for task in tasks {
-                let _it_ends_by_itself = timeout(2 * DRAIN, task).await;
+                // A slow task ends by itself later.
+                let _ = timeout(2 * DRAIN, task).await;
             }
             tokio::time::sleep(LANE_GRACE).await;
             let Some(registry) = me.upgrade() else { return };
@@ -283,7 +285,8 @@ impl Registry {
                 return; // created again meanwhile
             }
             for lane in lanes.iter().filter(|lane| lane.queue.info().messages == 0) {
-                let _another_node_may_be_faster = node.delete_queue(lane.queue.name());
+                // Another node may have deleted the queue already.
+                let _ = node.delete_queue(lane.queue.name());
             }
             for table in node.find_shared_table(TABLE).into_iter().chain(node.find_table(crate::link::EXCHANGES)) {
                 table.entries(&format!("{name}/")).into_iter().for_each(|(key, _)| drop(table.set(&key, None)));

@@ -43,7 +43,7 @@ struct Rates {
 pub(crate) struct Report {
     rates: BTreeMap<String, Rates>,
     sampled_at: Instant,
-    /// Whether the bridge is connected, and since when.
+    /// True while the bridge is connected, and the time of the last change.
     connection: (bool, Instant),
     /// Retained messages below `$SYS`, by topic.
     published: BTreeMap<String, String>,

@@ -139,7 +139,8 @@ impl Supervisor {
         let lanes = self.orders().lanes;
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
         for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.info().messages == 0) {
-            let _another_node_may_be_faster = self.bridge.broker.node().delete_queue(lane.queue.name());
+            // Another node may have deleted the queue already.
+            let _ = self.bridge.broker.node().delete_queue(lane.queue.name());
         }
         for lane in lanes.iter().filter(|_| self.is_in_charge()) {
             let idle = lane.queue.info().groups.into_iter().filter(|one| one.figures.consumers == 0);

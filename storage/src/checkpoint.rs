@@ -195,7 +195,8 @@ impl Writer {
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         self.on_checkpoint(prepared);
         tracing::debug!(number, base, "a segment begins");
-        let _the_next_change_tries_again = self.list(&[]);
+        // After a failure, the next change tries again.
+        let _ = self.list(&[]);
         Ok(())
     }
 

@@ -217,7 +217,8 @@ impl Prepared {
         }
         release_all(&self.released, ledger);
         for body in &self.moves.bodies {
-            let _it_was_encoded_here = state.apply_all(body);
+            // The body was encoded by this commit, and so is valid.
+            let _ = state.apply_all(body);
         }
         release_all(&self.moves.released, ledger);
     }

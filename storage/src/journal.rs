@@ -156,7 +156,8 @@ impl Journal {
             buffer: Vec::new(),
         };
         // After a kill, the rows may be in the kernel's cache only.
-        let _a_checkpoint_makes_up_for_it = journal.sync();
+        // A checkpoint makes up for a failed sync.
+        let _ = journal.sync();
         journal
     }
 

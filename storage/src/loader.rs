@@ -128,7 +128,8 @@ impl Loader {
         let mut is_complete = true;
         for (some, first) in loaded.chunks_mut(READ_ROWS_MAX).zip((0..).step_by(READ_ROWS_MAX)) {
             let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
-            let _memory_does_not_fail = read_from(&Source::Tail(&tail.read(), self.seal), some, &missing(some), decode);
+            // A read from memory cannot fail.
+            let _ = read_from(&Source::Tail(&tail.read(), self.seal), some, &missing(some), decode);
             // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
             let has_erred = (0..2).any(|_| read_some(&self.shared, some, &missing(some), decode));
             some.iter_mut().for_each(|one| one.is_unreadable = has_erred && one.message.is_none());

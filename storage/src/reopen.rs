@@ -21,7 +21,8 @@ impl Writer {
     pub(crate) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
         // No checkpoint may succeed for a long time, and the journal needs no free space.
-        let _a_checkpoint_makes_up_for_it = self.journal.sync();
+        // A checkpoint makes up for a failed sync.
+        let _ = self.journal.sync();
         self.look_at_syncs();
         let was_given_up = self.reserve.lacks_room();
         if matches!(error, SegmentError::DiskFull) {

@@ -231,7 +231,8 @@ impl Opener {
         assert_eq!(about.parts as usize, snapshot.len(), "a segment counts the parts of its snapshot");
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
-        let _none_was_left = self.disk.remove(&unfinished);
+        // An interrupted attempt may have left this file.
+        let _ = self.disk.remove(&unfinished);
         let made = self.database(&unfinished, Access::Create, cache_bytes, about.parts).and_then(|(database, size)| {
             let segment = Segment { about, seal: self.seal(), database: Some(database), size };
             segment.begin(snapshot, rows)?;
@@ -240,7 +241,8 @@ impl Opener {
         });
         if made.is_err() {
             // On a full disk, the unfinished file would take the space that is needed to reopen the active segment.
-            let _it_may_not_be_there = self.disk.remove(&unfinished);
+            // The file may not exist.
+            let _ = self.disk.remove(&unfinished);
         }
         made
     }

@@ -377,7 +377,8 @@ impl Store {
     /// Registers a change to write along with other commits, at most once per second. Suitable for data that does not
     /// justify a commit of its own. Only the first call has an effect.
     pub fn on_commit(&self, change: impl Fn() -> Change + Send + std::marker::Sync + 'static) {
-        let _there_is_one = self.shared.companion.set(Companion(Box::new(change)));
+        // Only the first call has an effect.
+        let _ = self.shared.companion.set(Companion(Box::new(change)));
     }
 
     /// Submits a draft and returns the commit. Once the commit has ended, the draft and all earlier drafts are durable.
@@ -563,7 +564,8 @@ impl Store {
 fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
     let thread = thread.lock().take();
     if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
-        let _it_has_said_why = thread.join();
+        // A panic was reported where it happened.
+        let _ = thread.join();
     }
 }
 

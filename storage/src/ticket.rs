@@ -106,7 +106,8 @@ impl Ticket {
     /// Marks the message as refused, unless all destinations have released it or it is durable.
     pub(crate) fn withdraw(&self) {
         let withdraw = |word: u64| (word & PHASE == TAKEN || word & PHASE == WAITING && word > 0).then_some(WITHDRAWN);
-        let _nobody_wants_it = self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, withdraw);
+        // A message without destinations keeps its phase.
+        let _ = self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, withdraw);
     }
 }
 

@@ -416,7 +416,8 @@ impl<'l> Link<'l> {
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
-        let _the_plan_has_checked_its_texts = codec::encode(packet, self.terms.dialect.version, &mut self.wire.output);
+        // The plan has checked the lengths of all texts.
+        let _ = codec::encode(packet, self.terms.dialect.version, &mut self.wire.output);
     }
 
     fn report(&self) {

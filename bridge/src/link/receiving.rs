@@ -355,7 +355,8 @@ impl Link<'_> {
             self.answer_publishes(cx, Instant::now());
             if self.receiver.is_quiet() { Poll::Ready(()) } else { Poll::Pending }
         });
-        let _they_come_again = timeout(DRAIN, outcomes).await;
+        // The remote repeats the messages that stay unanswered.
+        let _ = timeout(DRAIN, outcomes).await;
         self.memory.received = self.receiver.session.received().collect();
     }
 }

@@ -295,7 +295,8 @@ impl Link<'_> {
         } else {
             self.bridge.broker.mark_anew(&message.parts(), delivery.sent().hops, own);
         }
-        let _a_number_fits = stamps && properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
+        // A number is never too long for a property.
+        let _ = stamps && properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
         own
     }
 

@@ -272,7 +272,8 @@ async fn connect_to(
 fn tune(socket: &SockRef<'_>, dead_after: Option<Duration>) -> io::Result<()> {
     // On a slow link, an urgent packet would otherwise wait behind megabytes in the kernel.
     #[cfg(target_os = "linux")]
-    let _an_old_kernel_lacks_it = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    // Old kernels lack this option.
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let Some(time) = dead_after else { return Ok(()) };
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(time))?;

@@ -365,7 +365,8 @@ impl Broker {
         self.hub.loops.save(&self.hub.plane.node, true);
         self.hub.plane.node.flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
-            let _the_rest_is_taken_over_later = leaving::drain(&self.hub, HAND_OVER).await;
+            // Other nodes take over later what is not handed over in time.
+            let _ = leaving::drain(&self.hub, HAND_OVER).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
         self.hub.plane.node.begin_stop();

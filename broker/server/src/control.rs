@@ -127,7 +127,8 @@ impl Answering {
         let topic = asked.response_topic().map_or_else(default_topic, str::to_owned);
         let mut properties = Vec::new();
         let mut add = |property| {
-            let _what_came_over_the_wire_is_short_enough = put(&mut properties, property);
+            // A property that came in a packet fits into a packet.
+            let _ = put(&mut properties, property);
         };
         add(Property::IsText(true));
         add(Property::ContentType("application/json"));

@@ -108,7 +108,8 @@ impl DevicePort {
     pub(crate) fn set(&self, service: Weak<dyn DeviceService>, prefixes: Vec<&'static str>) {
         let first_bytes =
             std::array::from_fn(|byte| prefixes.iter().any(|one| one.bytes().next().map(usize::from) == Some(byte)));
-        let _there_is_one = self.0.set(Box::new(Plugged { service, prefixes, first_bytes }));
+        // Only the first call has an effect.
+        let _ = self.0.set(Box::new(Plugged { service, prefixes, first_bytes }));
     }
 
     pub(crate) fn service(&self) -> Option<Arc<dyn DeviceService>> {

@@ -117,7 +117,8 @@ impl DeviceHost {
         };
         let is_over = session.until(|state| state.is_free() || state.connection != connection);
         if tokio::time::timeout(PATIENCE, is_over).await.is_ok() && session.lock().is_free() {
-            let _the_caller_syncs = end::end_session(&self.0, &session);
+            // The caller waits for the commit.
+            let _ = end::end_session(&self.0, &session);
         }
     }
 

@@ -164,7 +164,8 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 let Some(session) = hub.registry.get(&client_id) else { continue };
                 let is_expired = session.lock().is_expired(batch.now_ms);
                 if is_expired {
-                    let _nobody_waits = end::end_session(hub, &session);
+                    // No acknowledgement depends on the confirmation.
+                    let _ = end::end_session(hub, &session);
                     hub.counters.sessions_expired.add(1);
                 }
             }

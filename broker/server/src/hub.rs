@@ -208,7 +208,8 @@ impl Hub {
     }
 
     pub(crate) fn set_me(&self, me: Weak<Self>) {
-        let _it_is_known = self.me.set(me);
+        // Only the first call has an effect.
+        let _ = self.me.set(me);
     }
 
     /// Returns the name of this node in topics. Nodes of a cluster have the names of their machines by default.
@@ -254,7 +255,8 @@ impl Hub {
     }
 
     pub(crate) fn set_report(&self, report: Report) {
-        let _there_is_one = self.report.set(report);
+        // Only the first call has an effect.
+        let _ = self.report.set(report);
     }
 
     /// Returns the durability that the options set for a topic, if any.

@@ -128,7 +128,8 @@ impl Pulls {
 
 fn end_all(leases: impl IntoIterator<Item = Lease>, verdict: Verdict) {
     for mut lease in leases {
-        let _it_may_be_over = lease.end(verdict, None);
+        // The lease may have ended meanwhile.
+        let _ = lease.end(verdict, None);
     }
 }
 

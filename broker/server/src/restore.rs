@@ -145,7 +145,8 @@ impl Found {
             hub.plane.drops.add(Reason::Damaged, self.left_out);
         }
         for session in &ended {
-            let _nobody_waits = end::end_session_now(hub, session);
+            // No acknowledgement depends on the confirmation.
+            let _ = end::end_session_now(hub, session);
         }
         for (durable, stubs) in leftovers {
             let mut draft = Draft::default();
@@ -154,7 +155,8 @@ impl Found {
                 &mut draft,
                 StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
             );
-            let _nobody_waits = journal.store().submit(draft);
+            // No acknowledgement depends on the confirmation.
+            let _ = journal.store().submit(draft);
             if let Some(rest) = rest {
                 rest.go_on(hub, false);
             }

@@ -94,7 +94,7 @@ impl Written {
     }
 
     fn add_listener<const N: usize>(&mut self, transport: Transport, base: &str, keys: [(&str, String); N]) {
-        let _its_name = self.listener(transport, base);
+        let _ = self.listener(transport, base);
         if let Some((_, _, written)) = self.listeners.last_mut() {
             written.extend(keys.map(|(key, value)| (key.to_owned(), value)));
         }

@@ -57,7 +57,8 @@ impl Saver {
     pub(crate) async fn durable(&self) -> bool {
         let (sender, receiver) = oneshot::channel();
         self.then(0, move |is_durable| {
-            let _the_caller_may_be_gone = sender.send(is_durable);
+            // The caller may have given up.
+            let _ = sender.send(is_durable);
             Vec::new()
         });
         receiver.await.unwrap_or(false)

@@ -142,7 +142,8 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
     is_durable = is_durable && (requested.is_none() || node.sync().await);
     let waiting = requested.unwrap_or_default();
     if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.subscribe([].into_iter())) {
-        let _rows_are_not_refused = known.wait().await;
+        // Nodes never refuse a row.
+        let _ = known.wait().await;
     }
     for message in waiting.into_iter().flat_map(|next| next(is_durable)) {
         let mut step = node.transaction();

@@ -81,7 +81,8 @@ impl Twins {
         let (sender, receiver) = oneshot::channel();
         self.request(id, operation, payload, move |outcome, _| {
             let messages = outcome.messages_after_http().cloned().collect();
-            let _the_caller_may_be_gone = sender.send(outcome);
+            // The caller may have given up.
+            let _ = sender.send(outcome);
             messages
         });
         receiver.await.ok()

@@ -46,7 +46,8 @@ pub(crate) async fn run(
     // `at_most_once` would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();
     let mut watch = Watch::new();
-    let _shared_from_now_on = shared.node.shared_table(member.table.name());
+    // Opening the table shares it with the other nodes.
+    let _ = shared.node.shared_table(member.table.name());
     loop {
         watch.look(&shared, &member, &consumer).await;
         if backlog.is_empty() {
@@ -149,7 +150,8 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
         }
     }
     for (delivery, delay) in retries {
-        let _it_comes_again = delivery.nack(delay);
+        // If the lease has ended, the message comes again anyway.
+        let _ = delivery.nack(delay);
     }
     pause
 }
@@ -157,7 +159,8 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
 /// Returns the rest of a batch to the queue in the original order. The delivery does not count as an attempt.
 fn give_back(left: Vec<Delivery>) {
     for delivery in left.into_iter().rev() {
-        let _it_comes_again = delivery.release();
+        // If the lease has ended, the message comes again anyway.
+        let _ = delivery.release();
     }
 }
 

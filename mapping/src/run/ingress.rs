@@ -204,9 +204,8 @@ impl Gate {
             // Without state, publishers on different threads share no lock.
             member.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
         };
-        let verdict = match called.result {
-            Ok(verdict) => verdict,
-            Err(_it_was_noted) => return failed(),
+        let Ok(verdict) = called.result else {
+            return failed(); // the call has recorded the error
         };
         stats.said(&verdict);
         if let Verdict::Refuse(code, why) = verdict {

@@ -188,7 +188,7 @@ impl Library {
     fn set(&mut self, key: &str, value: &[u8]) -> Result<(), TableError> {
         loop {
             match self.table.set(key, Some(value)) {
-                Ok(_it_is_waited_for_elsewhere) => return Ok(()),
+                Ok(_) => return Ok(()), // the confirmation is awaited elsewhere
                 Err(full @ TableError::Full { .. }) => {
                     let old = self.scripts.iter().flat_map(|(name, script)| {
                         let idle = move |version: &&Version| Some(version.number) != script.standing.active;

@@ -177,7 +177,8 @@ impl Mapping {
         self.watch.abort();
         let stopping = self.shared.active.lock().stop();
         for task in stopping {
-            let _a_panic_was_told = task.await;
+            // The panic handler has reported a panic of the task.
+            let _ = task.await;
         }
     }
 }

@@ -82,7 +82,7 @@ fn take_in(shared: &Arc<Shared>, texts: Texts, again: bool) -> Reloaded {
             Ok(text) if was_wrong || active.library.is_new(&name, &text) => {
                 candidates.push(Candidate { name, wish: Wish::Text(text, From::File) });
             }
-            Ok(_it_is_known) => {}
+            Ok(_) => {}
             Err(why) => {
                 if was_wrong || active.library.is_new(&name, &why) {
                     active.unreadable(&name, &why);

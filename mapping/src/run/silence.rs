@@ -119,7 +119,7 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
         match &called.result {
             Ok(Verdict::Retry(delay)) => pause = pause.min(*delay),
             Ok(_) => {}
-            Err(_it_was_noted) => pause = pause.min(RETRY),
+            Err(_) => pause = pause.min(RETRY), // the error is recorded
         }
         let products: Vec<Product> = called.outputs.iter().map(convert::product).collect();
         if let Err(error) = transaction.produce(&products) {
@@ -179,9 +179,9 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     let mut calls = Vec::with_capacity(due.len());
     for message in &due {
         let mut called = member.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
-        match &called.result {
-            Ok(verdict) => member.stats.said(verdict),
-            Err(_it_was_noted) => {}
+        // The call records an error itself.
+        if let Ok(verdict) = &called.result {
+            member.stats.said(verdict);
         }
         if matches!(called.result, Ok(Verdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects

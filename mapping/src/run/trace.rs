@@ -108,7 +108,8 @@ impl Tracers {
             self.count.fetch_add(1, Ordering::Relaxed);
             Leaves(self, Arc::clone(&tracer))
         };
-        let _the_time_may_be_up = tokio::time::timeout(patience, tracer.is_full.notified()).await;
+        // The trace ends when it is full, or when the time is up.
+        let _ = tokio::time::timeout(patience, tracer.is_full.notified()).await;
         drop(leaves);
         let (seen, _) = std::mem::take(&mut *tracer.seen.lock());
         Ok(json!(seen))

@@ -103,7 +103,8 @@ fn to_file(
         Ok(dumped)
     });
     if written.is_err() {
-        let _it_may_be_gone = std::fs::remove_file(&part);
+        // The file may not exist.
+        let _ = std::fs::remove_file(&part);
     }
     written
 }

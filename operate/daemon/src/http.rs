@@ -76,8 +76,8 @@ fn open(link: &str) {
         (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")).then_some("xdg-open")
     };
     if let Some(opener) = opener.filter(|_| !is_set("SSH_CONNECTION")) {
-        let _the_link_is_printed_anyway =
-            Command::new(opener).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        // Without a browser, the user has the printed link.
+        let _ = Command::new(opener).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
 }
 

@@ -40,7 +40,7 @@ impl Table {
                 let is_last = index + 1 == self.columns.len();
                 let pad = widths.get(index).copied().unwrap_or(0).saturating_sub(chars(cell));
                 let gap = if index == 0 { "" } else { "  " };
-                let _a_string_takes_all = match align {
+                let _ = match align {
                     Align::Right => write!(shown, "{gap}{:pad$}{cell}", ""),
                     Align::Left if is_last => write!(shown, "{gap}{cell}"),
                     Align::Left => write!(shown, "{gap}{cell}{:pad$}", ""),
@@ -69,7 +69,7 @@ pub(crate) fn plain(text: &str) -> String {
             '\r' => shown.push_str("\\r"),
             '\t' => shown.push_str("\\t"),
             character if character.is_control() => {
-                let _a_string_takes_all = write!(shown, "\\u{{{:x}}}", u32::from(character));
+                let _ = write!(shown, "\\u{{{:x}}}", u32::from(character));
             }
             character => shown.push(character),
         }

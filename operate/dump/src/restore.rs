@@ -163,7 +163,8 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     drop(existing); // closes the old store before its files are replaced
     building.take_place().map_err(failed)?;
     for log in old_logs {
-        let _the_next_start_names_them = log.delete();
+        // The next start reports files that cannot be removed.
+        let _ = log.delete();
     }
     drop(folder);
     Ok(restored)

@@ -107,9 +107,9 @@ fn flatten(prefix: &str, object: Map<String, Value>, all: &mut Vec<(String, Stri
 fn line(cells: impl Iterator<Item = String>) -> Vec<u8> {
     let mut writer = csv::WriterBuilder::new().buffer_capacity(256).from_writer(Vec::new());
     for cell in cells {
-        let _a_vector_takes_all = writer.write_field(&*without_formula(&cell));
+        let _ = writer.write_field(&*without_formula(&cell));
     }
-    let _a_vector_takes_all = writer.write_record(None::<&[u8]>);
+    let _ = writer.write_record(None::<&[u8]>);
     writer.into_inner().unwrap_or_default()
 }
 

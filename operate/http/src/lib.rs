@@ -65,7 +65,8 @@ impl Admin {
         let app = Arc::new(App::new(console, entrance, address, policy));
         let mut tasks = JoinSet::new();
         app.console.node().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
-        let _shared_with_a_later_cluster = app.console.node().find_shared_table(auth::keys::TABLE);
+        // Opening the table shares it with a cluster that the node joins later.
+        let _ = app.console.node().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));
         let shared = Arc::clone(&app);
         tasks.spawn(async move {

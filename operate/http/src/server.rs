@@ -85,9 +85,11 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
 }
 
 async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Peer>) {
-    let _only_slower = stream.set_nodelay(true);
+    // Without this option, answers are only slower.
+    let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
-    let _only_later = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::ANSWER_TIME));
+    // Without this option, a dead peer is only noticed later.
+    let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::ANSWER_TIME));
     let Some(tls) = app.entrance.tls() else { return serve(router, Box::new(stream), peer).await };
     match timeout(HEAD_TIME, tls.accept(stream)).await.unwrap_or_else(|late| Err(late.into())) {
         Ok((stream, _)) => serve(router, Box::new(stream), peer).await,

@@ -115,7 +115,8 @@ pub fn cleaned(encoded: &[u8]) -> Cow<'_, [u8]> {
     }
     let mut all = Vec::with_capacity(encoded.len());
     for property in Properties::of(encoded) {
-        let _longer_than_a_text_may_be = put(&mut all, property);
+        // A value that is too long for a property is left out.
+        let _ = put(&mut all, property);
     }
     Cow::Owned(all)
 }

@@ -106,7 +106,8 @@ pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
     if let Some(data) = asked.correlation_data() {
         message = message.correlation_data(data);
     }
-    let _nobody_waits = node.publish_now(&message, None);
+    // No acknowledgement depends on the confirmation.
+    let _ = node.publish_now(&message, None);
 }
 
 /// Passes a message published to a response topic to its waiting call, at the node that the topic names.

@@ -87,7 +87,8 @@ impl Inner {
     }
 
     pub(crate) fn set_ingress(&self, ingress: Arc<dyn Ingress>) {
-        let _there_is_one = self.ingress.set(ingress);
+        // Only the first call has an effect.
+        let _ = self.ingress.set(ingress);
     }
 
     pub(crate) fn face(&self) -> Option<&Arc<dyn Face>> {
@@ -95,11 +96,13 @@ impl Inner {
     }
 
     pub(crate) fn set_face(&self, face: Arc<dyn Face>) {
-        let _there_is_one = self.face.set(face);
+        // Only the first call has an effect.
+        let _ = self.face.set(face);
     }
 
     pub(crate) fn keep_in(&self, journal: Journal) {
-        let _there_is_one = self.journal.set(journal);
+        // Only the first call has an effect.
+        let _ = self.journal.set(journal);
     }
 
     /// Returns the runtime of the host program once the node is running.
@@ -108,7 +111,8 @@ impl Inner {
     }
 
     pub(crate) fn run_on(&self, runtime: tokio::runtime::Handle) {
-        let _it_runs_already = self.runtime.set(runtime);
+        // Only the first call has an effect.
+        let _ = self.runtime.set(runtime);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -127,7 +131,8 @@ impl Inner {
 
     /// Sets the cluster. Further calls have no effect.
     pub(crate) fn join(&self, cluster: Cluster) {
-        let _there_is_one = self.cluster.set(cluster);
+        // Only the first call has an effect.
+        let _ = self.cluster.set(cluster);
     }
 }
 

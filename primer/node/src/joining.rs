@@ -56,7 +56,8 @@ impl Node {
         let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
         self.inner.join(cluster.clone());
         self.replicate_queues(&cluster, redundancy);
-        let _nobody_waits = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
+        // No acknowledgement depends on the confirmation.
+        let _ = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
         cluster
     }
 
@@ -119,7 +120,8 @@ impl Node {
         let table = self.table(TABLE);
         let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
         let term = self.inner.clock.unix_ms().max(last.saturating_add(1));
-        let _durable_before_the_first_connection = table.set("term", Some(&term.to_le_bytes()));
+        // The row becomes durable before the first connection.
+        let _ = table.set("term", Some(&term.to_le_bytes()));
         term
     }
 
@@ -155,7 +157,7 @@ impl Node {
             return self.keyed_table(name).take_row(cluster, key);
         }
         let commons = &self.inner.commons;
-        let _in_order = commons.changing();
+        let _order_guard = commons.changing();
         let (Some(values), Some((value, stamp))) = (commons.get(table), cluster.value(table, key)) else { return };
         let note = (stamp, value.is_none());
         let known = self.table(TABLE).get(&format!("c/{table}/{key}")).and_then(|bytes| read_note(&bytes));

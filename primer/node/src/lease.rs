@@ -75,7 +75,8 @@ impl Lease {
         for lease in waiting {
             match &lease.0 {
                 Source::Queue(lease) if consumers.insert(lease.consumer_key()) => {
-                    let _it_may_be_over = lease.extend(None);
+                    // The lease may have ended meanwhile.
+                    let _ = lease.extend(None);
                 }
                 Source::Log(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
                 _ => {}

@@ -311,7 +311,8 @@ impl Node {
                 journal.close();
             }
         });
-        let _it_has_said_why = closed.await;
+        // A panic was reported where it happened.
+        let _ = closed.await;
         leased
     }
 

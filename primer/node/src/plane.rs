@@ -99,7 +99,8 @@ impl<S, D> Plane<S, D> {
     /// `$share/GROUP/`.
     pub fn announce<'f>(&self, filters: impl Iterator<Item = &'f str>) {
         if let Some(cluster) = self.node.cluster() {
-            let _nobody_waits = cluster.subscribe(filters);
+            // No acknowledgement depends on the confirmation.
+            let _ = cluster.subscribe(filters);
         }
     }
 

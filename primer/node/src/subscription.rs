@@ -126,7 +126,8 @@ impl Subscription {
     /// Waits until publishers at all nodes of the cluster reach this subscription. Returns at once without a cluster.
     pub async fn known_everywhere(&self) {
         if let Some(confirmation) = &self.confirmation {
-            let _a_row_is_never_refused = confirmation.wait().await;
+            // Nodes never refuse a row.
+            let _ = confirmation.wait().await;
         }
     }
 

@@ -318,7 +318,8 @@ impl Transaction {
         }
         // Other nodes get the results before they learn that the sources are done.
         for confirmation in elsewhere {
-            let _the_results_are_durable_here = confirmation.wait().await;
+            // The results are durable at this node, whatever the others answer.
+            let _ = confirmation.wait().await;
         }
         let entries: BTreeMap<_, _> =
             self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();
@@ -338,7 +339,8 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
     let is_withdrawn =
         |one: &mut Delivery| one.in_store().and(one.envelope().ticket()).is_some_and(Ticket::is_withdrawn);
     for delivery in deliveries.extract_if(.., is_withdrawn) {
-        let _the_lease_may_be_over = delivery.release();
+        // The lease may have ended meanwhile.
+        let _ = delivery.release();
     }
     deliveries
 }

@@ -252,7 +252,8 @@ impl History {
         });
         if written.is_err() && at == 0 {
             self.files.remove(&number);
-            let _it_has_no_blocks = disk.remove(&name);
+            // The file has no records, so that a leftover does no harm.
+            let _ = disk.remove(&name);
         }
         written?;
         let known = self.files.entry(number).or_default();

@@ -161,7 +161,8 @@ impl Keeper {
                 remove(&self.node, &login.key);
             }
             (Job::Recall(answer), Some(entry)) if !answer.is_closed() => {
-                let _the_client_may_be_gone = answer.send((self.matches(&entry.hash, &login.password), entry.grant));
+                // The client may have left meanwhile.
+                let _ = answer.send((self.matches(&entry.hash, &login.password), entry.grant));
             }
             _ => {}
         }
@@ -242,7 +243,8 @@ impl Keeper {
 
 fn remove(node: &Node, key: &str) {
     if let Some(table) = node.find_table(TABLE).filter(|table| table.get(key).is_some()) {
-        let _a_removal_always_fits = table.set(key, None);
+        // A removal needs no room, and is never refused.
+        let _ = table.set(key, None);
     }
 }
 

@@ -57,7 +57,7 @@ impl RemoteKeys {
         if let Some(seen) = seen.as_ref().filter(|seen| !self.is_due(seen, token)) {
             return (Arc::clone(&seen.keys), seen.has_succeeded);
         }
-        let _only_fetch = self.fetching.lock().await;
+        let _fetching = self.fetching.lock().await;
         let last = self.last.lock().clone();
         let fetch = match last {
             Some(last) if seen.is_none_or(|seen| seen.ended_at != last.ended_at) => last,

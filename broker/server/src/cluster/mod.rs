@@ -80,8 +80,8 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     prepare(hub, &invitation, transport);
     if hub.options.cluster.is_remembered {
         let text = invitation.to_string();
-        let _durable_with_the_next_commit =
-            hub.plane.node.table(TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
+        // The next commit makes the row durable.
+        let _ = hub.plane.node.table(TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
     }
     Ok(())
 }
@@ -104,7 +104,8 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
         Some(known) => known,
         None => {
             let bytes = NodeKey::generate().ok_or_else(|| io::Error::other("the system gives no random bytes"))?;
-            let _durable_with_the_next_commit = table.set(KEY, Some(&bytes)).map_err(io::Error::other)?;
+            // The next commit makes the row durable.
+            let _ = table.set(KEY, Some(&bytes)).map_err(io::Error::other)?;
             NodeKey::read(&bytes).ok_or_else(|| io::Error::other("the new key cannot be used"))?
         }
     };
@@ -149,7 +150,8 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
         known.seeds = vec![own_address(hub)];
-        let _durable_below = table.set(CREATED, Some(b"1")).map_err(|error| error.to_string())?;
+        // The sync below makes the row durable.
+        let _ = table.set(CREATED, Some(b"1")).map_err(|error| error.to_string())?;
     } else {
         transport.find_any(&invitation.seeds).await?;
     }
@@ -174,7 +176,8 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
     if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
         return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
-    let _the_messages_of_these_stay_here = hub.plane.node.queues_at_risk().await;
+    // The messages of the queues at risk stay at this node.
+    let _ = hub.plane.node.queues_at_risk().await;
     let are_logs_safe = hub.plane.node.are_logs_safe().await;
     cluster.leave().await;
     if are_logs_safe {

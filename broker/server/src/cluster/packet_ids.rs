@@ -34,10 +34,12 @@ impl PacketIdRanges {
         }
         let before = std::mem::replace(&mut self.known, peers.iter().map(|peer| peer.id.to_string()).collect());
         for gone in before.iter().filter(|id| !self.known.contains(id)) {
-            let _other_members_delete_the_entry_too = self.table.set(gone, None);
+            // If this fails, another member deletes the entry.
+            let _ = self.table.set(gone, None);
         }
         if self.table.get(&own).as_deref() != Some(cluster.name().as_bytes()) {
-            let _the_next_turn_tries_again = self.table.set(&own, Some(cluster.name().as_bytes()));
+            // After a failure, the next turn tries again.
+            let _ = self.table.set(&own, Some(cluster.name().as_bytes()));
         }
         let mut names: BTreeMap<String, Vec<u8>> = self.table.entries("").into_iter().collect();
         for (id, peer) in self.known.iter().zip(&peers) {

@@ -33,7 +33,8 @@ async fn ask(cluster: &Cluster, node: NodeId, topic: &str, payload: &[u8]) -> Op
     let (sender, answer) = oneshot::channel();
     let mut wakers = Vec::new();
     cluster.send_to(node, Forwarded { message, qos: 1, retain: false }, None, &mut wakers).then(|answer| {
-        let _nobody_waits_any_more = sender.send(answer);
+        // The asker may have given up.
+        let _ = sender.send(answer);
     });
     wakers.into_iter().for_each(Waker::wake);
     if let Ok(Some(Err(Refused::ByNode(number)))) = answer.await { Some(number) } else { None }

@@ -170,7 +170,8 @@ fn keep(
 pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
     let stamp = schema::retained_stamp(note).unwrap_or_else(|| cluster.first_stamp());
-    let _nobody_waits = cluster.retain(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
+    // No acknowledgement depends on the confirmation.
+    let _ = cluster.retain(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
 }
 
 /// Tells the cluster about all retained messages of a node that joins while it is running. Messages of the cluster are
@@ -193,7 +194,8 @@ pub(crate) fn restore_deletions(hub: &Hub, journal: &Journal, known: &QueueState
         notes.deletions.insert(at_ms + DELETIONS_KEPT_MS, topic.into());
         if now_ms < at_ms + DELETIONS_KEPT_MS {
             let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
-            let _nobody_waits = cluster.retain(&forwarded, stamp);
+            // No acknowledgement depends on the confirmation.
+            let _ = cluster.retain(&forwarded, stamp);
         }
     }
 }
@@ -209,19 +211,21 @@ pub(crate) fn put_back(hub: &Hub, topic: &str) {
     }
     let present = hub.plane.retained.get(topic);
     let (message, qos) = present.map_or_else(|| (deletion_of(topic), 0), |present| (present.message, present.qos));
-    let _nobody_waits = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_stamp());
+    // No acknowledgement depends on the confirmation.
+    let _ = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_stamp());
 }
 
 /// Deletes the expired message of a topic at all nodes, if the message was published at this node. A later publish
 /// at any node stays.
 pub(crate) fn expire(hub: &Hub, now_ms: u64, topic: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let _in_order = hub.retained_notes.lock();
+    let _order_guard = hub.retained_notes.lock();
     if let Some((Some(present), stamp)) = cluster.retained(topic)
         && present.message.is_expired(now_ms)
         && stamp.node == cluster.node()
     {
         let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
-        let _nobody_waits = cluster.retain(&forwarded, Stamp { unix_ms: stamp.unix_ms + 1, ..stamp });
+        // No acknowledgement depends on the confirmation.
+        let _ = cluster.retain(&forwarded, Stamp { unix_ms: stamp.unix_ms + 1, ..stamp });
     }
 }

@@ -106,10 +106,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) async fn await_store(&mut self) {
         let hub = std::sync::Arc::clone(&self.hub);
         let (Some(commit), Some(journal)) = (self.awaiting.last(), hub.plane.journal()) else { return };
-        let _it_may_take_longer = timeout(STORE_PATIENCE, journal.store().ended(commit)).await;
+        // The connection ends even if this takes longer.
+        let _ = timeout(STORE_PATIENCE, journal.store().ended(commit)).await;
         if self.count_durable(journal) {
             let mut guard = self.session.lock();
-            let _nobody_is_there_to_be_told = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
+            // The connection is ending, so that a refusal needs no DISCONNECT.
+            let _ = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
         }
     }
 }

@@ -104,7 +104,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let gate = self.gate.take();
         let close = async {
             if let Some(gate) = gate {
-                let _nodes_do_not_refuse_notices = gate.wait().await;
+                // Nodes never refuse a notice.
+                let _ = gate.wait().await;
             }
             stream.write_all(unwritten).await?;
             stream.write_all(&last).await?;

@@ -120,14 +120,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             unconfirmed.publishes.iter().map(|(confirmation, _)| Arc::clone(confirmation)).collect();
         let all_answers = async {
             for confirmation in all {
-                let _counted_below = confirmation.wait().await;
+                // The outcome is counted below.
+                let _ = confirmation.wait().await;
             }
         };
-        let _it_may_take_longer = timeout(NODES_PATIENCE, all_answers).await;
+        // The connection ends even if this takes longer.
+        let _ = timeout(NODES_PATIENCE, all_answers).await;
         if self.count_confirmed() {
             let hub = Arc::clone(&self.hub);
             let mut guard = self.session.lock();
-            let _nobody_is_there_to_be_told = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
+            // The connection is ending, so that a refusal needs no DISCONNECT.
+            let _ = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
         }
     }
 }

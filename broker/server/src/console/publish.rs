@@ -170,7 +170,8 @@ fn outcome(
             }
         }
         for (confirmation, ack) in copies.into_iter().flatten() {
-            let _read_below = confirmation.wait().await;
+            // The outcome is read below.
+            let _ = confirmation.wait().await;
             acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));
         }
         match acks.release().expect("every destination has answered") {

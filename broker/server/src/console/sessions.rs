@@ -185,10 +185,11 @@ impl Console {
             state.wake();
             state.connection
         };
-        let _ends_later =
-            timeout(CLOSE_PATIENCE, session.until(|state| state.is_free() || state.connection != connection)).await;
+        // A slow connection ends later by itself.
+        let _ = timeout(CLOSE_PATIENCE, session.until(|state| state.is_free() || state.connection != connection)).await;
         if discards && session.lock().is_free() {
-            let _the_caller_syncs = end::end_session(&self.hub, &session);
+            // The caller waits for the commit.
+            let _ = end::end_session(&self.hub, &session);
         }
         if discards && !session.lock().ended {
             return Err(SessionError::Refused("the client has connected again: ban the client first".to_owned()));
@@ -224,7 +225,8 @@ impl Console {
         {
             queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
             if let Some(known) = queue.known_everywhere() {
-                let _absent_nodes_learn_later = known.wait().await;
+                // Absent nodes learn of the change when they return.
+                let _ = known.wait().await;
             }
         }
         let mut bookmark =
@@ -250,7 +252,8 @@ impl Console {
             rows.and_then(|rows| rows.subscribe(&session, std::iter::once((whole, value))))
         };
         if let Some(confirmation) = confirmation.or_else(|| hub.plane.node.cluster()?.subscribe(std::iter::empty())) {
-            let _absent_nodes_learn_later = confirmation.wait().await;
+            // Absent nodes learn of the change when they return.
+            let _ = confirmation.wait().await;
         }
         let mut state = session.lock();
         if state.ended {

@@ -74,7 +74,8 @@ impl Arrival {
     /// Records when a stream becomes readable before its task runs.
     pub(crate) fn note_when<T>(self: &Arc<Self>, is_readable: impl FnOnce(&mut Context<'_>) -> Poll<T>) {
         let waker = Waker::from(Arc::new(Noting { arrival: Arc::clone(self), task: Waker::noop().clone() }));
-        let _it_is_noted = is_readable(&mut Context::from_waker(&waker));
+        // The poll registers the waker; its result does not matter.
+        let _ = is_readable(&mut Context::from_waker(&waker));
     }
 
     /// Runs a future that reads, and records when the awaited bytes arrive.

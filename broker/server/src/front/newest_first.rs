@@ -88,7 +88,7 @@ impl Drop for Permit {
         };
         drop(state);
         // If the request is cancelled at this moment, the permit is dropped and returned.
-        let _it_comes_back = next.send(Self(Arc::clone(&self.0)));
+        let _ = next.send(Self(Arc::clone(&self.0)));
     }
 }
 

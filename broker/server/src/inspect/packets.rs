@@ -69,8 +69,7 @@ fn of_publish(publish: &Publish<'_>) -> String {
         line.push_str(if is_set { flag } else { "" });
     }
     if !publish.properties.is_empty() {
-        let _a_string_takes_all =
-            write!(line, ", {}", list(publish.properties.iter().map(|one| cut(&format!("{one:?}")).to_owned())));
+        let _ = write!(line, ", {}", list(publish.properties.iter().map(|one| cut(&format!("{one:?}")).to_owned())));
     }
     format!("{line}, {}", payload(publish.topic, publish.payload))
 }

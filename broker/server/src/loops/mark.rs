@@ -131,11 +131,13 @@ impl<'a> Mark<'a> {
         out: &'o mut Vec<u8>,
     ) -> &'o [u8] {
         for property in Properties::of(properties).filter(|one| !matches!(one, Property::User(VIA, _))) {
-            let _it_has_fitted_before = put(out, property);
+            // The property was encoded before, and so fits.
+            let _ = put(out, property);
         }
         // The value is written in place, and its length afterwards.
         let before = out.len();
-        let _the_name_fits = put(out, Property::User(VIA, ""));
+        // An empty value always fits.
+        let _ = put(out, Property::User(VIA, ""));
         let begin = out.len();
         let mut digits = itoa::Buffer::new();
         for part in [&self.origin.0[..], b".", digits.format(self.number).as_bytes()] {

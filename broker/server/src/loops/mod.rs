@@ -166,7 +166,8 @@ impl Loops {
         // The oldest seed counts, so that a new node does not rename the cluster.
         let seed = table.entries("").into_iter().map(|(seed, _)| seed).min().unwrap_or_else(|| {
             let seed = format!("{:020}.{}", node.clock().unix_ms(), self.next_number());
-            let _durable_with_the_next_commit = table.set(&seed, Some(b"seed"));
+            // The next commit makes the row durable.
+            let _ = table.set(&seed, Some(b"seed"));
             seed
         });
         let machine = if node.cluster().is_none() { &*self.place } else { "" };

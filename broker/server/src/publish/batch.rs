@@ -438,7 +438,8 @@ impl<'b> Batch<'b> {
         let Some(journal) = hub.plane.journal() else { return };
         for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
-                let _the_batch_is_none_of_them = Store::release(&ticket);
+                // The batch has held the ticket, but is no destination: no change has to record the release.
+                let _ = Store::release(&ticket);
                 // Another node has acknowledged the message, or its publisher is gone.
                 if self.by.is_none() && one.qos != QoS::AtMostOnce {
                     self.draft.sync_soon();
@@ -563,7 +564,8 @@ impl<'b> Batch<'b> {
 
     /// Submits the draft, wakes each connection that got something once, and updates the counters.
     pub(crate) fn finish(&mut self, hub: &Hub) {
-        let _nobody_waits = self.submit(hub);
+        // No acknowledgement depends on the confirmation.
+        let _ = self.submit(hub);
         self.wakers.drain(..).for_each(Waker::wake);
         hub.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);
         hub.counters.publish_bytes_sent.add(std::mem::take(&mut self.sent_bytes));

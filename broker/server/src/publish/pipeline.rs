@@ -471,8 +471,8 @@ fn try_to_hold(
     journal.admits_kept(&hub.plane.budget)?;
     let kept = StoredMessage::with(journal.delayed.next(), &batch.ticket(0));
     let position = kept.position;
-    let _the_store_will_say =
-        hub.hold(due_ms, Later { message, qos, retain, kept: Some(kept), by: by.cloned() }, false)?;
+    // The store gives the proof.
+    let _ = hub.hold(due_ms, Later { message, qos, retain, kept: Some(kept), by: by.cloned() }, false)?;
     let due_steady_ms = journal.to_steady_ms(due_ms).unwrap_or(0);
     let note = schema::delayed_note(qos, retain, due_steady_ms, by.map(|by| &**by));
     batch.own_destination(0, journal.delayed.id, position, &note);

@@ -66,9 +66,11 @@ fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: 
     let mut properties = envelope.message().properties().to_vec();
     describe(&mut properties, envelope, *standing);
     if let Some(next) = last {
-        let _both_are_short = put(&mut properties, Property::User("primer-last", "true"));
+        // The value is short, and so fits.
+        let _ = put(&mut properties, Property::User("primer-last", "true"));
         if let Some(BrowseFrom::Position(position)) = next {
-            let _both_are_short = put(&mut properties, Property::User("primer-next", &position.0.to_string()));
+            // The value is short, and so fits.
+            let _ = put(&mut properties, Property::User("primer-next", &position.0.to_string()));
         }
     }
     let position = envelope.position().0;
@@ -82,7 +84,8 @@ fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: 
 
 fn describe(properties: &mut Vec<u8>, envelope: &Envelope, standing: Standing) {
     let mut add = |name: &str, value: &str| {
-        let _a_value_that_is_too_long_is_left_out = put(properties, Property::User(name, value));
+        // A value that is too long for a property is left out.
+        let _ = put(properties, Property::User(name, value));
     };
     add("primer-topic", envelope.topic());
     add("primer-position", &envelope.position().0.to_string());

@@ -70,7 +70,8 @@ pub(crate) fn let_go(
     }
     batch.finish(hub);
     if expiry_s == 0 {
-        let _nobody_waits = end_session(hub, session);
+        // No acknowledgement depends on the confirmation.
+        let _ = end_session(hub, session);
     } else if expiry_s != primer_mqtt::session::SESSION_NEVER_EXPIRES {
         hub.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
     }

@@ -152,7 +152,8 @@ impl Feed {
         let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
             Ok(is_explicit) => is_explicit,
             Err(unserved) => {
-                let _it_may_be_over = delivery.release();
+                // The lease may have ended meanwhile.
+                let _ = delivery.release();
                 return Err(unserved);
             }
         };

@@ -93,7 +93,8 @@ impl Lease {
     /// Ends the lease in its group, if it has one.
     pub(crate) fn end(self, verdict: Verdict) {
         if let Some(mut lease) = self.into_group_lease() {
-            let _it_may_be_over = lease.end(verdict, None);
+            // The lease may have ended meanwhile.
+            let _ = lease.end(verdict, None);
         }
     }
 
@@ -250,7 +251,8 @@ impl OpenLeases {
         for (index, mut lease) in all.into_values().enumerate() {
             let is_culprit =
                 index == 0 && is_to_blame(lease.attempts(), has_company, leaving, self.last_answered.is_some());
-            let _it_may_be_over = lease.end(if is_culprit { Verdict::Crash } else { Verdict::Abandon }, None);
+            // The lease may have ended meanwhile.
+            let _ = lease.end(if is_culprit { Verdict::Crash } else { Verdict::Abandon }, None);
         }
     }
 

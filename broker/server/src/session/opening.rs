@@ -129,7 +129,8 @@ impl Drop for Reserved<'_> {
         state.store_terms(self.hub, Some(self.hub.plane.clock.now_ms())); // in place of those of this connection
         drop(state);
         if is_nobodys {
-            let _nobody_waits = end::end_session(self.hub, self.session);
+            // No acknowledgement depends on the confirmation.
+            let _ = end::end_session(self.hub, self.session);
         }
         self.session.changed.notify_waiters();
     }

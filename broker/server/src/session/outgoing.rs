@@ -73,7 +73,8 @@ impl Outgoing<'_> {
         };
         for property in Properties::of(self.message.properties()) {
             if !matches!(property, Property::User(name, _) if is_reserved(name)) {
-                let _it_was_encoded_before = put(all, property);
+                // The property was encoded before, and so fits.
+                let _ = put(all, property);
             }
         }
         let mut add = |name: &str, value: &str| put_clean(all, name, value);

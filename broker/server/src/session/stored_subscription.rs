@@ -59,7 +59,8 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
         let entry = Subscription { session: Arc::clone(session), options, id, share };
-        let _nobody_waits = subscribe::route(hub, session, vec![(filter, group, entry)]);
+        // No acknowledgement depends on the confirmation.
+        let _ = subscribe::route(hub, session, vec![(filter, group, entry)]);
     }
 }
 

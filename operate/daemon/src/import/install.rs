@@ -59,7 +59,8 @@ fn place(path: &Path, bytes: &[u8], group: u32) -> io::Result<()> {
         PathBuf::from(name)
     };
     let new = beside(".new");
-    let _none_was_left = fs::remove_file(&new);
+    // An interrupted attempt may have left this file.
+    let _ = fs::remove_file(&new);
     let mut file = File::options().write(true).create_new(true).mode(MODE).open(&new)?;
     file.write_all(bytes)?;
     if file.metadata()?.gid() != group {

@@ -93,7 +93,8 @@ pub(super) fn run(source: &Source, output: Option<&Path>) -> anyhow::Result<Exit
     };
     let copied = copy(source, url, &mut file);
     if let (Err(_), Some(path)) = (&copied, output) {
-        let _it_is_of_no_use = std::fs::remove_file(path);
+        // The file is of no use any more, and a leftover does no harm.
+        let _ = std::fs::remove_file(path);
     }
     let copied = copied?;
     if let Some(directory) = &source.data {

@@ -57,7 +57,8 @@ impl Unseen {
 
 impl Drop for Unseen {
     fn drop(&mut self) {
-        let _there_is_nobody_to_tell = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
+        // A destructor cannot report an error.
+        let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
         eprintln!();
     }
 }

@@ -61,7 +61,8 @@ pub(super) fn write(path: &Path, text: &str, is_new: bool) -> anyhow::Result<()>
         File::open(folder(path))?.sync_all()
     })();
     written.with_context(|| {
-        let _it_may_be_gone = fs::remove_file(&part);
+        // The file may not exist.
+        let _ = fs::remove_file(&part);
         format!("cannot replace {}", at(path))
     })
 }
@@ -75,7 +76,8 @@ fn create_beside(path: &Path) -> anyhow::Result<(PathBuf, File)> {
     let name = path.file_name().with_context(|| format!("{}: has no file name", at(path)))?;
     let part = folder(path).join(format!(".{}.{}.part", name.to_string_lossy(), std::process::id()));
     // A leftover of a killed process with the same number.
-    let _mostly_there_is_none = fs::remove_file(&part);
+    // An interrupted attempt may have left this file.
+    let _ = fs::remove_file(&part);
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
     Ok((part, file.with_context(|| format!("{}: cannot create a file in its directory", at(path)))?))
 }

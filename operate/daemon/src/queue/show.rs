@@ -81,13 +81,13 @@ pub(super) fn queue(data: &Value) -> String {
     lines.extend(definition(&data["definition"]));
     let mut shown = format!("queue {}\n", plain(text(&data["name"])));
     for (name, value) in lines {
-        let _a_string_takes_all = writeln!(shown, "  {name:<17} {value}");
+        let _ = writeln!(shown, "  {name:<17} {value}");
     }
     shown.push_str("\nsince the broker started\n");
     for (name, count) in data["counts"].as_object().into_iter().flatten() {
         let count = number(count);
         if count > 0 || ["pushed", "delivered", "acked"].contains(&&**name) {
-            let _a_string_takes_all = writeln!(shown, "  {name:<17} {}", units::count(count));
+            let _ = writeln!(shown, "  {name:<17} {}", units::count(count));
         }
     }
     shown.push('\n');
@@ -184,7 +184,7 @@ fn group_table(groups: &Value) -> String {
 pub(super) fn stats(data: &Value) -> String {
     let mut shown = String::new();
     let mut line = |name: &str, value: String| {
-        let _a_string_takes_all = writeln!(shown, "{name:<13} {value}");
+        let _ = writeln!(shown, "{name:<13} {value}");
     };
     line("queues", units::count(number(&data["queues"])));
     line("paused", units::count(number(&data["paused"])));
@@ -211,10 +211,10 @@ pub(super) fn moved(data: &Value) -> String {
     let refused = number(&data["refused"]);
     let unreadable = number(&data["unreadable"]);
     if refused > 0 {
-        let _a_string_takes_all = writeln!(shown, "{} refused by that queue, and not moved", messages(&json!(refused)));
+        let _ = writeln!(shown, "{} refused by that queue, and not moved", messages(&json!(refused)));
     }
     if unreadable > 0 {
-        let _a_string_takes_all = writeln!(shown, "{} could not be read, and not moved", messages(&json!(unreadable)));
+        let _ = writeln!(shown, "{} could not be read, and not moved", messages(&json!(unreadable)));
     }
     shown
 }

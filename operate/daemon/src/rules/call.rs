@@ -37,7 +37,7 @@ const MEMBERS: [&str; 15] = [
 pub(super) fn shown(index: u64, call: &Value) -> String {
     let mut shown = format!("{index}. rule {}: {}\n", plain(text(&call["rule"])), plain(text(&call["verdict"])));
     let mut line = |name: &str, value: &str| {
-        let _a_string_takes_all = writeln!(shown, "   {name:<10} {value}");
+        let _ = writeln!(shown, "   {name:<10} {value}");
     };
     let given = &call["message"];
     message(given, &mut |value| line("message", value));

@@ -31,11 +31,11 @@ pub(super) fn list_rules(data: &Value) -> String {
         shown.push_str(&scripts_table(scripts));
     }
     if let Some(directory) = data["directory"].as_str() {
-        let _a_string_takes_all = writeln!(shown, "\ndirectory: {}", plain(directory));
+        let _ = writeln!(shown, "\ndirectory: {}", plain(directory));
     }
     let tables = list(&data["tables"]);
     if !tables.is_empty() {
-        let _a_string_takes_all = writeln!(shown, "tables: {}", super::names(&data["tables"]));
+        let _ = writeln!(shown, "tables: {}", super::names(&data["tables"]));
     }
     for (what, texts) in [
         ("warning", list(&data["warnings"]).iter().map(text).collect::<Vec<&str>>()),
@@ -43,7 +43,7 @@ pub(super) fn list_rules(data: &Value) -> String {
         ("error", list(&data["table_errors"]).iter().map(text).collect()),
     ] {
         for one in texts {
-            let _a_string_takes_all = write!(shown, "\n{what}: {one}\n");
+            let _ = write!(shown, "\n{what}: {one}\n");
         }
     }
     shown
@@ -167,7 +167,7 @@ fn figures(rules: &Value) -> String {
 fn one(rule: &str, stats: &Value) -> String {
     let mut shown = format!("rule {}\n", plain(rule));
     let mut line = |name: &str, value: String| {
-        let _a_string_takes_all = writeln!(shown, "  {name:<17} {value}");
+        let _ = writeln!(shown, "  {name:<17} {value}");
     };
     for name in ["calls", "ok", "dropped", "retried", "dead", "refused", "passed", "outputs"] {
         line(name, units::count(number(&stats[name])));

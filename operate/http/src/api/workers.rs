@@ -220,7 +220,8 @@ fn lend(
             data.push(message);
             leases.push(lease);
         } else {
-            let _it_may_be_over = lease.end(Verdict::Release, None);
+            // The lease may have ended meanwhile.
+            let _ = lease.end(Verdict::Release, None);
         }
     }
     let lease = lease.unwrap_or(ConsumeOptions::LEASE);

@@ -90,7 +90,8 @@ impl Monitor {
         let next = census.borrow().next;
         if next.is_none_or(|next| next <= Instant::now()) {
             self.wanted.notify_one();
-            let _the_last_will_do = timeout(next.map_or(INTERVAL, |_| PATIENCE), census.changed()).await;
+            // Without a new census, the last one is used.
+            let _ = timeout(next.map_or(INTERVAL, |_| PATIENCE), census.changed()).await;
         }
         let census = Arc::clone(&census.borrow());
         (console.recount(&census.sums), census)
@@ -145,7 +146,8 @@ impl Monitor {
                 next: Some(next),
             }));
             sleep_until(next).await;
-            let _due_or_wanted = timeout_at(due, self.wanted.notified()).await;
+            // A request and the deadline both lead to the next round.
+            let _ = timeout_at(due, self.wanted.notified()).await;
         }
     }
 }

@@ -44,7 +44,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let (own, others) = self.routes_of(table);
         match (is_own, is_there) {
             (false, true) => {
-                let _a_full_table_takes_no_more = others.add(node, filter);
+                // A full table takes no more filters.
+                let _ = others.add(node, filter);
                 // A node that was removed from the cluster may have subscribers before it has its member row again.
                 self.add_peer(now_ms, node);
             }

@@ -8,7 +8,7 @@ use crate::{feed::RowValue, id::NodeId, mesh::peer::Life, routes::RoutingTable};
 pub struct PeerInfo {
     /// The node.
     pub node: NodeId,
-    /// How long the node has been silent.
+    /// Length of the node's silence.
     pub presence: Presence,
     /// See [`Mesh::unsteady`].
     pub is_unsteady: bool,

@@ -385,7 +385,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Sends a message of the host itself to all other nodes. The message arrives with an empty audience.
     pub fn tell_all(&mut self, bytes: usize, content: &C) {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
-            let _nobody_waits = self.forward(node, Parcel::new(bytes, Audience::default(), content.clone()));
+            // No acknowledgement depends on the confirmation.
+            let _ = self.forward(node, Parcel::new(bytes, Audience::default(), content.clone()));
         }
     }
 

@@ -142,7 +142,8 @@ impl OwnRoutes {
             && let Some(widest) = self.widest()
         {
             self.wide.insert(widest);
-            let _compared_below = self.rebuild(None);
+            // The result is compared below.
+            let _ = self.rebuild(None);
         }
         let after = std::mem::replace(&mut self.routes, before);
         let changes = self.rebuild(Some(unsent));

@@ -205,6 +205,7 @@ fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStre
             stream.flush().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
-        let _the_node_dials_again = timeout(DIAL_TIMEOUT, told).await;
+        // If the time runs out, the node dials again.
+        let _ = timeout(DIAL_TIMEOUT, told).await;
     });
 }

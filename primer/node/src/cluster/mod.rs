@@ -362,7 +362,8 @@ impl Cluster {
 
     /// Waits until another node says that an operator has removed this node. The program should then stop the node.
     pub async fn removed(&self) {
-        let _the_sender_is_in_self = self.0.is_removed.subscribe().wait_for(|is_removed| *is_removed).await.is_ok();
+        // The wait cannot fail, because `self` holds the sender.
+        let _ = self.0.is_removed.subscribe().wait_for(|is_removed| *is_removed).await.is_ok();
     }
 
     /// Leaves the cluster: the other nodes forget this one, and the node is alone until its next start.
@@ -385,7 +386,8 @@ impl Cluster {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        let _the_rest_is_lost = tokio::time::timeout(PATIENCE, all_is_sent).await;
+        // Frames that are not sent in time are lost, as on a broken link.
+        let _ = tokio::time::timeout(PATIENCE, all_is_sent).await;
     }
 
     /// Returns all nodes of the cluster, this one first.
@@ -522,7 +524,8 @@ impl Shared {
         let cluster = Cluster(Arc::clone(self));
         common.iter().for_each(|(table, key)| host.change(&cluster, table, key));
         if let Some(number) = number {
-            let _noted_at_the_end = Change { shared: self, number };
+            // Dropping the change records its end.
+            let _change = Change { shared: self, number };
             host.change_sessions(&sessions);
             host.retain(&retained);
         }

@@ -37,7 +37,7 @@ pub struct Arrived {
     pub forwarded: Forwarded,
     /// Subscribers that get the message.
     pub audience: Audience,
-    /// Where to send the answer; `None` for a message that needs none.
+    /// Receiver of the answer; `None` for a message that needs none.
     pub reply_to: Option<ReplyTo>,
 }
 

@@ -318,7 +318,8 @@ impl Appender {
                 let Some(until) = until else { return state.next_chunk() };
                 until
             };
-            let _either_is_a_reason_to_look = timeout_at(until, self.has_record.notified()).await;
+            // A new record and the deadline both lead to another look.
+            let _ = timeout_at(until, self.has_record.notified()).await;
         }
     }
 }

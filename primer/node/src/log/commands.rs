@@ -222,7 +222,8 @@ async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
     }
     let mut next = log.offset_of(from).await?;
     if waits {
-        let _the_page_is_empty = timeout(BEAT, log.follow(Start::Offset(next)).await?.next()).await;
+        // If no record comes in time, the page is empty.
+        let _ = timeout(BEAT, log.follow(Start::Offset(next)).await?.next()).await;
     }
     let end = log.offset_of(to).await?.min(log.offset_of(Start::Latest).await?);
     if is_last {

@@ -114,7 +114,8 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
         logs.spawn(dealing.run(pulls));
         (inbox, 0)
     });
-    let _the_consumer_asks_again = inbox.try_send((pull, asker));
+    // If the inbox is full, the consumer asks again.
+    let _ = inbox.try_send((pull, asker));
 }
 
 impl Dealing {
@@ -259,7 +260,8 @@ impl Dealing {
     ) -> Option<(message::Message, DeadLetter, Option<String>)> {
         let record = Record::decode((deal.offset, deal.unix_ms, deal.record.clone()))?;
         let mut properties = Vec::new();
-        let _numbers_are_short = put(&mut properties, Property::User("primer-offset", &deal.offset.to_string()));
+        // A number is never too long for a property.
+        let _ = put(&mut properties, Property::User("primer-offset", &deal.offset.to_string()));
         properties.extend_from_slice(record.message().properties());
         let (reason, why) = match death {
             Death::Rejected(why) => (REASONS[0], why.clone()),
@@ -323,7 +325,8 @@ impl Dealing {
                 is_doubtful,
                 ..record
             });
-            let _its_leases_expire = one.asker.send(Answer { deals: deals.collect(), ..Answer::default() });
+            // If the asker is gone, its leases expire.
+            let _ = one.asker.send(Answer { deals: deals.collect(), ..Answer::default() });
         }
         true
     }

@@ -44,7 +44,8 @@ pub(super) struct Verdicts(pub(super) mpsc::Sender<Unsent>, pub(super) Arc<Logs>
 
 impl Verdicts {
     pub(super) fn send(&self, verdict: Option<wire::Verdict>) {
-        let _the_record_comes_again = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
+        // If the verdict is lost, the record comes again.
+        let _ = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
     }
 }
 

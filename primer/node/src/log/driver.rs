@@ -99,7 +99,8 @@ impl Driver {
         });
         driver.look(node);
         // The state is durable, so that a chain of one has its records even if the disk takes no more writes.
-        let _nobody_is_connected = driver.machine.send(0);
+        // No node is connected, so that the frames have no receiver.
+        let _ = driver.machine.send(0);
         driver.publish();
         driver
     }
@@ -109,7 +110,8 @@ impl Driver {
             self.turn(&node).await;
             let is_idle = node.cluster().is_none() && self.deferred_bytes == 0;
             drop(node);
-            let _time_for_a_tick = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
+            // New work and the end of the pause both lead to the next turn.
+            let _ = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
         }
     }
 

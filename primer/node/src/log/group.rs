@@ -250,7 +250,8 @@ impl Member {
                 return LogError::UnknownGroup(self.group.name.clone());
             }
             for delivery in answer.deals.into_iter().filter_map(|deal| LogDelivery::of(deal, consumer, verdicts)) {
-                let _the_record_is_released = deliveries.send(delivery).await;
+                // If the consumer is gone, dropping the delivery releases the record.
+                let _ = deliveries.send(delivery).await;
             }
         }
         LogError::Unknown(log.name())
@@ -264,7 +265,8 @@ impl Member {
             has_left = timeout(BEAT, settled.recv_many(&mut unsent, usize::MAX)).await == Ok(0);
             let verdicts = unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect();
             let is_closed = self.is_closed.load(Ordering::Relaxed);
-            let _a_stop_waits = Arc::clone(&self.group.logs.unfinished);
+            // A stop waits until this reference is dropped.
+            let _unfinished = Arc::clone(&self.group.logs.unfinished);
             if self
                 .group
                 .logs

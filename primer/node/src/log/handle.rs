@@ -147,7 +147,8 @@ impl Log {
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
         self.node.log(&self.name)?;
         let reader = self.resume(Bookmark { log: None, start });
-        let _a_stopped_node_never_says = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
+        // A stopped node never answers.
+        let _ = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
         Ok(reader)
     }
 
@@ -218,7 +219,7 @@ impl Log {
         let status = self.logs().status(&log).await?;
         let offset = self.logs().resolve_within(&log, start).await?.max(status.first);
         if log.state.lock().is_head {
-            let _the_upkeep_reports_errors = log.trim(offset).await; // first, so that a full disk has room again
+            let _ = log.trim(offset).await; // first, so that a full disk has room again
         }
         upkeep::announce_trim(self.logs(), &log, offset).await.map(|()| offset)
     }

@@ -271,7 +271,8 @@ impl Logs {
             .retain(|(name, _), appender| definitions.contains_key(name) || Arc::strong_count(appender) > 1);
         for (key, (name, definition)) in definitions.iter().enumerate() {
             for filter in &definition.bind {
-                let _definitions_are_checked = bindings.insert(
+                // The filters of a definition are checked already.
+                let _ = bindings.insert(
                     filter,
                     None,
                     key,

@@ -226,7 +226,8 @@ impl LogImport {
 impl Drop for LogImport {
     fn drop(&mut self) {
         for (history, _) in &mut self.logs {
-            let _the_next_start_names_them = history.trim(u64::MAX);
+            // The next start reports files that cannot be removed.
+            let _ = history.trim(u64::MAX);
         }
     }
 }

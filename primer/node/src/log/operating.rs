@@ -138,7 +138,8 @@ impl Node {
                 sleep(RETRY).await;
             }
         };
-        let _the_rest_is_not_acknowledged = timeout(patience.max(BEAT), finished).await;
+        // Records that are not finished in time are not acknowledged.
+        let _ = timeout(patience.max(BEAT), finished).await;
         logs.flush().await;
     }
 
@@ -200,7 +201,8 @@ impl Logs {
         if !self.catalog.borrow().directory.voters.is_empty() {
             let (done, flushed) = oneshot::channel();
             self.tell(Input::Flush(done));
-            let _a_failed_disk_is_logged = timeout(BEAT * DECISION_S, flushed).await;
+            // The store logs a failure of the disk.
+            let _ = timeout(BEAT * DECISION_S, flushed).await;
         }
     }
 

@@ -33,7 +33,8 @@ pub(super) fn bytes(node: &Node, log: &str) -> usize {
 }
 
 pub(super) fn delete(node: &Node, log: &str) {
-    let _most_logs_have_none = find(node, log).map(|queue| node.delete_queue(queue.name()));
+    // Most logs have no outbox.
+    let _ = find(node, log).map(|queue| node.delete_queue(queue.name()));
 }
 
 /// Returns true if the outbox is empty. Waits a moment while the log takes records, so that steady publishers cannot
@@ -97,7 +98,7 @@ pub(super) fn resume(node: &Node, log: &str) {
 }
 
 async fn drain(node: &Node, appender: &Appender) -> Option<()> {
-    let _alone = appender.draining.try_lock().ok()?;
+    let _guard = appender.draining.try_lock().ok()?;
     let logs = node.logs();
     let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
     let mut consumer = find(node, &appender.log)?.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;

@@ -39,7 +39,8 @@ impl Logs {
         };
         let Frame { from, to, number, start, .. } = frame;
         if let Some(answer) = frame.answer {
-            let _nobody_may_wait = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
+            // The asker may have given up.
+            let _ = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
         } else if let Some(query) = frame.query.take() {
             let logs = Arc::clone(self);
             self.spawn(async move {
@@ -195,7 +196,8 @@ impl Logs {
             (Some(log), None) => {
                 let answer = look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
                 if answer.page.is_some() || answer.found.is_some() || query.waits {
-                    let _a_failed_disk_takes_no_other_records = self.sync().await;
+                    // A failed disk cannot give the offsets to other records.
+                    let _ = self.sync().await;
                 }
                 return answer;
             }
@@ -212,7 +214,8 @@ async fn look_up(log: &Arc<SharedLog>, query: &Query) -> std::io::Result<Answer>
             !state.is_member
                 || query.read.map_or(state.committed.index >= index, |offset| offset < state.committed.offset)
         });
-        let _the_status_tells = timeout(BEAT, is_ready).await;
+        // The status shows whether the log has become ready.
+        let _ = timeout(BEAT, is_ready).await;
     }
     if let Some(offset) = query.read.filter(|offset| *offset >= log.state.lock().first)
         && let Some(page) = log.read(offset).await?

@@ -109,7 +109,8 @@ impl Reader {
                 reading.read(offset, since_unix_ms, end).await
             };
             if let Err(error) = result.await {
-                let _the_reader_may_be_gone = sender.send(Err(error)).await;
+                // The reader may have left.
+                let _ = sender.send(Err(error)).await;
             }
         });
         Self { pages, page: Records::default(), position: None, opening, _task: OwnedTask(task) }
@@ -329,7 +330,8 @@ impl Reading {
                 records => room.send(Ok(self.charged(records?, None))),
             }
         }
-        let _the_reader_may_be_gone = self.pages.send(Ok(self.charged(Vec::new(), Some(end)))).await;
+        // The reader may have left.
+        let _ = self.pages.send(Ok(self.charged(Vec::new(), Some(end)))).await;
         Ok(end)
     }
 

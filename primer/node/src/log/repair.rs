@@ -25,10 +25,12 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
         } else if status.next_held(status.first).is_some()
             && let Ok(of_head) = logs.status(&log).await
         {
-            let _the_upkeep_reports_errors = log.trim(of_head.first).await;
+            // The upkeep reports the errors of the disk.
+            let _ = log.trim(of_head.first).await;
         }
         drop(node);
-        let _time_for_a_round =
+        // A change and the end of the pause both lead to the next round.
+        let _ =
             timeout(BEAT * if status.is_member { 2 } else { 30 }, log.until(|state| state.layout.epoch != epoch)).await;
     }
 }

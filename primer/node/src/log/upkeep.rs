@@ -54,7 +54,8 @@ pub(super) async fn run(logs: Arc<Logs>) {
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
         drop((node, all));
-        let _time_for_a_round = timeout(BEAT, logs.has_records_to_move.notified()).await;
+        // A change and the end of the pause both lead to the next round.
+        let _ = timeout(BEAT, logs.has_records_to_move.notified()).await;
     }
 }
 

@@ -171,7 +171,8 @@ impl Queue {
         let wants: Vec<Want> = stubs.iter().map(|(_, stub)| want(stub)).collect();
         let (tell, told) = oneshot::channel();
         journal.store().load(wants, move |loaded| {
-            let _nobody_waits_any_more = tell.send(loaded);
+            // The asker may have given up.
+            let _ = tell.send(loaded);
         });
         let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
         for ((index, stub), one) in stubs.iter().zip(&loaded) {

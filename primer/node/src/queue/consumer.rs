@@ -68,7 +68,8 @@ impl Membership {
                 let Some(lease) = parcel.lease else { continue };
                 let receipt = self.receipt(parcel.position, lease);
                 let release = Answer::End(Verdict::Release);
-                let _it_may_be_over = state.answer(now_ms, receipt, parcel.dealer.as_deref(), release, None);
+                // The lease may have ended meanwhile.
+                let _ = state.answer(now_ms, receipt, parcel.dealer.as_deref(), release, None);
             }
         });
     }
@@ -537,9 +538,11 @@ impl Drop for QueueLease {
             // spinning.
             let is_suspect = self.is_in_batch && self.has_limit();
             let verdict = if is_suspect { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
-            let _it_may_be_over = self.answer(id, Answer::End(verdict), None);
+            // The lease may have ended meanwhile.
+            let _ = self.answer(id, Answer::End(verdict), None);
         } else if self.is_at_most_once {
-            let _there_is_no_lease = self.answer(LeaseId(0), Answer::Taken, None);
+            // The delivery has no lease that could have ended.
+            let _ = self.answer(LeaseId(0), Answer::Taken, None);
         }
     }
 }

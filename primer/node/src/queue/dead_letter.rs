@@ -128,7 +128,7 @@ impl SharedQueue {
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
             Left::Stub(stub) => {
-                self.dead_letter_stored(inner, state, UnreadDeadLetter { stub, letter, why, leaves, at })
+                self.dead_letter_stored(inner, state, UnreadDeadLetter { stub, letter, why, leaves, at });
             }
         }
     }
@@ -318,7 +318,8 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
     let others = Properties::of(message.properties()).filter(|property| !is_reason(property));
     let why = why.map(|why| Property::User(REASON, &why[..why.floor_char_boundary(REASON_BYTES_MAX)]));
     for property in others.chain(why) {
-        let _it_is_short_enough = properties::put(&mut kept, property);
+        // The value is short enough for a property.
+        let _ = properties::put(&mut kept, property);
     }
     let topic = message.topic();
     let payload = message.payload();

@@ -314,7 +314,8 @@ impl SharedQueue {
             };
             let Some(HeldBatch { commit, known, held }) = first else { return };
             if let Some(known) = known {
-                let _a_stopping_node_keeps_the_token = known.wait().await;
+                // A stopping node keeps the token.
+                let _ = known.wait().await;
             }
             let is_durable = match inner.journal().zip(commit) {
                 Some((journal, commit)) => journal.store().ended(commit).await,

@@ -55,7 +55,7 @@ struct Puller<'g> {
 
 impl Drop for Puller<'_> {
     fn drop(&mut self) {
-        let _one_is_enough = self.group.puller.lock().replace(Arc::clone(&self.place));
+        let _previous = self.group.puller.lock().replace(Arc::clone(&self.place));
     }
 }
 

@@ -305,11 +305,13 @@ impl Queue {
     /// Waits until the store has written or refused the message.
     pub(crate) async fn await_push(&self, mut underway: &Underway) {
         if let Underway::Copying(here, copied) = underway {
-            let _finish_push_asks_again = copied.wait().await;
+            // `finish_push` reads the outcome.
+            let _ = copied.wait().await;
             underway = here;
         }
         if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.node.inner.journal()) {
-            let _finish_push_asks_again = journal.store().ended(*commit).await;
+            // `finish_push` reads the outcome.
+            let _ = journal.store().ended(*commit).await;
         }
     }
 

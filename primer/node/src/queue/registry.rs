@@ -161,7 +161,7 @@ impl Registry {
     ) -> Result<Arc<SharedQueue>, QueueError> {
         check_name(name)?;
         check_definition(name, &definition)?;
-        let _one_at_a_time = self.changes.lock();
+        let _guard = self.changes.lock();
         let shared_queue = match self.get(name) {
             Some(known) if known.is_known() => {
                 let is_same = *known.state.lock().definition == definition;
@@ -191,7 +191,7 @@ impl Registry {
         definition: Definition,
     ) -> Result<(), QueueError> {
         check_definition(&shared_queue.name, &definition)?;
-        let _one_at_a_time = self.changes.lock();
+        let _guard = self.changes.lock();
         if shared_queue.state.lock().is_ended {
             return Err(QueueError::Unknown(shared_queue.name.to_string()));
         }
@@ -243,7 +243,7 @@ impl Registry {
         name: &str,
         agrees: impl FnOnce(&Arc<SharedQueue>, &mut QueueState, &mut Vec<Waker>) -> bool,
     ) -> Result<Option<usize>, QueueError> {
-        let _one_at_a_time = self.changes.lock();
+        let _guard = self.changes.lock();
         let shared_queue = self
             .get(name)
             .filter(|shared_queue| shared_queue.is_known())
@@ -395,7 +395,8 @@ impl Registry {
         }
         let mut bindings = self.bindings.write();
         for filter in filters {
-            let _they_were_checked = bindings.insert(filter, None, shared_queue.key, Arc::clone(shared_queue));
+            // The filters of a definition are checked already.
+            let _ = bindings.insert(filter, None, shared_queue.key, Arc::clone(shared_queue));
         }
         self.has_bindings.store(true, Ordering::Release);
         drop(bindings);

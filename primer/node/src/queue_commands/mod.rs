@@ -85,7 +85,8 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
     };
     let named = changed["name"].as_str().or(changed["from"].as_str()).and_then(|name| node.inner.registry.get(name));
     if let Some(known) = named.and_then(|queue| Queue::new(node.clone(), queue).known_everywhere()) {
-        let _absent_nodes_learn_later = known.wait().await;
+        // Absent nodes learn of the change when they return.
+        let _ = known.wait().await;
     }
     match node.sync().await {
         true => Ok(changed),

@@ -52,7 +52,8 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
     if terms.clean_start && session.lock().subscriptions.any(|filter| filter.starts_with(SHARE)) {
         // The session is about to end, and hands its messages to other members.
         let has_all = session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.is_parking()));
-        let _the_rest_ends_with_the_session = timeout(MOVE_PATIENCE, has_all).await;
+        // Messages that are still missing end with the session.
+        let _ = timeout(MOVE_PATIENCE, has_all).await;
     }
 }
 
@@ -92,14 +93,17 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
 
 async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>) {
     if let Some(claimed) = claimed {
-        let _a_slow_node_merges_later = timeout(MOVE_PATIENCE, claimed.wait()).await;
+        // A node that does not answer in time merges its state later.
+        let _ = timeout(MOVE_PATIENCE, claimed.wait()).await;
     }
-    let _an_earlier_connection_here = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
+    // Waits for the end of an earlier connection at this node, but not for long.
+    let _ = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
     reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
     session.lock().replica.iter_mut().for_each(|replica| replica.moving = Some(Moving::Asking));
     reports::poll(&hub, [Arc::clone(&session)]);
     let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
-    let _a_slow_node_merges_later = timeout(MOVE_PATIENCE, all_have_answered).await;
+    // A node that does not answer in time merges its state later.
+    let _ = timeout(MOVE_PATIENCE, all_have_answered).await;
     let mut state = session.lock();
     let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
     let is_free = state.connected.is_none();
@@ -184,7 +188,8 @@ fn when_stored(hub: &Hub) -> Arc<Confirmation> {
     let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
     tokio::spawn(async move {
-        let _a_later_commit_repeats_the_changes = node.sync().await;
+        // If the commit fails, a later commit repeats its changes.
+        let _ = node.sync().await;
         stored.confirm(Ok(()));
     });
     confirmation

@@ -93,7 +93,8 @@ fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
     };
     let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
     if let Some(cluster) = hub.plane.node.cluster() {
-        let _nobody_waits = notice::send(cluster, node, Notice { reports, ..Notice::default() });
+        // No acknowledgement depends on the confirmation.
+        let _ = notice::send(cluster, node, Notice { reports, ..Notice::default() });
     }
 }
 

@@ -46,7 +46,8 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         if page.is_some() {
             break;
         }
-        let _a_failed_message_is_left_out = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TURN));
+        // A message whose commit has failed is left out.
+        let _ = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TURN));
     }
     let messages = read(&hub, &session, page.unwrap_or_default()).await;
     let report = {
@@ -66,9 +67,11 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     wakers.into_iter().for_each(Waker::wake);
     // The next page is requested once this page is stored, which leaves the link and the disk to publishers in between.
     if let Some(last) = last {
-        let _the_report_shows_what_is_missing = last.wait().await;
+        // The report shows the peer which messages have not arrived.
+        let _ = last.wait().await;
     }
-    let _nobody_waits = notice::send(cluster, to, Notice { reports: vec![report], ..Notice::default() });
+    // No acknowledgement depends on the confirmation.
+    let _ = notice::send(cluster, to, Notice { reports: vec![report], ..Notice::default() });
 }
 
 /// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.

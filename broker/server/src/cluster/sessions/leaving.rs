@@ -33,7 +33,8 @@ pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
     set_draining(hub, true);
-    let _a_stop_does_not_wait_for_long = timeout(patience, check_view(hub)).await;
+    // A stop goes on without the answer.
+    let _ = timeout(patience, check_view(hub)).await;
     while has_successor(hub) && hub.replication.is_draining() {
         let mut is_drained =
             timeout_at(end, hub.plane.node.queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
@@ -60,7 +61,8 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
 async fn check_view(hub: &Hub) {
     let answers = Rows::lock(hub).and_then(|rows| rows.barrier([]));
     if let Some((answers, cluster)) = answers.zip(hub.plane.node.cluster()) {
-        let _nodes_do_not_refuse_notices = answers.wait().await;
+        // Nodes never refuse a notice.
+        let _ = answers.wait().await;
         hub.replication.look(cluster, hub.plane.clock.now_ms());
     }
 }
@@ -93,7 +95,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
 
 /// Drops the sessions and rows of a cluster that the local node has left.
 pub(crate) fn forget_all(hub: &Hub) {
-    let _in_order = hub.replication.order.lock();
+    let _order_guard = hub.replication.order.lock();
     for session in hub.registry.all() {
         if session.lock().replica.as_ref().is_some_and(|replica| !replica.is_home) {
             end::discard(hub, &session);

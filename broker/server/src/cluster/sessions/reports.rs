@@ -105,7 +105,8 @@ fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
     let released = Confirmation::of(1);
     let confirmation = Arc::clone(&released);
     tokio::spawn(async move {
-        let _the_rest_merges_later = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
+        // State that does not arrive in time is merged later.
+        let _ = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
         reconcile::changed(&hub, &keys);
         match Rows::lock(&hub).and_then(|rows| rows.barrier([])) {
             Some(sent) => sent.then(move |_| released.confirm(Ok(()))),

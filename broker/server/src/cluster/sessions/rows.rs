@@ -135,7 +135,8 @@ impl<'h> Rows<'h> {
                 .is_some_and(|known| known.starts_with(&epoch.to_le_bytes()))
             {
                 self.write(&key, Some(&subscription_row(epoch, &value)), self.new_claim());
-                let _nobody_waits = self.barrier([key]);
+                // No acknowledgement depends on the confirmation.
+                let _ = self.barrier([key]);
             }
         }
     }

@@ -66,7 +66,8 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         heals.turn(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
         if replication.work.lock().busy.is_empty() {
-            let _time_for_a_look = timeout(IDLE_TURN, replication.has_work.notified()).await;
+            // New work and the end of the pause both lead to the next turn.
+            let _ = timeout(IDLE_TURN, replication.has_work.notified()).await;
         }
     }
 }

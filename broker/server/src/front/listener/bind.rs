@@ -167,7 +167,8 @@ fn unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
             std::fs::rename(&beside, path)
         })();
         if let Err(error) = made {
-            let _it_is_of_no_use = std::fs::remove_file(&beside);
+            // The file is of no use any more, and a leftover does no harm.
+            let _ = std::fs::remove_file(&beside);
             return Err(error);
         }
         socket

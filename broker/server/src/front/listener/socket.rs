@@ -60,7 +60,8 @@ impl AsyncWrite for Socket {
     fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.owes_ack) {
             #[cfg(target_os = "linux")]
-            let _the_acknowledgement_follows_anyway = self.stream.set_quickack(true);
+            // Without this option, TCP acknowledges a little later.
+            let _ = self.stream.set_quickack(true);
         }
         Poll::Ready(Ok(()))
     }

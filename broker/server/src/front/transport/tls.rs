@@ -83,7 +83,7 @@ impl Tls {
     /// # Errors
     /// As for [`Tls::load`]. The previous configuration stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let _alone = self.0.reading.lock();
+        let _guard = self.0.reading.lock();
         // Recorded before the files are read, so that the next check finds a change in between. Faulty files are
         // reported only once, until they change again.
         self.0.watch.lock().take(files(&self.0.options));

@@ -313,7 +313,8 @@ impl SessionState {
         }
         let mut item = Queued::new(message, feed.qos, false, Ids::from_slice(feed.id.as_slice()), None);
         item.lease = Some(Box::new(lease));
-        let _it_is_sent_at_once = self.queue.append(item);
+        // No publisher waits for this entry, which is sent at once.
+        let _ = self.queue.append(item);
         self.pump(hub, now_ms);
         Turn::Sent
     }

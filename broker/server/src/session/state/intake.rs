@@ -186,7 +186,8 @@ impl SessionState {
         let goes_at_once = item.message.is_some();
         let qos = item.qos;
         match self.queue.push(batch.now_ms, item) {
-            Ok(_the_store_will_say) => {
+            // The store gives the proof, and not the queue.
+            Ok(_) => {
                 let position = self.queue.last_position().0;
                 // At QoS 2, the delivery itself waits for the store.
                 if goes_at_once && qos != QoS::ExactlyOnce {
@@ -196,7 +197,8 @@ impl SessionState {
                 Delivered::Stored
             }
             Err(why) => {
-                let _it_is_not_submitted = Store::release(&ticket);
+                // The message is not submitted yet, so that no change has to record the release.
+                let _ = Store::release(&ticket);
                 Delivered::Queued(Err(why))
             }
         }

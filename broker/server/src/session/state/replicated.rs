@@ -169,7 +169,8 @@ impl SessionState {
         for (position, item) in parked.messages {
             assert!(self.queue.next_position() <= position, "parked messages come after all others");
             self.queue.skip_to(position);
-            let _accepted_when_parked = self.queue.append(item);
+            // The message was accepted when it was parked.
+            let _ = self.queue.append(item);
         }
         self.queue.skip_to(Position(parked.used.map_or(0, |used| used.end)));
     }

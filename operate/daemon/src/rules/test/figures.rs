@@ -20,7 +20,7 @@ pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
     let mut shown =
         format!("rule {}: stage {stage}, on {source}, {}:{}\n", plain(rule.id()), plain(rule.file()), rule.line());
     let mut line = |name: &str, value: &str| {
-        let _a_string_takes_all = writeln!(shown, "  {name:<11} {value}");
+        let _ = writeln!(shown, "  {name:<11} {value}");
     };
     let seen = units::count(figures.messages);
     let calls = units::count(figures.calls);

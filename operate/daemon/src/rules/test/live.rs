@@ -72,7 +72,8 @@ fn message(arrived: &Arrived) -> Msg {
     let all = all.chain(arrived.correlation.as_deref().map(Property::CorrelationData));
     let all = all.chain(arrived.headers.iter().map(|(name, value)| Property::User(name, value)));
     for property in all {
-        let _came_over_mqtt_and_so_fits = put(&mut properties, property);
+        // A property that came in a packet fits into a packet.
+        let _ = put(&mut properties, property);
     }
     let origin = Origin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..Origin::default() };
     Msg::new(Content {

@@ -69,7 +69,8 @@ impl Outbox {
 
     pub(super) fn add(&mut self, now_ms: u64, packet: &Packet) {
         let before = self.filling.len();
-        let _a_vector_grows = packet.encode(&mut self.filling);
+        // Encoding into a vector cannot fail.
+        let _ = packet.encode(&mut self.filling);
         self.window.lock().add(now_ms, self.filling.len() - before);
         if self.filling.len() >= PAGE_BYTES_MAX {
             self.seal();

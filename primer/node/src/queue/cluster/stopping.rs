@@ -57,7 +57,8 @@ impl Node {
             .collect();
         let mut at_risk = Vec::new();
         for ((is_needed, last, answered), queue) in asked {
-            let _the_replica_has_the_answers = answered.wait().await;
+            // The replica has recorded the answers.
+            let _ = answered.wait().await;
             let is_safe =
                 queue.state.lock().replicated.as_mut().zip(last).is_none_or(|(one, last)| one.check_copies(last));
             if is_needed || !is_safe {
@@ -79,7 +80,8 @@ impl Node {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        let _the_rest_is_taken_over_later = tokio::time::timeout(patience, handed_over).await;
+        // Other nodes take over later what is not handed over in time.
+        let _ = tokio::time::timeout(patience, handed_over).await;
     }
 
     /// Ends all waits for other nodes. A node that has left keeps only the messages that the cluster lacks.

@@ -47,7 +47,8 @@ const WARN_PAUSE_MS: u64 = 600_000;
 impl Node {
     /// Gives all queues replicas from now on.
     pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
-        let _a_node_joins_once = self.inner.replicator.redundancy.set(redundancy);
+        // Only the first call has an effect.
+        let _ = self.inner.replicator.redundancy.set(redundancy);
         Task::new(cluster).look(&self.inner, 0);
         self.inner.replicator.is_on.store(true, Ordering::Release);
     }
@@ -95,7 +96,8 @@ impl Task {
             drop(node);
             if self.due.is_empty() {
                 let pause = Duration::from_millis(if self.later.is_empty() { TURN_MS } else { TICK_MS });
-                let _time_for_a_tick = tokio::time::timeout(pause, replicator.has_work.notified()).await;
+                // New work and the end of the pause both lead to the next turn.
+                let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
             }
             tokio::task::yield_now().await; // more work shares a packet
         }
