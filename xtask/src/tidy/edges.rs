@@ -117,6 +117,7 @@ mod tests {
         };
         Package {
             name: name.to_owned(),
+            manifest_path: "Cargo.toml".into(),
             dependencies: dependencies.iter().map(dependency).collect(),
             description: None,
             readme: None,

@@ -5,9 +5,11 @@ mod documents;
 mod edges;
 mod language;
 mod names;
+mod packing;
 mod publishing;
 mod rings;
 mod sizes;
+mod stack;
 mod words;
 
 use std::fmt;
@@ -45,6 +47,7 @@ impl fmt::Display for Finding {
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let packages = workspace.packages()?;
     let mut findings = edges::check(&packages);
+    findings.extend(stack::check(workspace.root(), &packages));
     findings.extend(publishing::check(&packages));
     findings.extend(clippy_settings::check(workspace)?);
     findings.extend(documents::check(workspace)?);
@@ -59,7 +62,6 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let ratchet = workspace.read(sizes::RATCHET)?;
     let mut sizes = sizes::Sizes::new(&ratchet)?;
-    let mut language = language::Language::default();
     let mut rings = rings::Rings::default();
     for file in workspace.files_ending(".rs") {
         let source = RustSource::new(&workspace.read(file)?);
@@ -67,15 +69,13 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
         findings.extend(words::check(file, &source));
         if is_shipped(file) {
             findings.extend(sizes.check(file, source.code_lines()));
-            language.read(&source);
+            findings.extend(language::check(file, &source));
+            findings.extend(packing::check(file, &source));
             rings.read(file, &source);
         }
     }
     findings.extend(sizes.check_leftovers());
-    findings.extend(language.check(&ratchet)?);
     findings.extend(rings.check(&ratchet)?);
-    println!("{}", sizes.summary());
-    println!("{}", language.summary());
     Ok(findings)
 }
 

@@ -49,6 +49,7 @@ mod tests {
             path: Some(name.into()),
         };
         Package {
+            manifest_path: "Cargo.toml".into(),
             name: name.to_owned(),
             dependencies: needs.iter().map(dependency).collect(),
             description: Some("a crate".to_owned()),

@@ -1,0 +1,55 @@
+//! Check that the folders at the top are a stack, so that no two of them import each other.
+
+use std::path::Path;
+
+use super::Finding;
+use crate::workspace::Package;
+
+/// Folders at the top. Each may use those before it. `docs/ARCHITECTURE.md` lists them in the same order.
+const STACK: [&str; 11] =
+    ["storage", "primer", "mapping", "broker", "devices", "bridge", "config", "operate", "examples", "tests", "xtask"];
+
+pub(super) fn check(root: &Path, packages: &[Package]) -> Vec<Finding> {
+    let level = |path: &Path| STACK.iter().position(|folder| path.starts_with(root.join(folder)));
+    let mut findings = Vec::new();
+    for package in packages {
+        let Some(own) = level(&package.manifest_path) else {
+            findings.push(Finding::new(&package.name, 0, "its folder is not in the stack: xtask/src/tidy/stack.rs"));
+            continue;
+        };
+        // The tests of any crate may use the harness.
+        let shipped = package.dependencies.iter().filter(|dependency| dependency.kind.as_deref() != Some("dev"));
+        for dependency in shipped {
+            if dependency.path.as_deref().and_then(level) > Some(own) {
+                let says = format!("depends on {}, whose folder may use {}/", dependency.name, STACK[own]);
+                findings.push(Finding::new(&package.name, 0, says));
+            }
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn is_allowed(from: &str, to: &str, kind: Option<&str>) -> bool {
+        let dependency = json!({"name": "b", "req": "*", "kind": kind, "path": format!("/w/{to}")});
+        let package = json!({
+            "name": "a", "manifest_path": format!("/w/{from}/Cargo.toml"), "dependencies": [dependency],
+            "keywords": [], "categories": [],
+        });
+        check(Path::new("/w"), &[serde_json::from_value(package).expect("a package")]).is_empty()
+    }
+
+    #[test]
+    fn a_folder_uses_itself_and_those_before_it() {
+        assert!(is_allowed("devices/registry", "broker/server", None));
+        assert!(is_allowed("broker/server", "broker/access", None));
+        assert!(is_allowed("broker/server", "tests/harness", Some("dev")));
+        assert!(!is_allowed("broker/server", "devices/model", None));
+        assert!(!is_allowed("elsewhere", "storage", None));
+    }
+}
