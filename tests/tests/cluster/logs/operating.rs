@@ -91,7 +91,8 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
         .printed(1, &[&format!("{skipped} records cannot")]);
     let before = files(&broker);
     let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
-    all.filter(|path| path.extension().is_some_and(|end| end == "redb"))
+    // The journal belongs to the store: after a slow run it has a row that still names the log.
+    all.filter(|path| path.extension().is_some_and(|end| end == "redb") || path.ends_with("JOURNAL"))
         .for_each(|path| std::fs::write(path, "junk").expect("written"));
     broker.start_again();
     let _line = broker.wait_for_line("belong to no known log");

@@ -33,11 +33,13 @@ fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
     slow.subscribe("flood", 0);
     let took = publish_all(&broker);
     assert!(took < Duration::from_secs(10), "the publisher was held up for {took:?}");
-    let dropped = await_sys(&broker, "drops/slow_consumer", |count| count > 0);
+    await_sys(&broker, "drops/slow_consumer", |count| count > 0);
     let mut received = 0;
     while slow.recv_publish(Duration::from_millis(500)).is_some() {
         received += 1;
     }
+    // On a busy machine, the first report is made in the middle of the flood.
+    let dropped = await_sys(&broker, "drops/slow_consumer", |count| received + count >= MESSAGES);
     assert_eq!(received + dropped, MESSAGES, "{received} were received and {dropped} dropped");
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("flood", "after", 0);
