@@ -155,8 +155,7 @@ impl Journal {
             is_doubtful: false,
             buffer: Vec::new(),
         };
-        // After a kill, the rows may be in the kernel's cache only.
-        // A checkpoint makes up for a failed sync.
+        // After a kill, the rows may be in the kernel's cache only. A checkpoint makes up for a failed sync.
         let _ = journal.sync();
         journal
     }

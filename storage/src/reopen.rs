@@ -20,8 +20,8 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(5);
 impl Writer {
     pub(crate) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
-        // No checkpoint may succeed for a long time, and the journal needs no free space.
-        // A checkpoint makes up for a failed sync.
+        // The next checkpoint may be far off, and the journal needs no free space. If the sync fails too, that
+        // checkpoint makes up for it.
         let _ = self.journal.sync();
         self.look_at_syncs();
         let was_given_up = self.reserve.lacks_room();

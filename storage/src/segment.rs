@@ -241,7 +241,6 @@ impl Opener {
         });
         if made.is_err() {
             // On a full disk, the unfinished file would take the space that is needed to reopen the active segment.
-            // The file may not exist.
             let _ = self.disk.remove(&unfinished);
         }
         made

@@ -155,7 +155,7 @@ impl Found {
                 &mut draft,
                 StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
             );
-            // No acknowledgement depends on the confirmation.
+            // No acknowledgement depends on the commit.
             let _ = journal.store().submit(draft);
             if let Some(rest) = rest {
                 rest.go_on(hub, false);

@@ -229,7 +229,6 @@ impl Ends {
     fn addresses(&self, stream: &TcpStream) -> io::Result<(String, Option<String>)> {
         stream.set_nodelay(true)?;
         // Older systems do not have this option, and work without it.
-        // The link also works without this option.
         let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let is_open = |ip: &IpAddr| self.at.ip().is_unspecified() || self.at.ip() == *ip;
         let here = Some(stream.local_addr()?.ip().to_canonical()).filter(is_open);

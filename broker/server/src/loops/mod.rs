@@ -84,14 +84,6 @@ pub(crate) enum Trust {
     Number,
 }
 
-/// Reservation of a message's number until the message is committed. Dropping the claim lets the message in again.
-#[derive(Debug)]
-pub(crate) struct Claim {
-    loops: Arc<Loops>,
-    key: u64,
-    is_confirmed: bool,
-}
-
 /// Circumstances in which messages leave for other brokers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Exit {
@@ -103,6 +95,14 @@ pub(crate) struct Exit {
     pub(crate) rules: u8,
     /// Number of brokers that get the messages.
     pub(crate) exits: u32,
+}
+
+/// Reservation of a message's number until the message is committed. Dropping the claim lets the message in again.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    loops: Arc<Loops>,
+    key: u64,
+    is_confirmed: bool,
 }
 
 impl Claim {

@@ -564,7 +564,7 @@ impl<'b> Batch<'b> {
 
     /// Submits the draft, wakes each connection that got something once, and updates the counters.
     pub(crate) fn finish(&mut self, hub: &Hub) {
-        // No acknowledgement depends on the confirmation.
+        // No acknowledgement depends on the commit.
         let _ = self.submit(hub);
         self.wakers.drain(..).for_each(Waker::wake);
         hub.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);

@@ -76,7 +76,6 @@ fn create_beside(path: &Path) -> anyhow::Result<(PathBuf, File)> {
     let name = path.file_name().with_context(|| format!("{}: has no file name", at(path)))?;
     let part = folder(path).join(format!(".{}.{}.part", name.to_string_lossy(), std::process::id()));
     // A leftover of a killed process with the same number.
-    // An interrupted attempt may have left this file.
     let _ = fs::remove_file(&part);
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
     Ok((part, file.with_context(|| format!("{}: cannot create a file in its directory", at(path)))?))
