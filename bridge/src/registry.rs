@@ -233,8 +233,10 @@ impl Registry {
         if let Some(table) = self.node().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none()) {
             let is_stale = |(name, part): (&str, &str)| part == SYNCED && !wanted.contains_key(name);
             for (key, _) in table.entries("") {
-                // After a failure, the next start tries again.
-                let _ = key.split_once('/').is_some_and(is_stale).then(|| table.set(&key, None));
+                if key.split_once('/').is_some_and(is_stale) {
+                    // After a failure, the next start tries again.
+                    let _ = table.set(&key, None);
+                }
             }
         }
         for (name, (definition, is_configured)) in wanted.into_iter().take(BRIDGES_MAX) {

@@ -295,8 +295,10 @@ impl Link<'_> {
         } else {
             self.bridge.broker.mark_anew(&message.parts(), delivery.sent().hops, own);
         }
-        // A number is never too long for a property.
-        let _ = stamps && properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
+        if stamps {
+            // A number is never too long for a property.
+            let _ = properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
+        }
         own
     }
 
