@@ -14,7 +14,7 @@ use super::Finding;
 pub(super) const RATCHET: &str = "xtask/ratchet.toml";
 
 /// Size above which a file needs a reason.
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 450;
 
 /// Long files, each with the reason why it is not split.
 #[derive(Deserialize)]
