@@ -221,6 +221,10 @@ impl Supervisor {
         }
     }
 
+    /// Returns true if the local node runs the bridge.
+    ///
+    /// Each node that can run the bridge is an exclusive consumer of the first lane, and the queue makes one node
+    /// active. The election has no quorum: in a partition each side connects, and the remote may get a message twice.
     fn is_elected(&mut self, plan: &Plan) -> bool {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return true };
         // A node that has the definition from another node may lack the certificates.

@@ -141,6 +141,10 @@ impl Twins {
     }
 
     /// Merges what other nodes have replaced without knowing it.
+    ///
+    /// The table keeps only the last writer's document. A node whose copy has lost therefore writes the merge as a new
+    /// row. The exchange ends because the merge is idempotent, and a merge without news writes nothing. Until this
+    /// call, the replaced copy is only in memory.
     pub(crate) fn follow_cluster(&self) {
         let replaced = std::mem::take(&mut *self.replaced.lock());
         for (key, before) in replaced {

@@ -33,6 +33,10 @@ pub struct Mark {
 }
 
 /// Time of a write. Of two values for one key, the value with the higher stamp is valid on every node.
+///
+/// Stamps are totally ordered, so nodes that keep the highest one agree in whatever order the writes arrive. A new
+/// stamp is above every stamp that its node has seen, whatever the clocks say. Only between writes that do not know of
+/// each other do the wall clocks decide: a clock that is ahead can then make the earlier write win, at all nodes alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// Milliseconds since 1970 by the clock of the writer, but always higher than the stamp of the replaced value.

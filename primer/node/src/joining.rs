@@ -126,6 +126,10 @@ impl Node {
     }
 
     /// Writes the values of a component to the cluster, and passes later values of the cluster to the component.
+    ///
+    /// Values and deletions go out with their stored stamps. A new stamp would let a node that was off undo the changes
+    /// that it has missed. A value without a stamp is from before the cluster, and loses against every change in the
+    /// cluster.
     fn announce(&self, cluster: &Cluster, table: &'static str, values: &dyn CommonValues) {
         let prefix = format!("c/{table}/");
         let noted = self.table(TABLE).entries(&prefix);
@@ -157,6 +161,8 @@ impl Node {
             return self.keyed_table(name).take_row(cluster, key);
         }
         let commons = &self.inner.commons;
+        // The feed has chosen the last writer. Each call reads the present row under this lock, so the component ends
+        // with the winner in whatever order the calls come.
         let _order_guard = commons.changing();
         let (Some(values), Some((value, stamp))) = (commons.get(table), cluster.value(table, key)) else { return };
         let note = (stamp, value.is_none());

@@ -313,6 +313,10 @@ impl Table {
     }
 
     /// Takes over the cluster's value of an entry, and stores its stamp.
+    ///
+    /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
+    /// lock makes late and repeated calls harmless. A deletion leaves no stamp in the store, and lasts only in the
+    /// feeds of running nodes. If all of these restart, a node that has missed the deletion brings the entry back.
     pub(crate) fn take_row(&self, key: &str) {
         let mut content = self.shared.content.lock();
         let Some((value, stamp)) = self.node.cluster().and_then(|cluster| cluster.value(ROWS, &self.row_key(key)))
@@ -343,6 +347,8 @@ impl Table {
         }
     }
 
+    /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
+    /// latest. An entry from before the cluster loses against every change in the cluster.
     fn announce(&self) {
         let Some(cluster) = self.node.cluster() else { return };
         let content = self.shared.content.lock();

@@ -69,6 +69,10 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
     batch.finish(hub);
 }
 
+/// Makes the retained store follow the row of a topic.
+///
+/// The feed has chosen the last writer, so the function does not ask which stamp is higher. Local publishes change
+/// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
     let mut notes = hub.retained_notes.lock();
     let Some((message, stamp)) = cluster.retained(topic) else { return };
@@ -102,6 +106,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     present.into_iter().for_each(|before| hub.replication.note_replaced(batch.now_ms, before, &message));
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
+    // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into());
     }
@@ -167,6 +172,8 @@ fn keep(
 }
 
 /// Tells the other nodes about a retained message that was found in the store.
+///
+/// The message keeps its stored stamp, and so loses against each publish or deletion that the node has missed.
 pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
     let stamp = schema::retained_stamp(note).unwrap_or_else(|| cluster.first_stamp());
@@ -215,8 +222,10 @@ pub(crate) fn put_back(hub: &Hub, topic: &str) {
     let _ = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_stamp());
 }
 
-/// Deletes the expired message of a topic at all nodes, if the message was published at this node. A later publish
-/// at any node stays.
+/// Deletes the expired message of a topic at all nodes, if the message was published at this node.
+///
+/// The deletion is stamped 1 ms after the message, and not with the present time, so that a later publish stays even if
+/// this node has not heard of it. Only a publish in that very millisecond ties, and the higher node then wins.
 pub(crate) fn expire(hub: &Hub, now_ms: u64, topic: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let _order_guard = hub.retained_notes.lock();

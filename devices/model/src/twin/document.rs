@@ -54,8 +54,12 @@ impl Document {
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
+        // A write is erased only by a higher stamp at its key or above, and that stamp stays in the tree. Erasing early
+        // or late therefore gives the same result. The wall clocks order writes that did not know of each other.
         merged.root.join(&other.root);
         merged.root.settle();
+        // Each node raises only its own counter, so the maximum counts each update once. Beyond `SHADOW_WRITERS_MAX`
+        // nodes share a counter, and their concurrent updates can count as one.
         for (&node, &count) in &other.updates {
             let known = merged.updates.entry(node).or_default();
             *known = count.max(*known);

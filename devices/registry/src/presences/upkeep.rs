@@ -90,6 +90,10 @@ impl Presences {
     }
 
     /// Answers the replacement of a row that this node has owned.
+    ///
+    /// The last writer has won the row, but only this node knows if its connection is still there. A row that says
+    /// "offline" is taken back at once. A row that says "online" elsewhere is probably a takeover, which will end the
+    /// connection here, so the row is taken back only if the connection outlasts `DISPLACED_MS`.
     fn defend(&self, state: &mut State, id: &str, own: Presence) {
         // The other node did not know the last changes. Subscribers know them, so the number must not go back.
         self.change(state, id, |row| {
@@ -132,6 +136,9 @@ impl Presences {
         for id in &due {
             self.take_back(&mut state, id);
             let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };
+            // The owner decides, and for a lost owner the lowest reachable node, so that nodes with equal views write
+            // one event. In a partition that node can be wrong. The owner then takes the row back when it hears of the
+            // change.
             if node == 0 || node == state.node || state.reachable.first() == Some(&state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {

@@ -386,6 +386,8 @@ impl<V: RowValue> Feed<V> {
             return false;
         }
         let present = self.rows.get(&row.key);
+        // Keeping the maximum is commutative, associative and idempotent. Two rows can have one stamp, because hosts
+        // choose stamps and restore them from stores. Marks are unique, so all nodes break the tie the same way.
         if present.is_some_and(|present| (present.stamp, present.mark) >= (row.stamp, row.mark)) {
             return false;
         }

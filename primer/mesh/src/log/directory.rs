@@ -28,6 +28,7 @@ impl Directory {
     /// Creates the first version of a directory.
     #[must_use]
     pub fn founded(founder: Life, unix_ms: u64) -> Self {
+        // The complement gives the older directory the higher rank. Bits of the founder tell equal times apart.
         let rank = Rank { origin: !(unix_ms << 20 | founder & 0xF_FFFF), ..Rank::default() };
         Self { rank, voters: vec![founder], founder, logs: Vec::new() }
     }
@@ -57,6 +58,7 @@ impl Directory {
             Amendment::Alter(new) => self.get(new.id).is_some_and(|old| old.definition != new.definition),
             Amendment::Adopt(orphan) => self.get(orphan.id).is_none(),
             Amendment::Delete(id) => self.get(*id).is_some(),
+            // Of several sealers of one range, the first to be decided wins. The epoch then outdates the others.
             Amendment::Close(id, range, _) => self.get(*id).is_some_and(|old| old.epoch == range.epoch),
             Amendment::Voters(old, new) => self.voters == *old && old != new,
             Amendment::Share => !self.rank.is_shared,

@@ -165,6 +165,8 @@ impl LogNode {
         let mut due: Vec<Amendment> =
             self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.roll(now_ms, &self.view)).collect();
         due.extend(self.orphans.iter().filter(|orphan| orphan.head() == self.own).cloned().map(Amendment::Adopt));
+        // Only the first reachable voter proposes these changes, so that proposers rarely compete. If two nodes take
+        // themselves for the first, the register still decides one value.
         if directory.voters.iter().find(|voter| self.view.get(**voter).is_some()) == Some(&self.own) {
             due.push(Amendment::Voters(directory.voters.clone(), self.view.voters(directory)));
             due.extend(self.ranks.values().any(|rank| *rank == directory.rank).then_some(Amendment::Share));
@@ -293,6 +295,9 @@ impl LogNode {
         let listed: BTreeSet<LogId> = directory.logs.iter().map(|layout| layout.id).collect();
         for (id, replica) in self.replicas.iter_mut().filter(|(id, one)| !listed.contains(id) && one.layout.epoch > 0) {
             let mut layout = std::mem::take(&mut replica.layout);
+            // A later version of the same directory lacks a log because the log was deleted. A directory of another
+            // founding or era may never have known the log, which then waits as an orphan to be taken in. An empty log
+            // just yields to one with the same name.
             if is_successor || replica.end().offset == 0 && directory.named(&layout.name).is_some() {
                 self.deleted.push(*id);
                 continue;

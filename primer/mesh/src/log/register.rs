@@ -33,6 +33,10 @@ impl Register {
     }
 
     /// Takes over a decision, unless a later one is known.
+    ///
+    /// Within one founding and era, a rank names one decided value, so the decision needs no further vote. Promises and
+    /// accepted values were for the successor of the old directory. They can go, because `handle` ignores votes about
+    /// it.
     pub fn learn(&mut self, decided: Directory) {
         if decided.rank > self.voter.decided.rank {
             self.voter = Voter { decided, ..Voter::default() };
@@ -69,6 +73,10 @@ impl Register {
         self.voter.decided.rank
     }
 
+    /// Answers as an acceptor: promises the highest ballot seen, and accepts a value only in that ballot.
+    ///
+    /// After a promise, no lower ballot can get this vote. The answer therefore shows the proposer the latest value
+    /// that this voter can have helped to decide in a lower ballot.
     fn on_request(&mut self, request: Vote) -> Vote {
         let voter = &mut self.voter;
         voter.promised = voter.promised.max(request.ballot);
@@ -82,6 +90,11 @@ impl Register {
         Vote { is_second_phase: false, value: voter.accepted.clone(), accepted_in: voter.accepted_in, ..answer }
     }
 
+    /// Counts an answer as the proposer. A majority ends a phase.
+    ///
+    /// Any two majorities share a voter. If a lower ballot has decided a value, the first phase therefore hears of it,
+    /// as the value with the highest `accepted_in`. The proposer continues that value in place of its own (V4), so
+    /// competing proposers decide the same. Time-outs and clocks affect only the progress.
     fn on_answer(&mut self, from: Life, answer: Vote) -> Vec<(Life, Vote)> {
         if answer.ballot > self.ballot {
             self.ballot.round = answer.ballot.round;

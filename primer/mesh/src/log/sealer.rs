@@ -39,6 +39,7 @@ impl Sealer {
     }
 
     pub(super) fn on_answer(&mut self, from: Life, end: Mark) {
+        // All replicas have prefixes of one sequence (R1), so a longer replica has the whole range too.
         if let Some(seal) = self.seal.as_mut().filter(|seal| end == seal.end || end.index > seal.end.index) {
             seal.copied.insert(from);
         }
@@ -53,6 +54,10 @@ impl Sealer {
 
 impl Replica {
     /// Begins or continues a roll if one is due. Returns the amendment once the next chain has the range.
+    ///
+    /// A commit needs every replica of the chain. Each replica therefore has all committed batches, and one fence stops
+    /// further commits beyond its end. Two sealers may propose different ends, but both ends cover all that was
+    /// acknowledged, and the register decides for one. A wrong suspicion thus costs a roll, and never a record.
     pub(super) fn roll(&mut self, now_ms: u64, view: &LogView) -> Option<Amendment> {
         if !self.is_member() {
             return None;

@@ -40,6 +40,10 @@ impl LogView {
     }
 
     /// Returns the best chain for a log. Replicas stay, and new ones prefer other zones.
+    ///
+    /// The first node becomes the head. Replicas keep their order, so the head changes only if it is absent, unusable
+    /// or draining. The result is a proposal: nodes may compute different chains, and only the one in the directory
+    /// counts.
     pub fn chain(&self, layout: &Layout, is_usable: impl Fn(Life) -> bool) -> Vec<Life> {
         let mut chain = Vec::new();
         while chain.len() < layout.copies as usize {
@@ -64,6 +68,10 @@ impl LogView {
     }
 
     /// Returns the best voters: an odd number, in different zones. A voter stays for as long as its life lasts.
+    ///
+    /// An even number needs a larger majority and survives no more failures. Two nodes therefore have one voter.
+    /// Silence removes none of three or more voters, because a silent voter may return. The present voters decide the
+    /// change (V1), so a minority cannot make itself the majority.
     #[must_use]
     pub fn voters(&self, directory: &Directory) -> Vec<Life> {
         let staying = || self.peers.iter().filter(|peer| !peer.is_draining);

@@ -8,6 +8,10 @@ pub type Life = u64;
 pub type LogId = u64;
 
 /// Version of a directory. A node takes over each directory of a higher rank.
+///
+/// The derived order compares the fields from the top. Paxos orders only the versions of one founding and era. The
+/// fields before `version` choose between directories that no vote connects, the same way at every node. Wall clocks
+/// affect only which one wins. A promotion beats all that the former voters decide afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 pub struct Rank {
     /// True once two nodes have had the directory, which then beats that of a lone node.

@@ -11,7 +11,14 @@ use crate::{
 
 impl<W> QueueReplica<W> {
     /// Takes the queue over or hands it over, as the view demands. `has_leases` is true while consumers hold messages.
+    ///
+    /// There is no quorum, so that each side of a partition gets a home. Only the successor claims a vacant queue, and
+    /// only when its view agrees on the old tenure. Nodes with different views can still both claim. The higher tenure
+    /// wins when they meet, and `role` lets no node deal while a node in its view disagrees. Homes that do not hear
+    /// each other can deliver a message twice. At-least-once groups allow that, and at-most-once groups also need the
+    /// token.
     pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
+        // A node whose replica does not answer counts as absent. As the home or the successor it would block the queue.
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
         let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
         let view = if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..*view } } else { view };
@@ -21,8 +28,11 @@ impl<W> QueueReplica<W> {
         let absent_ms = self.absent.filter(|(known, _)| *known == home).map_or(now_ms, |(_, since_ms)| since_ms);
         self.absent = present.is_none().then_some((home, absent_ms));
         let own = present.filter(|one| one.node == view.own);
+        // A resigning home stops dealing at once, and gives its consumers time to answer: the next home would deliver
+        // their messages again. A full home yields only to a node with room, or the queue would move back and forth.
         let better = successor.filter(|next| own.is_some_and(|own| own.is_draining || own.is_full && !next.is_full));
         self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
+        // The home has left the view after `QUIET_MS` of silence, so the queue is vacant after `LOST_MS` in all.
         let is_vacant = home.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
         let next = match self.resigned_ms {
             Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + HAND_OVER_MS).map(|one| one.node),
@@ -39,12 +49,20 @@ impl<W> QueueReplica<W> {
 
     /// Brings the token of the at-most-once groups to the home. `is_gone` returns true for a node that never returns.
     /// Returns true if the token has moved: the summary must then be durable before the next update leaves.
+    ///
+    /// Silence never moves the token, because a silent keeper may still be dealing. The keeper itself passes the token
+    /// on, in a summary that also has the finished messages. Were that summary not durable, the keeper could restart
+    /// with the token that it has given away. The home takes the token only from a node that is gone, and trusts that
+    /// this node has dealt nothing since it was last heard.
     pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
         let Some(home) = self.summary.home.holder().filter(|node| view.get(*node).is_some()) else { return false };
         let keeper = self.summary.keeper;
         let may_take = home == view.own && self.is_agreed(now_ms);
         self.summary.keeper = match keeper.holder() {
-            // Of two tokens from two sides of a partition, the older token stays.
+            // A queue that begins on two sides of a partition gets two tokens, and both sides deal until they meet. The
+            // merge keeps the higher term. Actors rise with the wall clock, so the complement lets the token of the
+            // older replica win: a node that starts alone with an empty disk does not displace the keeper, unless its
+            // clock is far behind. The shift leaves room for later terms.
             None if may_take => Tenure { term: !self.last.actor >> 1, node: home.0 },
             Some(node)
                 if node != home && (node == view.own || may_take && view.get(node).is_none() && is_gone(node)) =>
@@ -68,8 +86,11 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Returns true if all nodes name the same home and keeper. No other node deals then, and all have told their
-    /// state.
+    /// Returns true if all nodes in the view name the same home and keeper. None of them but the home deals then, and
+    /// all have told their state.
+    ///
+    /// A stalled replica is left out, because it would block the queue. Like a node outside of the view, it may
+    /// disagree.
     #[must_use]
     pub fn is_agreed(&self, now_ms: u64) -> bool {
         let own = Some((self.summary.home, self.summary.keeper));

@@ -7,6 +7,9 @@ use prost::Message;
 use crate::{id::NodeId, replica::DotSet};
 
 /// Node with a role. The highest term is valid; term 0 means that no node has the role.
+///
+/// Two nodes can begin the same term without hearing each other. The derived order then lets the higher node win
+/// everywhere, so the order of the fields is part of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Tenure {
     /// Number rising with each change.
@@ -117,9 +120,16 @@ impl Summary {
     }
 
     pub(super) fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
+        // The change beats every known change, even if the clock is behind. Between concurrent changes the wall clocks
+        // decide, and at equal times the pause wins by the lowest bit.
         self.pause = unix_ms.max((self.pause >> 1) + 1) << 1 | u64::from(is_paused);
     }
 
+    /// Merges the summary of another replica, and returns the changes.
+    ///
+    /// Tenures and times only rise, and a done message stays done. A late, repeated or partial summary therefore undoes
+    /// nothing, and replicas that have exchanged their summaries are equal. Nothing follows from an absence: a replica
+    /// that has lost its state removes nothing elsewhere.
     pub(super) fn merge(&mut self, other: &Self) -> News {
         let header = |one: &Self| (one.home, one.keeper, one.pause, one.deleted_ms);
         let before = header(self);
@@ -133,17 +143,22 @@ impl Summary {
         self.groups.values_mut().for_each(|group| group.done.subtract(&news.done));
         for (name, theirs) in &other.groups {
             let own = self.groups.entry(name.clone()).or_default();
+            // A removal carries the time of the creation that it has seen, and ends the creations up to that time. A
+            // later creation survives. The wall clocks order creations that did not know of each other.
             if own.is_present() && own.created_ms <= theirs.removed_ms {
                 own.remove();
                 news.removed.push(name.clone());
             }
             own.removed_ms = own.removed_ms.max(theirs.removed_ms);
+            // Concurrent creations become one group with the later options. The bytes break a tie the same way
+            // everywhere.
             if (theirs.created_ms, &theirs.options) > (own.created_ms, &own.options) {
                 own.created_ms = theirs.created_ms;
                 own.options = theirs.options.clone();
                 news.has_header |= own.is_present();
             }
             let done = theirs.done.without(&own.done).without(&self.done);
+            // The progress of a removed group must not count for a new group with the same name.
             if theirs.created_ms > own.removed_ms && !done.is_empty() {
                 own.done.add(&done);
                 news.done_by.push((name.clone(), done));

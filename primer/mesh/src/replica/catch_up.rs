@@ -133,6 +133,9 @@ impl CatchUp {
 
     /// Returns held messages that are newer than a missing message, if `copies` other nodes hold both. Lists the
     /// messages as missing.
+    ///
+    /// Only messages that the other nodes hold without a gap before them count. Those nodes have no reason to give the
+    /// messages up, so two nodes never drop their copies in reliance on each other.
     pub(super) fn misplaced(&mut self, held: &DotSet, seen: &DotSet, copies: usize) -> DotSet {
         let mut misplaced = DotSet::default();
         if self.is_asking() || self.whole.len() < copies {

@@ -25,6 +25,10 @@ pub const fn is_by(stamp: Stamp, node: NodeId) -> bool {
 }
 
 /// Returns the stamp for the next revision by `node`.
+///
+/// The node of the claim knows what has become of the client. Its revision beats up to 255 concurrent revisions of
+/// other nodes, so a take-over during a partition does not replace that knowledge. Two other nodes can produce the same
+/// stamp; the feed then decides by their marks. Nodes must differ in the upper 32 bits of their random identifiers.
 #[must_use]
 pub fn revise(stamp: Stamp, node: NodeId) -> Stamp {
     let revision = (stamp.node.0 & REVISION) + if is_by(stamp, node) { OWN_STEP } else { 1 };

@@ -213,6 +213,8 @@ impl Replica {
     /// answers [`Purpose::Fetch`] with [messages](Self::find) and a [report](Self::report).
     pub fn handle_report(&mut self, view: &View, from: NodeId, report: &Report) -> Vec<u64> {
         let Report { purpose, done, held } = report;
+        // A refused message must end at the followers that have accepted it. A message that is held here stays: one
+        // packet names several sessions, and another one may have caused the refusal.
         if *purpose == Purpose::Withdraw {
             return self.on_done(view, &held.without(&self.seen));
         }
@@ -376,6 +378,10 @@ impl Replica {
         0
     }
 
+    /// Merges done messages, and returns the positions of those that were held.
+    ///
+    /// A dot is never used again, so "done" is final and needs no time. The dot stays in `seen`, and a copy that
+    /// arrives late does not bring the message back.
     fn on_done(&mut self, view: &View, done: &DotSet) -> Vec<u64> {
         let new = done.without(&self.done);
         if new.is_empty() {

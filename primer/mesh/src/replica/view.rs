@@ -48,6 +48,10 @@ impl View {
 
     /// Returns the nodes for the messages of a session, at least one: the home if reachable, then followers. Each
     /// follower is in a new zone if possible. A draining home does not count as a copy.
+    ///
+    /// Nodes with equal views choose the same holders without talking, and a change of the view moves few copies
+    /// (rendezvous hashing). With different views, a message can miss a holder. The message carries a checksum of the
+    /// sender's choice, and a receiver with another choice offers its messages to its own holders.
     #[must_use]
     pub fn holders(&self, name: &str, home: NodeId) -> Vec<NodeId> {
         let mut chosen: Vec<&Candidate> = self.get(home).into_iter().collect();
@@ -63,6 +67,10 @@ impl View {
     }
 
     /// Returns the holder that accepts or refuses a new message: the first one that can store the message.
+    ///
+    /// One holder applies the overflow policy for all, because holders with queues of different lengths would each drop
+    /// other messages. If views differ, two holders may decide for a moment, and each drops only what the policy allows
+    /// for its own queue. If no holder can store, the first one is asked all the same.
     #[must_use]
     pub fn first_holder(&self, holders: &[NodeId]) -> Option<NodeId> {
         let can_store = |node: &&NodeId| self.get(**node).is_some_and(|one| !one.is_unwritable);
@@ -76,6 +84,10 @@ impl View {
     }
 
     /// Returns the node that takes over a session from a lost or draining home.
+    ///
+    /// The choice depends only on the name and the view, so nodes with equal views agree without a vote. The weights
+    /// spread the sessions and queues of a lost node over all others. The result is no lock: each side of a partition
+    /// has its own successor, and the caller must tolerate that. Returns `None` if all nodes are draining.
     #[must_use]
     pub fn successor(&self, name: &str) -> Option<NodeId> {
         let staying = self.nodes.iter().filter(|one| !one.is_draining);

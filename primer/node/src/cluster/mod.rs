@@ -242,6 +242,9 @@ impl Cluster {
     }
 
     /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
+    ///
+    /// A joining node thus adds its keys, and replaces no value that was written in the cluster. Between two values
+    /// from before, that of the cluster's first node wins, and otherwise that of the higher node.
     #[must_use]
     pub fn first_stamp(&self) -> Stamp {
         Stamp { unix_ms: u64::from(self.0.is_first), node: self.node() }

@@ -195,6 +195,10 @@ impl KeyedTable {
     }
 
     /// Takes over the cluster's value of a row, if that is the later one.
+    ///
+    /// The table can be ahead of the feed, because `update` writes the feed after it has released the lock. Keeping the
+    /// higher stamp is right in either order of the two. Rows win as a whole: of concurrent changes one is lost, unless
+    /// the observer merges the replaced value.
     fn take_later(&self, content: &mut Content, cluster: &Cluster, key: &str, row: (Option<Box<[u8]>>, Stamp)) {
         let (value, stamp) = row;
         let own = content.row(key).map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));

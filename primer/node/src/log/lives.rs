@@ -110,6 +110,10 @@ impl Lives {
                 });
             }
         }
+        // Nodes that see each other choose the same founder: no witness if possible, then the first node of the
+        // cluster, then the earliest start. A joining node does not found alone, because its cluster may have a
+        // directory. If two nodes found all the same, the higher `Rank` wins and takes in the logs of the other
+        // directory.
         let may_found = cluster.is_none_or(|cluster| cluster.is_ready()) && (self.own.is_first || founders.len() > 1);
         self.must_found = is_wanted && may_found && founders.iter().min().is_some_and(|best| best.3 == reach.own);
         if cluster.is_some() {

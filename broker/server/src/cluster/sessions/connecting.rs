@@ -58,6 +58,10 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
 }
 
 /// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
+///
+/// A claim needs no consent: any node may become the home, also in a partition, because replicas merge in any order.
+/// The waits of `finish_move` spare the client duplicates, and may time out without a loss of messages. Of two
+/// concurrent claims the higher one wins, and the other node closes its connection.
 fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
     let rows = Rows::lock(hub)?;
     let client_id = &*identity.client_id;
@@ -147,7 +151,9 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         state.replicate(hub, None, DotSet::default(), |_| None);
     }
     if let Some(replica) = &mut state.replica {
-        // Two nodes that begin a session without hearing each other choose the same epoch, and merge later.
+        // Replicas of a lower epoch are discarded. A clean start therefore takes the time of its claim, which is above
+        // all known epochs. Otherwise the epoch follows from the last row alone: two nodes that begin a session without
+        // hearing each other choose the same epoch, and merge later.
         replica.note.epoch = match &before {
             _ if !is_new => replica.note.epoch,
             _ if terms.clean_start => claim.unix_ms,

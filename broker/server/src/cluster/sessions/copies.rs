@@ -73,6 +73,8 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
         let hub = Arc::clone(&hub);
         let settled = Confirmation::of(1);
         answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
+        // Only the first holder can refuse a message. Silence and `NOT_HELD` leave a copy missing, which this node then
+        // holds. If the silent holder has the message after all, the dot makes both copies one message.
         sent.then(move |result| match result {
             Some(Ok(())) => settled.confirm(Ok(())),
             Some(Err(why)) if why != NOT_HELD => {
@@ -164,6 +166,10 @@ pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addre
     holding
 }
 
+/// Holds a message for each addressed session. `stands_in` is true at the publisher's node, in place of a holder.
+///
+/// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may be
+/// the one that lacks the latest row, so the sender keeps the message.
 fn hold_all(
     hub: &Hub,
     batch: &mut Batch<'_>,

@@ -75,6 +75,7 @@ fn withdraw_wills(hub: &Hub) {
     for (topic, before) in replaced {
         let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
         let present = hub.plane.retained.get(&topic);
+        // The topic must still show the will, or the replaced payload. Any other payload is a later publish, and stays.
         if [will.payload(), before.message.payload()]
             .contains(&present.as_ref().map_or(&[][..], |kept| kept.message.payload()))
         {

@@ -81,6 +81,9 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
         if state.is_leaving || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
             return hub.replication.defer(client_id);
         }
+        // A higher epoch in the row means that the session has ended since, so the messages here are void. A lower
+        // epoch comes from a node that has missed an end. The replica is then the newer one: it stays, and takes the
+        // row's epoch.
         let goes_on = |epoch| row.as_ref().is_some_and(|row| row.is_persistent && row.epoch <= epoch);
         if state.replica.as_ref().is_some_and(|replica| !goes_on(replica.note.epoch)) {
             drop(state);
@@ -95,6 +98,9 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
 }
 
 /// Decides between a connection at the local node and the row.
+///
+/// The later claim wins [MQTT-3.1.4-3]. All nodes order the claims alike, so of two connections one stays. Within one
+/// claim the local node is right, because it has the connection and other nodes only presume its end.
 fn while_connected(
     rows: &Rows<'_>,
     session: &SharedSession,
@@ -219,6 +225,8 @@ fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
     let value = value.flatten();
     let valid =
         value.as_deref().and_then(<[u8]>::split_first_chunk).filter(|(of, _)| u64::from_le_bytes(**of) >= epoch);
+    // Only an UNSUBSCRIBE, whose stamp is a claim without a revision, removes a subscription from a session that goes
+    // on. Other deletions come from an end of the session that has lost against a later CONNECT.
     let is_unsubscribed = value.is_none() && stamp.is_some_and(|stamp| claim::of(stamp) == stamp);
     match (valid, stored_subscription::get(hub, session, whole)) {
         (Some((_, wanted)), own) if own.as_deref() != Some(wanted) => {

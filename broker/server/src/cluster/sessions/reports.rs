@@ -69,6 +69,10 @@ pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>
     Confirmation::all(rows.iter().filter_map(|row| carry_out(hub, row)))
 }
 
+/// Merges a report into the replica of the same epoch; `None` without such a replica.
+///
+/// Another epoch is another session with the same client identifier, whose messages and exchanges must not mix with
+/// these.
 fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Option<Arc<SharedSession>> {
     let session = hub.registry.get(&whole.client_id)?;
     let mut state = session.lock();

@@ -60,6 +60,9 @@ impl<'h> Rows<'h> {
     }
 
     /// Returns a stamp that replaces every known row.
+    ///
+    /// The node observes its own claim, so that the next claim is later even if no row is written in between. A claim
+    /// that the node has not heard of may still be higher; the wall clocks then decide.
     pub(super) fn new_claim(&self) -> Stamp {
         let claim = claim::of(self.cluster.next_stamp());
         self.cluster.observe(claim);
@@ -92,6 +95,9 @@ impl<'h> Rows<'h> {
     }
 
     /// Returns the stamp if the row belongs to the last connection known here, and names this node as the home.
+    ///
+    /// Only the home of the present claim may report the end of a connection or a session. A former home would
+    /// otherwise revise the row of a later connection, and its revision would win.
     fn own_stamp(&self, session: &SharedSession) -> Option<Stamp> {
         let (row, stamp) = self.session(&session.client_id)?;
         let is_own =
@@ -142,6 +148,9 @@ impl<'h> Rows<'h> {
     }
 
     /// Tells all nodes that a session has ended.
+    ///
+    /// The deletions are revisions. A concurrent CONNECT or SUBSCRIBE with a later claim beats them, and `reconcile`
+    /// can tell them from an UNSUBSCRIBE, which is a claim.
     pub(crate) fn end(&self, session: &SharedSession) {
         if let Some(stamp) = self.own_stamp(session) {
             self.revise(&session.client_id, None, stamp);

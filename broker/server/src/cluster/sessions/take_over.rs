@@ -16,6 +16,11 @@ use crate::{
 };
 
 /// Takes over a session if the local node is the successor of its home, and places the replica for the present view.
+///
+/// Nodes with equal views name one successor, so a will is published once. A node cannot tell a dead home from a
+/// partition: each side without the home takes over, and publishes the wills of clients that may still be connected.
+/// The session itself is safe. A take-over is only a revision of the claim, so it loses against a later CONNECT and
+/// against a revision by the claim's node, and a home that still has the connection takes the row back.
 pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     let hub = rows.hub;
     let view = rows.hub.replication.view();
@@ -35,11 +40,13 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         }
         return;
     }
+    // A draining home keeps a session until the connection has ended, because it alone knows if the will is due.
     let is_gone = view.get(home).is_none_or(|home| home.is_draining && !row.is_connected);
     if !is_gone || view.successor(client_id) != Some(rows.own) {
         return;
     }
 
+    // A home that is quiet and not yet lost may only have stalled, and a will cannot be taken back.
     if view.get(home).is_none() && is_early {
         return hub.replication.sweep_at(lost_at_ms);
     }
@@ -67,6 +74,8 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
 }
 
 /// Publishes the will of a client whose session has ended with its connection.
+///
+/// The row goes last. If this node dies before, the next successor still finds the will.
 fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     if let Some(will) = row.will.as_deref().and_then(Will::from_stored) {

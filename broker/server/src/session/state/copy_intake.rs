@@ -133,6 +133,9 @@ impl SessionState {
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
+            // The refusal stands if this node decides, or if every copy is required. No other node has seen the dot,
+            // and taking it back leaves no gap to search for. Otherwise only a copy is missing, and the first holder
+            // decides.
             if is_first || short != Short::Accept {
                 replica.messages.revoke_dot();
                 return delivered;
@@ -153,6 +156,8 @@ impl SessionState {
     /// If the disk takes no writes, a connected client still gets the message, from memory. The result is a refusal
     /// nevertheless, because such a message is no copy.
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
+        // Only the first holder applies the overflow policy, and only to a new message. Its drops count at all nodes. A
+        // repaired message was accepted before, and must not push out another one.
         let decides = held.is_first && held.supply == Supply::Published;
         let unwritable = self.durable.as_ref().and_then(|_| hub.plane.journal()?.takes_writes().err());
         // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
@@ -161,17 +166,21 @@ impl SessionState {
         let room =
             self.check_room(hub, held).and_then(|()| if is_volatile { Ok(()) } else { self.check_disk(hub, held) });
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
+        // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
+        // catch-up parks new messages, which would otherwise overtake those.
         if std::mem::take(&mut replica.may_lack) && hub.replication.is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
         let refusal = unwritable.map(|why| Delivered::Queued(Err(why)));
+        // A repetition needs no room, and is confirmed like the first copy unless the disk has failed.
         if replica.messages.has_seen(held.dot) {
             batch.awaits_earlier = true; // the first copy may still be on its way to the disk
             return refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live });
         }
         batch.dot = Some(held.dot);
         let delivered = match room {
-            // Not admitted, so that later messages see the gap and wait behind it.
+            // A copy without room: the node drops nothing for it, and fetches it later. The copy is not admitted, so
+            // that later messages see the gap and wait behind it.
             Err(why) if !decides => {
                 if held.supply == Supply::Published {
                     replica.messages.miss(batch.now_ms, held.dot);
@@ -179,11 +188,14 @@ impl SessionState {
                 Delivered::Queued(Err(why))
             }
             _ => match replica.messages.admit(batch.now_ms, held.dot, held.supply) {
+                // A copy with room, or a new message with room that has to be parked: the policy has nothing to decide.
                 admission if room.is_ok() && (!decides || admission != Admission::Append) => {
                     let is_stored = self.durable.is_some() && !is_volatile;
                     let delivered = self.hold_copy(hub, batch, held, admission, is_stored);
                     refusal.filter(|_| is_volatile).unwrap_or(delivered)
                 }
+                // A new message at the first holder, in order or without room. The policy needs the whole queue, so a
+                // lack of room ends the parking, at the cost of the order.
                 _ => self.hold_by_policy(hub, batch, held),
             },
         };

@@ -72,6 +72,10 @@ impl SessionState {
     }
 
     /// Keeps the exchanges of another node if they are the latest.
+    ///
+    /// Exchanges are replaced as a whole, because a union would bring back those that have ended. The client has the
+    /// state of its last connection, so the later claim wins. A claim has one writer, whose rising version orders its
+    /// reports.
     pub(crate) fn learn_exchanges(&mut self, new: Exchanges) {
         let Some(replica) = self.replica.as_mut().filter(|one| new.claim_ms > one.note.served_ms) else { return };
         let known = replica.foreign.as_deref();

@@ -211,6 +211,9 @@ impl SharedQueue {
         if replicated.replica.has_seen(dot) || replicated.replica.position_of(dot).is_some() {
             return Ok(false);
         }
+        // Two nodes can accept messages with one identifier, and each keeps the one that it got first. The duplicate
+        // ends only with that original: if it ended at once, the nodes would end each other's message and lose both. An
+        // original that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
         match item
             .id()
             .and_then(|id| state.machine.original(now_ms, id, copy.window_ms, LOST_MS))

@@ -60,6 +60,10 @@ impl Peer {
 impl QueueState {
     /// Attaches and detaches proxies. Puts consumers on standby whose node is silent, or whose exclusive group is
     /// served by another node: by the home if possible, and otherwise by the lowest node.
+    ///
+    /// Every replica ranks the same consumers by the same rule, so nodes that hear each other choose one node without a
+    /// vote. A silent node keeps its rank until it is lost, so a short stall moves no work. Each side of a partition
+    /// then chooses its own node: exclusive work must tolerate running twice.
     pub(super) fn arrange_consumers(&mut self, now_ms: u64) {
         let Some(replicated) = &mut self.replicated else { return };
         let home = replicated.replica.summary().home;
