@@ -8,14 +8,17 @@ use std::{
 use crate::{
     commit::Prepared,
     limits::{ACTIVE_CACHE_BYTES, READ_CACHE_BYTES, RETRY_PAUSE, SEGMENTS_RESERVED},
-    segment::SegmentError,
+    segment::{Segment, SegmentError},
     store::Health,
     writer::Writer,
 };
 
-/// Attempts to reopen a segment, and the pause after each attempt.
+/// Attempts to open a segment, which may fail for a passing reason.
 const REOPENINGS: usize = 10;
-const REOPEN_PAUSE: Duration = Duration::from_millis(5);
+
+/// Pauses that the writer makes at most for a reader of a segment, and the length of each.
+const READER_PAUSES: usize = 2000;
+const READER_PAUSE: Duration = Duration::from_millis(1);
 
 impl Writer {
     pub(crate) fn fail(&mut self, error: &SegmentError) {
@@ -86,7 +89,10 @@ impl Writer {
     fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
         // Mark the segment as broken first: a concurrent reader must not treat its messages as lost.
         self.shared.broken.lock().insert(number);
-        self.shared.segments.write().remove(&number);
+        let old = self.shared.segments.write().remove(&number);
+        if let Some(old) = old {
+            close(old);
+        }
         let is_active = number == self.active_number;
         let cache_bytes = if is_active { ACTIVE_CACHE_BYTES } else { READ_CACHE_BYTES };
         let mut result = Ok(());
@@ -102,8 +108,6 @@ impl Writer {
                 }
                 Err(error) => result = Err(error),
             }
-            // A reader may keep the old handle, and with it the file lock, for a moment.
-            std::thread::park_timeout(REOPEN_PAUSE);
         }
         // redb writes to a file when it opens the file. Until that works, the messages can at least be read.
         if let Ok(segment) = self.opener.open_to_read(number) {
@@ -148,5 +152,16 @@ impl Writer {
                 self.fail(&error);
             }
         }
+    }
+}
+
+/// Closes a segment that no new read can find. Waits for a read that is under way on the loader's thread, because its
+/// handle holds the lock of the file. Without threads there is no such read.
+fn close(mut segment: Arc<Segment>) {
+    for _ in 0..READER_PAUSES {
+        // The last owner closes the file. That has to be this thread, so that the lock is free on return.
+        let Err(shared) = Arc::try_unwrap(segment) else { return };
+        segment = shared;
+        std::thread::park_timeout(READER_PAUSE);
     }
 }

@@ -2,9 +2,12 @@
 
 mod sim;
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::mpsc::sync_channel,
+    time::{Duration, Instant},
+};
 
-use primer_storage::Options;
+use primer_storage::{LoadedMessage, Options, QueueId, Want};
 use sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, open, small},
@@ -271,4 +274,36 @@ fn large_messages_use_what_small_ones_do() {
         println!("{len} bytes: {percent} % of the budget, {written:.2} bytes written a byte");
         assert!(percent >= 55 && written < 1.7, "{len} bytes: {percent} %, {written:.2}");
     }
+}
+
+/// Regression: a full segment is reopened with a smaller cache. The writer did that while the loader still read from
+/// it, ran into the lock of the file, and told the operator that the segment could not be read.
+#[test]
+fn a_segment_is_not_opened_again_while_a_read_is_under_way() {
+    let disk = SimDisk::new();
+    let mut driver = Driver::new(&disk, &options());
+    let queue = driver.define();
+    let ticket = driver.message(&[queue], 40_000); // too large for the journal
+    assert!(driver.submit());
+    let first = disk.snapshot().segments().remove(0);
+    let want = Want { sequence: ticket.written().unwrap().0, queue: QueueId(queue), position: 0 };
+    let (begun, has_begun) = sync_channel(1);
+    let (ended, handles_max) = sync_channel(1);
+    let watched = disk.clone();
+    let read_slowly = move |_, _: LoadedMessage<&[u8]>| {
+        begun.send(()).unwrap();
+        let count_handles = |_| {
+            std::thread::park_timeout(Duration::from_millis(1));
+            watched.handles(&first)
+        };
+        let is_first_active = |_: &_| watched.snapshot().segments().len() == 1;
+        (0..30_000).take_while(is_first_active).chain(0..100).map(count_handles).max().unwrap()
+    };
+    driver.store.load_with(vec![want], read_slowly, move |loaded| ended.send(loaded[0].message).unwrap());
+    has_begun.recv().unwrap();
+    while disk.snapshot().segments().len() == 1 {
+        driver.message(&[queue], 100_000);
+        assert!(driver.submit());
+    }
+    assert_eq!(handles_max.recv().unwrap(), Some(1));
 }

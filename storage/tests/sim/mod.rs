@@ -10,7 +10,12 @@
 pub mod drive;
 pub mod file;
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
+    io,
+    sync::Arc,
+};
 
 use parking_lot::{Condvar, Mutex};
 use primer_storage::Disk;
@@ -139,6 +144,8 @@ struct Inner {
     capacity: Option<usize>,
     /// Number of handles by open file. A removed file keeps its pages until its last handle is dropped.
     handles: BTreeMap<usize, usize>,
+    /// Salt of a new store; `None` for another one each time.
+    salt: Option<u64>,
 }
 
 /// A simulated disk.
@@ -161,6 +168,12 @@ impl SimDisk {
         self
     }
 
+    /// Limits the number of stored pages to so many more than now; `None` ends the limit.
+    pub fn set_free_pages(&self, free: Option<usize>) {
+        let mut inner = self.0.lock();
+        inner.capacity = free.map(|free| inner.used_pages() + free);
+    }
+
     /// Starts the log.
     pub fn record(self) -> Self {
         let mut inner = self.0.lock();
@@ -178,16 +191,27 @@ impl SimDisk {
         (Self::of(crashes.cut(seed)).record(), crashes.open.len())
     }
 
+    /// Drops all but the first entries of the log, so that a power cut comes before the others.
+    pub fn forget_after(&self, entries: usize) {
+        self.0.lock().log.as_mut().expect("a recorded disk").truncate(entries);
+    }
+
+    pub fn set_salt(&self, salt: u64) {
+        self.0.lock().salt = Some(salt);
+    }
+
+    /// Returns the number of handles of the file with this name.
+    pub fn handles(&self, name: &str) -> usize {
+        let inner = self.0.lock();
+        inner.folder.names.get(name).and_then(|file| inner.handles.get(file)).copied().unwrap_or(0)
+    }
+
     /// Makes the syncs of files wait, or lets them continue.
     pub fn set_stalled(&self, is_stalled: bool) {
         let mut inner = self.0.lock();
         if let Some(ended) = std::mem::replace(&mut inner.stall, is_stalled.then(Arc::default)) {
             ended.notify_all();
         }
-    }
-
-    pub fn is_stalled(&self) -> bool {
-        self.0.lock().stall.is_some()
     }
 
     pub fn log(&self) -> Vec<Op> {
@@ -256,10 +280,13 @@ impl Inner {
     /// Returns the number of bytes of a write for which the disk has room.
     fn room_for(&self, file: usize, offset: u64, len: usize) -> usize {
         let Some(capacity) = self.capacity else { return len };
+        self.folder.files[file].fitting(offset, len, capacity.saturating_sub(self.used_pages()))
+    }
+
+    fn used_pages(&self) -> usize {
         let Folder { files, names } = &self.folder;
         let unnamed = self.handles.keys().filter(|open| !names.values().any(|named| named == *open));
-        let used: usize = names.values().chain(unnamed).map(|file| files[*file].stored()).sum();
-        files[file].fitting(offset, len, capacity.saturating_sub(used))
+        names.values().chain(unnamed).map(|file| files[*file].stored()).sum()
     }
 
     fn pass(&mut self, what: What) -> io::Result<()> {
@@ -342,6 +369,10 @@ impl Disk for SimDisk {
 
     fn probe(&self, _name: &str) -> Result<(), String> {
         Ok(())
+    }
+
+    fn new_salt(&self) -> u64 {
+        self.0.lock().salt.unwrap_or_else(|| RandomState::new().hash_one(0))
     }
 }
 
