@@ -55,8 +55,8 @@ const PEERS: &[Peer] = &[
     },
 ];
 
-/// Test targets that use the programs.
-const TARGETS: &[&str] = &["interop", "migration", "workers"];
+/// Modules of the tests that use the programs.
+const MODULES: [&str; 3] = ["interop::", "migration::", "workers::"];
 
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let mut missing = Vec::new();
@@ -73,10 +73,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
             missing.join("\n")
         );
     }
-    for target in TARGETS {
-        check::cargo(workspace, &["test", "--package", "primer-tests", "--test", target])?;
-    }
-    Ok(())
+    check::cargo(workspace, &[["test", "--workspace", "--test", "program", "--"].as_slice(), &MODULES].concat())
 }
 
 fn is_there(workspace: &Workspace, peer: &Peer) -> Result<bool> {

@@ -9,7 +9,7 @@ use primer_broker::{
 };
 use primer_harness::{Launch, peers, ran};
 
-use crate::place::Place;
+use crate::access::place::Place;
 
 const RULES: &str = "# nobody's
 topic read public/#

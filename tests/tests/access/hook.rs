@@ -5,7 +5,7 @@ use std::{fs, thread};
 use primer_harness::{Broker, Client, eventually, ran};
 use serde_json::{Value, json};
 
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
     place::Place,
     service::{Reply, Service},

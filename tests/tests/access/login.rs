@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use primer_harness::wire::{Connect, Version, connect};
 use primer_harness::{Broker, Client, Launch};
 
-use crate::place::Place;
+use crate::access::place::Place;
 
 pub(crate) const WRONG: u8 = 0x86;
 pub(crate) const NOT_AUTHORIZED: u8 = 0x87;

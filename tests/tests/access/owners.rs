@@ -5,7 +5,7 @@ use std::fs;
 use primer_harness::wire::{Connect, Version, Will, connect};
 use primer_harness::{Broker, Client, Launch};
 
-use crate::place::Place;
+use crate::access::place::Place;
 
 const CLIENT_IDENTIFIER_NOT_VALID: u8 = 0x85;
 

@@ -8,7 +8,7 @@ use std::{
 use primer_access::Passwords;
 use primer_harness::{Launch, peers, ran, ran::Ran};
 
-use crate::place::Place;
+use crate::access::place::Place;
 
 /// Notice that is printed after a change of an existing file.
 const RELOAD: &str = "a running broker reads it again with kill -HUP\n";

@@ -9,7 +9,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use primer_harness::peers;
 use serde_json::{Value, json};
 
-use crate::place::Place;
+use crate::access::place::Place;
 
 pub(crate) const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 

@@ -4,7 +4,7 @@ use primer_harness::wire::{Version, Will, connect};
 use primer_harness::{Broker, Client, Launch, eventually, port::free_port, ran};
 use serde_json::{Value, json};
 
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
     place::Place,
     service::{Reply, Service},

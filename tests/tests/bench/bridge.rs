@@ -2,7 +2,7 @@
 
 use primer_harness::{peers, program};
 
-use crate::fixture::{bench, count, number};
+use crate::bench::fixture::{bench, count, number};
 
 #[test]
 fn each_row_counts_all_messages_of_a_sound_bridge() {

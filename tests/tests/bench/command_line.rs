@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Launch};
 
-use crate::fixture::bench;
+use crate::bench::fixture::bench;
 
 #[test]
 fn help_is_there_where_one_looks_for_it() {

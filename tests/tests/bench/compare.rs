@@ -3,7 +3,7 @@
 use primer_harness::{ScratchDir, peers, program};
 use serde_json::Value;
 
-use crate::fixture::{Ran, bench};
+use crate::bench::fixture::{Ran, bench};
 
 fn primer(name: &str) -> String {
     let program = program::command().get_program().to_string_lossy().into_owned();

@@ -2,8 +2,8 @@
 
 use primer_harness::{Broker, Launch};
 
-use crate::fixture::{Ran, bench, count, number, start};
-use crate::odd_broker::{OddBroker, Oddity};
+use crate::bench::fixture::{Ran, bench, count, number, start};
+use crate::bench::odd_broker::{OddBroker, Oddity};
 
 const QUICK: &str = "--patience 1 --warm-up 0 --json --quiet -s 28";
 

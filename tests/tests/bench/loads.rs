@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer_harness::{Broker, Client};
 use serde_json::Value;
 
-use crate::fixture::{bench, count, number, start};
+use crate::bench::fixture::{bench, count, number, start};
 
 const QUICK: &str = "--json --quiet -d 0.15 --warm-up 0.05";
 

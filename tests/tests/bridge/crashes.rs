@@ -14,7 +14,7 @@ use primer_harness::{
     wire::{self, Ack},
 };
 
-use crate::fixture::{Edge, number_of, publish_numbers};
+use crate::bridge::fixture::{Edge, number_of, publish_numbers};
 
 /// Window of a bridge with MQTT 5.0.
 const WINDOW: u32 = 1_000;

@@ -10,7 +10,7 @@ use std::{
 use primer_harness::{Client, SILENCE, ScratchDir, TIMEOUT, ran::against, wire::prop};
 use serde_json::{Value, json};
 
-use crate::fixture::{Edge, publish_numbers};
+use crate::bridge::fixture::{Edge, publish_numbers};
 
 /// Request that waits for its answer.
 struct Post {

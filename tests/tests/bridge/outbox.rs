@@ -9,7 +9,7 @@ use primer_harness::{
     Broker, Client, Launch, SILENCE, ScratchDir, TIMEOUT, port::free_port, ran::against, sys::await_sys,
 };
 
-use crate::fixture::{Edge, expect_numbers, number_of, publish_numbers, reader};
+use crate::bridge::fixture::{Edge, expect_numbers, number_of, publish_numbers, reader};
 
 const OUT: &str = "out = [{ topic = \"a/#\" }]";
 

@@ -5,7 +5,7 @@ use std::{fs, net::SocketAddr};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, eventually, port::free_port, ran::against};
 use serde_json::json;
 
-use crate::fixture::{Edge, expect_numbers, publish_numbers, reader};
+use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};
 
 /// Starts mosquitto with further lines of configuration.
 fn mosquitto(port: u16, lines: &str) -> Option<Broker> {

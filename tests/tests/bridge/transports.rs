@@ -14,7 +14,7 @@ use primer_harness::{
     port::free_port,
 };
 
-use crate::fixture::{Edge, expect_numbers, publish_numbers, reader};
+use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};
 
 const OUT: &str = "out = [{ topic = \"a/#\" }]";
 

@@ -2,8 +2,8 @@
 
 use primer_harness::Broker;
 
-use crate::fake::{self, CONNECT, SUBSCRIBE};
-use crate::fixture::{publish, run, same};
+use crate::client::fake::{self, CONNECT, SUBSCRIBE};
+use crate::client::fixture::{publish, run, same};
 
 /// Starts a broker with retained messages of all kinds.
 fn broker() -> Broker {

@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client};
 
-use crate::fixture::{end, ours, publish, run, start};
+use crate::client::fixture::{end, ours, publish, run, start};
 
 fn listener(broker: &Broker) -> Client {
     let mut client = Client::v5(broker.addr(), "listener");

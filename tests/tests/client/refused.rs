@@ -2,8 +2,8 @@
 
 use primer_harness::port::free_port;
 
-use crate::fake::{self, CONNECT, SUBSCRIBE};
-use crate::fixture::{end, ours, start};
+use crate::client::fake::{self, CONNECT, SUBSCRIBE};
+use crate::client::fixture::{end, ours, start};
 
 #[test]
 fn a_refusal_says_who_and_why_and_what_helps() {

@@ -3,8 +3,8 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client};
 
-use crate::fake::{self, CONNECT, SUBSCRIBE};
-use crate::fixture::{end, ours, start};
+use crate::client::fake::{self, CONNECT, SUBSCRIBE};
+use crate::client::fixture::{end, ours, start};
 
 #[test]
 fn the_response_with_our_correlation_data_is_the_one() {

@@ -5,8 +5,8 @@ use std::process::{Child, Command};
 
 use primer_harness::{Broker, Client};
 
-use crate::fake::{self, CONNECT, SUBSCRIBE};
-use crate::fixture::{await_subscription, end, ours, publish, run, start, subscribe};
+use crate::client::fake::{self, CONNECT, SUBSCRIBE};
+use crate::client::fixture::{await_subscription, end, ours, publish, run, start, subscribe};
 
 fn signal(child: &Child, name: &str) {
     let status = Command::new("kill").args([name, &child.id().to_string()]).status().expect("kill");

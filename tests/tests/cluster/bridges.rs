@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use primer_harness::{Broker, Client};
 
-use crate::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker};
+use crate::cluster::fixture::{
+    Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker,
+};
 
 /// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
 fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {

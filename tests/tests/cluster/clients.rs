@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{Cluster, eventually};
+use crate::cluster::fixture::{Cluster, eventually};
 
 /// SESSION_TAKEN_OVER
 const TAKEN_OVER: u8 = 0x8E;

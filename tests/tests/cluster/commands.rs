@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Client, port::free_port};
 use serde_json::Value;
 
-use crate::fixture::{SECRET, cluster_args, eventually, json, primer};
+use crate::cluster::fixture::{SECRET, cluster_args, eventually, json, primer};
 
 /// Starts a broker that is alone and has a data directory. Returns the broker with its arguments.
 fn alone(name: &str) -> (Broker, Vec<String>) {

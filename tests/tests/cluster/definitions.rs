@@ -2,7 +2,7 @@
 
 use primer_harness::Broker;
 
-use crate::fixture::{Cluster, eventually, json, primer};
+use crate::cluster::fixture::{Cluster, eventually, json, primer};
 
 #[test]
 fn a_queue_has_one_definition_at_all_nodes() {

@@ -8,7 +8,7 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::fixture::{Cluster, Pair, eventually, json, pair, resume};
+use crate::cluster::fixture::{Cluster, Pair, eventually, json, pair, resume};
 
 /// Returns a folder with the configuration `devices.toml`.
 fn configured(lines: &str) -> ScratchDir {

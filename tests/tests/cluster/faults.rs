@@ -9,7 +9,7 @@ use primer_harness::{
     wire::{Connect, Will},
 };
 
-use crate::fixture::{Cluster, Relay, eventually, pair};
+use crate::cluster::fixture::{Cluster, Relay, eventually, pair};
 
 /// Checks that new subscribers with exact, `+`, `#` and shared filters at each node get what is published at each node.
 #[track_caller]

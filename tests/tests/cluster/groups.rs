@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, SILENCE, ScratchDir, wire::prop};
 
-use crate::fixture::Cluster;
+use crate::cluster::fixture::Cluster;
 
 /// NO_MATCHING_SUBSCRIBERS
 const NOBODY: u8 = 0x10;

@@ -2,7 +2,7 @@
 
 use primer_harness::http::Http;
 
-use crate::fixture::{Cluster, DATA, resume};
+use crate::cluster::fixture::{Cluster, DATA, resume};
 
 #[test]
 fn changes_over_http_outlive_their_node() {

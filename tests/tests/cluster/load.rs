@@ -15,7 +15,7 @@ use std::{
 use primer_harness::{Broker, Launch, Publish};
 
 use self::clients::{BRIDGE, End, Run, Tally, lock};
-use crate::{
+use crate::cluster::{
     fixture::{Cluster, DATA, Sites, apply, await_ready, eventually, json, resume, worker},
     logs::{await_chain, chains::await_voters},
 };

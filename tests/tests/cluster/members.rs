@@ -2,7 +2,7 @@
 
 use primer_harness::{Launch, ScratchDir, TIMEOUT, peers, port::free_port};
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
     publish_numbers, status_of, worker,
 };

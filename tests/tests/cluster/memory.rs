@@ -5,7 +5,7 @@ use primer_harness::{
     wire::{self, Ack, Version},
 };
 
-use crate::fixture::{Cluster, DATA, apply, eventually, resume, status_of, worker};
+use crate::cluster::fixture::{Cluster, DATA, apply, eventually, resume, status_of, worker};
 
 /// Topics that get a window of messages in each round, with the filter of the consumer at the waking node, if any.
 const PATHS: [(&str, Option<&str>); 7] = [

@@ -2,7 +2,7 @@
 
 use primer_harness::SILENCE;
 
-use crate::fixture::Cluster;
+use crate::cluster::fixture::Cluster;
 
 /// NO_MATCHING_SUBSCRIBERS
 const NOBODY: u8 = 0x10;

@@ -11,7 +11,7 @@ use primer_harness::{
     wire::{self, Ack, Publish},
 };
 
-use crate::fixture::{Cluster, DATA, expect_numbers, publish_numbers, resume, subscribe_and_leave};
+use crate::cluster::fixture::{Cluster, DATA, expect_numbers, publish_numbers, resume, subscribe_and_leave};
 
 #[test]
 fn subscriptions_and_backlog_move_in_order() {

@@ -9,7 +9,7 @@ use primer_harness::{
     wire::{self, Version},
 };
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, await_messages, await_ready, cluster_args, expect_numbers, json, primer, publish_numbers, resume,
     subscribe_and_leave, worker,
 };

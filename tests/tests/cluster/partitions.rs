@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, SILENCE};
 
-use crate::{
+use crate::cluster::{
     fixture::{DATA, Relay, eventually, expect_numbers, json, pair, publish_numbers, resume, subscribe_and_leave},
     wills::device,
 };

@@ -5,7 +5,7 @@ use primer_harness::{
     wire::{self, Ack, Publish},
 };
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, await_messages, await_ready, eventually, json, resume, status_of, subscribe_and_leave, worker,
 };
 

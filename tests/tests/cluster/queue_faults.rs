@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT, wire::prop};
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, Sites, await_messages, await_ready, eventually, expect_numbers, home_of, json, publish_numbers,
     queue_info, resume, subscribe_and_leave, worker,
 };

@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, await_messages, eventually, expect_numbers, home_of, json, pair, primer, publish_numbers,
     queue_info, worker,
 };

@@ -7,7 +7,7 @@ use primer_harness::{
     wire::{prop::message_expiry_interval, publish},
 };
 
-use crate::fixture::Cluster;
+use crate::cluster::fixture::Cluster;
 
 /// Returns the retained messages of a node as `TOPIC=PAYLOAD`, in the order of their topics.
 #[track_caller]

@@ -2,7 +2,7 @@
 
 use primer_harness::SILENCE;
 
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, Sites, apply, await_messages, await_ready, expect_numbers, home_of, publish_numbers, worker,
 };
 

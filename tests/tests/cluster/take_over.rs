@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, SILENCE, sys::await_sys};
 
-use crate::{
+use crate::cluster::{
     fixture::{
         Cluster, DATA, await_ready, eventually, expect_numbers, primer, publish_numbers, resume, subscribe_and_leave,
     },

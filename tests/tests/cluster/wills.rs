@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Client, SILENCE, wire::Will};
 
-use crate::fixture::{Cluster, DATA};
+use crate::cluster::fixture::{Cluster, DATA};
 
 /// Connects a client that reports its presence at `state/ID`.
 #[track_caller]

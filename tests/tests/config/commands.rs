@@ -1,6 +1,6 @@
 //! Tests of `primer config check | explain | show` and `primer serve --test-config`.
 
-use crate::fixture::Folder;
+use crate::config::fixture::Folder;
 
 const GOOD: &str = "[mqtt]\nmax_qos = 1\n[listeners.tcp.lan]\nbind = ':18830'\n";
 

@@ -1,6 +1,6 @@
 //! Tests of `primer import mosquitto.conf`.
 
-use crate::fixture::Folder;
+use crate::config::fixture::Folder;
 
 const CONF: &str = "\
 listener 1883 127.0.0.1

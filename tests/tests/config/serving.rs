@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Client, Launch};
 
-use crate::fixture::Folder;
+use crate::config::fixture::Folder;
 
 #[test]
 fn a_file_sets_what_options_and_variables_do_not() {

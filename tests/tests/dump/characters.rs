@@ -2,8 +2,8 @@
 
 use primer_harness::{Client, ScratchDir};
 
-use crate::fixture::{primer_with, serve, stop};
-use crate::queue_lines::made_up;
+use crate::dump::fixture::{primer_with, serve, stop};
+use crate::dump::queue_lines::made_up;
 
 /// A single retained message whose topic contained a tab made clients with mosquitto's library reconnect forever.
 /// `primer restore` replaces the control character with U+FFFD and reports the replacement. No message is lost.

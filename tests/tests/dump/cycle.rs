@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Ack, Will, prop, publish, pubrec, pubrel};
 use primer_harness::{Broker, Client, ScratchDir, Version};
 
-use crate::fixture::{content, durable, files, lines, primer, primer_with, serve, stop};
+use crate::dump::fixture::{content, durable, files, lines, primer, primer_with, serve, stop};
 
 const NO_LOCAL: u8 = 0x04;
 const RETAIN_AS_PUBLISHED: u8 = 0x08;

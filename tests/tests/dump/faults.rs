@@ -5,7 +5,7 @@ use std::path::Path;
 
 use primer_harness::{Client, ScratchDir};
 
-use crate::fixture::{content, files, primer, primer_with, rows, serve, small_store, stop};
+use crate::dump::fixture::{content, files, primer, primer_with, rows, serve, small_store, stop};
 
 /// Creates a store and returns its dump.
 fn dumped(place: &ScratchDir) -> Vec<u8> {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::ScratchDir;
 
-use crate::fixture::{command, files, primer};
+use crate::dump::fixture::{command, files, primer};
 
 /// Runs `primer` until it exits. Returns the elapsed time and the peak memory in KiB.
 #[track_caller]

@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, ScratchDir};
 
-use crate::fixture::{durable, primer, primer_with, serve, small_store, stop};
+use crate::dump::fixture::{durable, primer, primer_with, serve, small_store, stop};
 
 #[test]
 fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_all_else() {

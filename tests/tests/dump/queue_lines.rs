@@ -2,8 +2,8 @@
 
 use primer_harness::ScratchDir;
 
-use crate::faults::{crc32c, refused};
-use crate::fixture::{content, durable, primer, primer_with, serve, stop};
+use crate::dump::faults::{crc32c, refused};
+use crate::dump::fixture::{content, durable, primer, primer_with, serve, stop};
 
 /// Builds a dump from a header, the lines, and a last line with the given counts.
 pub(crate) fn made_up(format: u32, body: &[&str], end: &str) -> Vec<u8> {

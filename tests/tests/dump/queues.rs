@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::{Value, json};
 
-use crate::fixture::{Ran, content, durable, lines, primer, primer_with, serve, stop};
-use crate::queue_lines::made_up;
+use crate::dump::fixture::{Ran, content, durable, lines, primer, primer_with, serve, stop};
+use crate::dump::queue_lines::made_up;
 
 /// Runs `primer queue` against the broker with the given words, followed by the further arguments.
 #[track_caller]

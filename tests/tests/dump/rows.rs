@@ -4,9 +4,9 @@ use primer_harness::wire::{Version, connect};
 use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::{Value, json};
 
-use crate::faults::refused;
-use crate::fixture::{content, lines, primer, primer_with, rows, serve, stop};
-use crate::queue_lines::made_up;
+use crate::dump::faults::refused;
+use crate::dump::fixture::{content, lines, primer, primer_with, rows, serve, stop};
+use crate::dump::queue_lines::made_up;
 
 fn row(table: &str, key: &str, value: &str) -> String {
     json!({ "row": { "table": table, "key": key, "value": value } }).to_string()

@@ -4,7 +4,7 @@ use std::fs;
 
 use primer_harness::{Client, Launch, ScratchDir};
 
-use crate::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
+use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
 
 #[test]
 fn a_flipped_bit_is_found_in_its_file() {

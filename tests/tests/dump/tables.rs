@@ -5,10 +5,10 @@ use std::fs;
 use primer_harness::{Broker, Client, Launch, ScratchDir};
 use serde_json::{Value, json};
 
-use crate::faults::refused;
-use crate::fixture::{content, lines, primer, primer_with, serve, stop};
-use crate::large::measured;
-use crate::queue_lines::made_up;
+use crate::dump::faults::refused;
+use crate::dump::fixture::{content, lines, primer, primer_with, serve, stop};
+use crate::dump::large::measured;
+use crate::dump::queue_lines::made_up;
 
 const NOTHING_ELSE: &str = r#""sessions":0,"queues":0,"tables":1,"messages":0"#;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};
 
-use crate::fixture::{Stop, bounce, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, bounce, end, fetch, lasting, settle, sleeper, texts};
 
 /// Broker whose wall clock the test sets.
 struct Clocked {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
 
 /// Messages that became due while the broker was down are published at its start, in the order of their due times.
 /// Later messages are published when they are due.

@@ -7,8 +7,8 @@ use std::process::Output;
 
 use primer_harness::{Client, Launch, Version, port, program};
 
-use crate::fixture::{Stop, bounce, broker, broker_with, end, fetch, sleeper, texts};
-use crate::mount::Mount;
+use crate::durable::fixture::{Stop, bounce, broker, broker_with, end, fetch, sleeper, texts};
+use crate::durable::mount::Mount;
 
 /// Returns the error message of `primer serve --data DIR`, which must fail.
 #[track_caller]

@@ -7,9 +7,9 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Version};
 
-use crate::disk_limit::{drain, fill, numbered};
-use crate::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, end, lasting, sleeper};
-use crate::mount::Mount;
+use crate::durable::disk_limit::{drain, fill, numbered};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, end, lasting, sleeper};
+use crate::durable::mount::Mount;
 
 /// Disk of 64 MB that is partly filled with other data, and a broker with a disk limit of 1 GB.
 struct Small {

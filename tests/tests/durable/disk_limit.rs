@@ -8,7 +8,7 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack, Packet, publish};
 use primer_harness::{Broker, Client, Version};
 
-use crate::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, lasting, sleeper};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, lasting, sleeper};
 
 /// Smallest limit that the program accepts.
 const LIMIT: &str = "36M";
@@ -230,7 +230,7 @@ fn who_keeps_up_loses_nothing() {
     let size = size_of(&broker.dir().join("data"));
     assert!(size <= LIMIT_BYTES, "{size} bytes of {LIMIT_BYTES}");
     subscriber.ping();
-    crate::fixture::settle(&broker);
+    crate::durable::fixture::settle(&broker);
     bounce(&mut broker, Stop::Kill);
     assert_eq!(drain(&broker, "quick"), [0; 0]);
 }

@@ -7,9 +7,9 @@ use primer_harness::sys::await_sys;
 use primer_harness::{Broker, Client, Version};
 use serde_json::{Value, json};
 
-use crate::disk_limit::{fill, number_of, numbered};
-use crate::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, sleeper};
-use crate::mount::Mount;
+use crate::durable::disk_limit::{fill, number_of, numbered};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, sleeper};
+use crate::durable::mount::Mount;
 
 const JOBS: &str = "$queue/jobs";
 

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{Stop, bounce, broker, each, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, settle, sleeper, texts};
 
 /// The broker stops after its PUBREC. The client has missed the PUBREC and repeats its PUBLISH [MQTT-4.3.3-10].
 #[test]
@@ -103,7 +103,7 @@ fn a_released_identifier_is_free_again() {
 #[test]
 fn a_publish_cut_off_anywhere_is_delivered_once() {
     for sync in ["group", "each"] {
-        let mut broker = crate::fixture::broker_with(&["--sync", sync]);
+        let mut broker = crate::durable::fixture::broker_with(&["--sync", sync]);
         sleeper(broker.addr(), Version::V5, "away", "in", 2);
         for round in 0..15_u16 {
             let mut publisher = lasting(broker.addr(), Version::V5, "publisher");

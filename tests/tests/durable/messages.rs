@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, Packet, Version};
 
-use crate::fixture::{Stop, bounce, broker, each, fetch, lasting, sleeper};
+use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, sleeper};
 
 /// Returns bytes that compress badly and whose order matters.
 fn filling(len: usize) -> Vec<u8> {
@@ -41,7 +41,7 @@ fn a_large_payload_in_flight_comes_again() {
     publisher.publish("large", filling(10 << 20), 1);
     publisher.publish("large", filling(3 << 20), 2);
     let first = subscriber.recv_publishes(2);
-    crate::fixture::settle(&broker);
+    crate::durable::fixture::settle(&broker);
     bounce(&mut broker, Stop::Kill);
     let again = fetch(broker.addr(), Version::V311, "slow", 2);
     for (message, before) in again.iter().zip(&first) {
@@ -86,7 +86,7 @@ fn a_time_to_live_counts_while_the_broker_is_down() {
         publisher.publish_with("ttl", "short", 1, &[prop::message_expiry_interval(2)]);
         publisher.publish_with("ttl", "long", 1, &[prop::message_expiry_interval(100)]);
         publisher.publish("ttl", "for ever", 1);
-        crate::fixture::end(&mut broker, stop);
+        crate::durable::fixture::end(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(2300));
         broker.start_again();
         let messages = fetch(broker.addr(), Version::V5, "away", 2);
@@ -147,7 +147,7 @@ fn a_message_that_is_too_large_for_its_client_by_now_is_dropped() {
         assert_eq!(subscriber.recv().text(), "small");
         subscriber.ping();
         subscriber.disconnect();
-        crate::fixture::settle(&broker); // the PUBREC is durable; the client has not waited for the PUBREL
+        crate::durable::fixture::settle(&broker); // the PUBREC is durable; the client has not waited for the PUBREL
         bounce(&mut broker, stop);
         fetch(broker.addr(), Version::V5, "away", 0);
     }

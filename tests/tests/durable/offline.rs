@@ -3,7 +3,7 @@
 use primer_harness::wire::publish;
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{Stop, bounce, broker, broker_with, each, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, bounce, broker, broker_with, each, fetch, lasting, settle, sleeper, texts};
 
 /// Acknowledged messages are delivered exactly once, in order and with their QoS. They have no dup flag, because they
 /// were never sent before.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, TIMEOUT, Version, ran::against};
 
-use crate::fixture::{await_that, broker_with, lasting, sleeper};
-use crate::mount::Mount;
+use crate::durable::fixture::{await_that, broker_with, lasting, sleeper};
+use crate::durable::mount::Mount;
 
 /// Number of cuts, unless `PRIMER_POWER_CUTS` says otherwise.
 const CUTS: u64 = 20;

@@ -3,8 +3,10 @@
 
 use primer_harness::{Broker, Client, Version, eventually};
 
-use crate::fixture::{NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, end, fetch, lasting, settle, sleeper, texts};
-use crate::mount::Mount;
+use crate::durable::fixture::{
+    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, end, fetch, lasting, settle, sleeper, texts,
+};
+use crate::durable::mount::Mount;
 
 /// Number of messages; more than a session keeps in memory.
 const MESSAGES: usize = 600;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{NOBODY, Stop, bounce, broker, each, end, settle, sleeper, texts};
+use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, settle, sleeper, texts};
 
 /// Returns the messages that a new subscriber to the filter receives immediately.
 #[track_caller]
@@ -124,7 +124,7 @@ fn a_retained_message_waits_for_who_is_away_as_well() {
         publisher.publish_retained("both", "", 1);
         bounce(&mut broker, stop);
         kept(&broker, Version::V5, "both", 0);
-        let messages = crate::fixture::fetch(broker.addr(), Version::V5, "away", 3);
+        let messages = crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 3);
         assert_eq!(texts(&messages), ["one", "two", ""]);
     }
 }
@@ -133,7 +133,7 @@ fn a_retained_message_waits_for_who_is_away_as_well() {
 #[test]
 fn many_retained_messages_come_back() {
     const COUNT: usize = 1000;
-    let mut broker = crate::fixture::broker_with(&["--sys-interval", "1"]);
+    let mut broker = crate::durable::fixture::broker_with(&["--sys-interval", "1"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for n in 0..COUNT {
         publisher.publish_retained(&format!("many/{n:04}"), n.to_string(), 0);
@@ -163,6 +163,6 @@ fn the_first_change_after_a_restart_takes_no_other_message_with_it() {
         bounce(&mut broker, stop);
         assert_eq!(texts(&kept(&broker, Version::V5, "own/kept", 1)), ["new"]);
         std::thread::sleep(Duration::from_millis(2200));
-        assert_eq!(texts(&crate::fixture::fetch(broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
+        assert_eq!(texts(&crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper};
+use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper};
 
 /// Session Present is 1 for clients with a persistent session and 0 for all others [MQTT-3.2.2-2] [MQTT-3.2.2-3].
 #[test]
@@ -128,7 +128,7 @@ fn the_last_word_on_the_expiry_counts() {
         Client::v5_with(broker.addr(), "anew", with(600)).abort();
         // A 3.1.1 session without clean session never expires.
         lasting(broker.addr(), Version::V311, "for-ever").abort();
-        crate::fixture::await_that("the connections end", Duration::from_secs(5), || {
+        crate::durable::fixture::await_that("the connections end", Duration::from_secs(5), || {
             broker.stderr().matches("for-ever disconnected").count() == 1
         });
         settle(&broker);
@@ -196,7 +196,7 @@ fn many_sessions_come_back() {
 #[test]
 fn who_connects_does_not_wait_for_messages_of_others() {
     let window = Duration::from_secs(10);
-    let broker = crate::fixture::broker_with(&["--gather", &window.as_millis().to_string()]);
+    let broker = crate::durable::fixture::broker_with(&["--gather", &window.as_millis().to_string()]);
     let begun = std::time::Instant::now();
     let mut client = lasting(broker.addr(), Version::V5, "device");
     client.subscribe("t", 1);

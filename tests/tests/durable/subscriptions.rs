@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{
+use crate::durable::fixture::{
     NO_LOCAL, NOBODY, RETAIN_AS_PUBLISHED, Stop, bounce, broker, each, fetch, lasting, sleeper, texts,
 };
 

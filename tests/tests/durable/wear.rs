@@ -6,8 +6,8 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack};
 use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
 
-use crate::fixture::{Stop, bounce, broker_with, lasting_manual, settle, texts};
-use crate::mount::Mount;
+use crate::durable::fixture::{Stop, bounce, broker_with, lasting_manual, settle, texts};
+use crate::durable::mount::Mount;
 
 /// Number of messages of a load.
 const MESSAGES: u64 = 100;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Will, prop};
 use primer_harness::{Broker, Client, SILENCE, Version};
 
-use crate::fixture::{Stop, await_that, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, await_that, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
 
 /// Connects a client with a persistent session and a will.
 #[track_caller]

@@ -3,8 +3,8 @@
 use primer_harness::wire::{Ack, Version, connect, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw};
 
-use crate::neighbour::Neighbour;
-use crate::subscriptions::join_groups;
+use crate::greedy::neighbour::Neighbour;
+use crate::greedy::subscriptions::join_groups;
 
 /// Name of a greedy load, and the function that puts the load on a broker.
 type Load = (&'static str, fn(&Broker));

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Version, publish};
 use primer_harness::{Broker, Client, Raw};
 
-use crate::neighbour::Neighbour;
+use crate::greedy::neighbour::Neighbour;
 
 /// Each message of a burst kept the read buffer of the whole burst: 5 MB of delayed messages took 577 MB.
 #[test]

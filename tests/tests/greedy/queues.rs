@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, wire::prop};
 
-use crate::neighbour::{Neighbour, assert_idle};
+use crate::greedy::neighbour::{Neighbour, assert_idle};
 
 /// User properties of a job that no worker has had before.
 const FIRST_DELIVERY: [(&str, &str); 1] = [("primer-topic", "$queue/jobs")];

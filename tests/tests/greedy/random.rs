@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{self, Ack, Version, connect, prop, publish};
 use primer_harness::{Broker, Packet, Raw, ScratchDir, raw::Received};
 
-use crate::neighbour::{Neighbour, assert_idle};
+use crate::greedy::neighbour::{Neighbour, assert_idle};
 
 const CLIENTS: usize = 12;
 const FILTERS: [&str; 12] = [

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, Connect, Version, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw, ScratchDir, sys::await_sys};
 
-use crate::neighbour::Neighbour;
+use crate::greedy::neighbour::Neighbour;
 
 /// Temporary folder with a configuration file.
 struct Folder(ScratchDir);

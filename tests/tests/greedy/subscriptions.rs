@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, Version, publish};
 use primer_harness::{Broker, Client};
 
-use crate::neighbour::Neighbour;
+use crate::greedy::neighbour::Neighbour;
 
 /// Publishes that arrived in one read were processed without a break: with many share groups the broker served no other
 /// client for minutes. The same happened when the messages of a lost member went to the other members, because every

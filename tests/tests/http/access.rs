@@ -9,7 +9,7 @@ use primer_harness::{
     ran::against,
 };
 
-use crate::fixture::{apply, bridge_to_nowhere, configured, fill, start, start_with_twin};
+use crate::http::fixture::{apply, bridge_to_nowhere, configured, fill, start, start_with_twin};
 
 const USERS: &str =
     "[access]\nallow_anonymous = true\nusers = ['alice:a', 'device:d']\n[http]\noperators = ['alice']\n";

@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Client, http::Http};
 use serde_json::{Value, json};
 
-use crate::fixture::{bridge_to_nowhere, configured, start};
+use crate::http::fixture::{bridge_to_nowhere, configured, start};
 
 #[track_caller]
 fn create(http: &Http, name: &str, definition: &Value) -> String {

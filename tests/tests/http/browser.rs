@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use primer_harness::{certificates::write, peers, ran::against};
 
-use crate::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
+use crate::http::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
 
 /// Each browser fills a core or two.
 static ALONE: Mutex<()> = Mutex::new(());

@@ -3,7 +3,7 @@
 use primer_harness::{Client, Version, eventually, http::Http, wire};
 use serde_json::json;
 
-use crate::fixture::{configured, resume, start};
+use crate::http::fixture::{configured, resume, start};
 
 #[test]
 fn clients_are_filtered_and_paged() {

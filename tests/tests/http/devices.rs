@@ -7,7 +7,7 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::fixture::{TWINS, configured};
+use crate::http::fixture::{TWINS, configured};
 
 fn start(config: &str) -> (Broker, [Http; 3]) {
     let broker = configured(config, &[]);

@@ -7,7 +7,7 @@ use std::{
 
 use primer_harness::{Broker, Client, Launch, TIMEOUT, eventually, http::Http};
 
-use crate::fixture::{configured, resume};
+use crate::http::fixture::{configured, resume};
 
 #[test]
 fn slow_heads_end_and_lock_nobody_out() {

@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Client, http::Http, wire::prop};
 use serde_json::json;
 
-use crate::fixture::{apply, fill, resume, start};
+use crate::http::fixture::{apply, fill, resume, start};
 
 #[test]
 fn the_answer_to_a_publish_is_a_proof() {

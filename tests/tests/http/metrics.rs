@@ -4,7 +4,7 @@ use std::fs::File;
 
 use primer_harness::{Client, certificates::write, peers};
 
-use crate::fixture::{bridge_to_nowhere, fill, start, succeed};
+use crate::http::fixture::{bridge_to_nowhere, fill, start, succeed};
 
 #[test]
 fn counters_are_exact() {

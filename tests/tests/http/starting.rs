@@ -10,7 +10,7 @@ use primer_harness::{
     ran::{self, against},
 };
 
-use crate::fixture::{configured, resume};
+use crate::http::fixture::{configured, resume};
 
 #[test]
 fn a_taken_port_is_a_warning_by_default_and_a_fault_if_configured() {

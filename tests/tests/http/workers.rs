@@ -3,7 +3,7 @@
 use primer_harness::{Client, http::Http, ran::against};
 use serde_json::Value;
 
-use crate::fixture::start;
+use crate::http::fixture::start;
 
 #[track_caller]
 fn pull(http: &Http, source: &str, body: &str) -> Vec<Value> {

@@ -7,7 +7,7 @@ use std::{
 
 use primer_harness::{Broker, Client, program, ran};
 
-use crate::fixture::{primer, subscriber};
+use crate::inspect::fixture::{primer, subscriber};
 
 #[test]
 fn the_busiest_client_and_its_flow_are_shown() {

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 
 use primer_harness::{Broker, Client, ran};
 
-use crate::fixture::primer;
+use crate::inspect::fixture::primer;
 
 /// Returns the lines of a command while a client connects and gets a message.
 fn lines(command: &[&str]) -> String {

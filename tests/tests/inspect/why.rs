@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Client};
 
-use crate::fixture::{primer, subscriber, with_acl, with_files};
+use crate::inspect::fixture::{primer, subscriber, with_acl, with_files};
 
 #[test]
 fn slips_in_identifiers_and_filters() {

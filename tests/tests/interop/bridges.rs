@@ -6,7 +6,7 @@ use std::time::Instant;
 use primer_harness::port::free_port;
 use primer_harness::{Broker, Client, Launch, ScratchDir, TIMEOUT, peers};
 
-use crate::support::Program;
+use crate::interop::support::Program;
 
 /// All protocol versions, by their names in `bridge_protocol_version`.
 const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv50"];

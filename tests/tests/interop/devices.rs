@@ -3,7 +3,7 @@
 
 use primer_harness::{Broker, Launch, peers, ran};
 
-use crate::support::run_check;
+use crate::interop::support::run_check;
 
 /// Beginning of every secret that the broker makes.
 const SECRET_PREFIX: &str = "pd_";

@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Launch, peers};
 
-use crate::support::run_check;
+use crate::interop::support::run_check;
 
 fn run(broker: &Broker, name: &str, version: &str) {
     run_check(peers::python_with("paho.mqtt.client"), "home_checks.py", broker.port(), name, &[version]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT, peers};
 
-use crate::support::{Output, PROGRAM_TIMEOUT, Program};
+use crate::interop::support::{Output, PROGRAM_TIMEOUT, Program};
 
 /// All protocol versions, by their names for `-V`.
 const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv5"];

@@ -2,7 +2,7 @@
 
 use primer_harness::{Broker, Launch, peers};
 
-use crate::support::run_check;
+use crate::interop::support::run_check;
 
 #[track_caller]
 fn check(name: &str, version: &str) {

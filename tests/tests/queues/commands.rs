@@ -4,7 +4,7 @@ use primer_harness::Broker;
 use primer_harness::ran::lines;
 use serde_json::json;
 
-use crate::fixture::{queue, run};
+use crate::queues::fixture::{queue, run};
 
 #[test]
 fn a_queue_is_made_changed_shown_and_ended() {

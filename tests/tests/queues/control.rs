@@ -6,7 +6,7 @@ use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE, Version};
 use serde_json::{Value, json};
 
-use crate::fixture::{ask, responses, run};
+use crate::queues::fixture::{ask, responses, run};
 
 const TOPIC: &str = "$CONTROL/queue/v1";
 

@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Launch, ScratchDir};
 use serde_json::json;
 
-use crate::fixture::queue;
+use crate::queues::fixture::queue;
 
 #[test]
 fn queues_are_what_the_file_says() {

@@ -3,7 +3,7 @@
 use primer_harness::Broker;
 use serde_json::json;
 
-use crate::fixture::{queue, queue_with, texts};
+use crate::queues::fixture::{queue, queue_with, texts};
 
 /// Starts a broker with a data directory.
 fn broker() -> Broker {

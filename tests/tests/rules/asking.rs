@@ -4,8 +4,8 @@ use primer_harness::ran::{Ran, end, lines, start};
 use primer_harness::{Broker, Client};
 use serde_json::json;
 
-use crate::fixture::{Place, rules};
-use crate::serving::until;
+use crate::rules::fixture::{Place, rules};
+use crate::rules::serving::until;
 
 const HEAT: &str = r#"rule("overheat", "sensors/+/temp", |msg| {
     let celsius = msg.json.celsius;

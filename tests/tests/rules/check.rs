@@ -3,7 +3,7 @@
 use primer_harness::ran::lines;
 use serde_json::json;
 
-use crate::fixture::{Place, rules};
+use crate::rules::fixture::{Place, rules};
 
 #[test]
 fn good_files_are_listed_with_their_rules() {

@@ -3,8 +3,8 @@
 use primer_harness::ran::{Ran, lines};
 use serde_json::{Value, json};
 
-use crate::answering::Answering;
-use crate::fixture::{Place, rules};
+use crate::rules::answering::Answering;
+use crate::rules::fixture::{Place, rules};
 
 /// Runs a command against the broker; also returns the requests that the broker received.
 #[track_caller]

@@ -3,7 +3,7 @@
 use primer_harness::ran::lines;
 use serde_json::{Value, json};
 
-use crate::fixture::{Place, rules};
+use crate::rules::fixture::{Place, rules};
 
 const UNITS: &str = r#"
 rule("units", "yard/+", |msg| {

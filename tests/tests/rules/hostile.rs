@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use primer_harness::Client;
 
-use crate::fixture::Place;
-use crate::serving::{serve, stats, until};
+use crate::rules::fixture::Place;
+use crate::rules::serving::{serve, stats, until};
 
 /// Name and body of each script, and the reason of its failure. An empty reason stands for any.
 const HARM: [(&str, &str, &str); 9] = [

@@ -5,8 +5,8 @@ use primer_harness::wire::prop::{self, user_properties};
 use primer_harness::{Client, Launch, Version};
 use serde_json::json;
 
-use crate::fixture::Place;
-use crate::serving::{ask, drain, serve, stats};
+use crate::rules::fixture::Place;
+use crate::rules::serving::{ask, drain, serve, stats};
 
 const RULES: &str = r#"
 rule("units", "yard/+/raw", #{ stage: "ingress" }, |msg| {

@@ -12,8 +12,8 @@ use primer_harness::raw::Received;
 use primer_harness::wire::{self, Ack, Packet};
 use primer_harness::{Client, Launch, Raw, TIMEOUT, Version};
 
-use crate::fixture::Place;
-use crate::serving::{drain, stats};
+use crate::rules::fixture::Place;
+use crate::rules::serving::{drain, stats};
 
 const RULES: &str = r#"
 rule("split", "in/+", |msg| {

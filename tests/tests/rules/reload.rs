@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use primer_harness::{Client, Launch};
 use serde_json::json;
 
-use crate::fixture::Place;
-use crate::serving::{ask, drain, serve, stats, until};
+use crate::rules::fixture::Place;
+use crate::rules::serving::{ask, drain, serve, stats, until};
 
 const VERSIONS: u64 = 12;
 

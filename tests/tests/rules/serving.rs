@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, Launch, TIMEOUT};
 use serde_json::{Value, json};
 
-use crate::fixture::Place;
+use crate::rules::fixture::Place;
 
 /// Starts a broker in memory with the rules of a folder.
 pub(crate) fn serve(folder: &Place) -> Broker {

@@ -3,7 +3,7 @@
 use primer_harness::{Client, Launch};
 use serde_json::{Value, json};
 
-use crate::{
+use crate::rules::{
     fixture::{Place, rules},
     serving::{drain, stats, until},
 };

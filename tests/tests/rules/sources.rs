@@ -7,7 +7,7 @@ use primer_harness::ran::{end, run, start};
 use primer_harness::{Broker, Client, Launch};
 use serde_json::{Value, json};
 
-use crate::fixture::{Place, rules};
+use crate::rules::fixture::{Place, rules};
 
 const RULES: &str = r#"
 rule("jobs", "$queue/jobs", |msg| { publish("done", #{ p: msg.priority, k: msg.key, from: msg.client }); ok });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, TIMEOUT};
 
-use crate::fixture::{Place, address};
+use crate::transports::fixture::{Place, address};
 
 const CONFIG: &str = "[mqtt]\nconnect_timeout = '2s'\n\
     [listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\

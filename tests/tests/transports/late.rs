@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use primer_harness::{certificates::write, program};
 
-use crate::fixture::{Place, run};
+use crate::transports::fixture::{Place, run};
 
 /// Script for a separate network namespace, which has only the loopback address at first, and a second address later.
 const SCRIPT: &str = r#"

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 
 use primer_harness::{Broker, Client, Launch, Raw};
 
-use crate::fixture::{Place, address};
+use crate::transports::fixture::{Place, address};
 
 /// The probe of a load balancer connects and then closes or resets the connection. fail2ban looks for `denied:`, and
 /// locked the balancer out.

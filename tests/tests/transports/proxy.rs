@@ -2,7 +2,7 @@
 
 use primer_harness::Raw;
 
-use crate::fixture::{Place, address, stays_out};
+use crate::transports::fixture::{Place, address, stays_out};
 
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";
 
@@ -67,7 +67,10 @@ fn the_header_stands_before_tls() {
         let _it_is_over = a.shutdown(std::net::Shutdown::Both);
         up.join().unwrap();
     });
-    crate::fixture::goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")]);
+    crate::transports::fixture::goes_through(
+        &broker,
+        &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")],
+    );
     let _line = broker.wait_for_line("New client connected from 198.51.100.3:5");
     proxy.join().unwrap();
     stays_out(&["-h", "localhost", "-p", &inner.port().to_string(), "--cafile", &place.arg("ca.pem")]);

@@ -3,7 +3,7 @@
 use primer_harness::Client;
 use primer_harness::certificates::{Authority, write};
 
-use crate::fixture::{Place, goes_through, port, run, stays_out};
+use crate::transports::fixture::{Place, goes_through, port, run, stays_out};
 
 const CONFIG: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 

@@ -2,7 +2,7 @@
 
 use primer_harness::certificates::Authority;
 
-use crate::fixture::Place;
+use crate::transports::fixture::Place;
 
 #[track_caller]
 fn does_not_start(place: &Place, config: &str, words: &[&str]) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use primer_harness::{Launch, TIMEOUT};
 
-use crate::fixture::{Place, goes_through};
+use crate::transports::fixture::{Place, goes_through};
 
 /// Reads notifications until one has a line that begins with this word.
 #[track_caller]
@@ -75,7 +75,7 @@ fn a_socket_that_was_given_is_served() {
         std::thread::sleep(Duration::from_millis(20));
     };
     let words: Vec<&str> = words.iter().map(String::as_str).chain(["-t", "x", "-m", "y", "-q", "1"]).collect();
-    let ran = crate::fixture::run(&words);
+    let ran = crate::transports::fixture::run(&words);
     child.kill().unwrap();
     child.wait().unwrap();
     assert_eq!(ran.code, Some(0), "{ran:?}");

@@ -7,7 +7,7 @@ use primer_harness::certificates::{Authority, write};
 use primer_harness::wire::{connect, subscribe};
 use primer_harness::{Client, Version, peers};
 
-use crate::fixture::{Place, address, goes_through, port, run, stays_out};
+use crate::transports::fixture::{Place, address, goes_through, port, run, stays_out};
 
 const PLAIN: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 

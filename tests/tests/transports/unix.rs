@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
-use crate::fixture::{Place, goes_through};
+use crate::transports::fixture::{Place, goes_through};
 
 const CONFIG: &str = "[listeners.unix.local]\nbind = 'primer.sock'\nmode = '0660'\n";
 

@@ -5,7 +5,7 @@ use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::{Error, Message};
 
-use crate::fixture::{Place, address, goes_through, port};
+use crate::transports::fixture::{Place, address, goes_through, port};
 
 const CONFIG: &str = "[listeners.ws.default]\nbind = '127.0.0.1:0'\n";
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";

@@ -3,7 +3,7 @@
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Launch, Version};
 
-use crate::fixture::broker;
+use crate::v311::fixture::broker;
 
 const MARKED: [Version; 2] = [Version::V31, Version::V311];
 

@@ -3,7 +3,7 @@
 use primer_harness::wire::{connect, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{ACCEPTED, V, broker, durable, knock, opened};
+use crate::v311::fixture::{ACCEPTED, V, broker, durable, knock, opened};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters.
 #[test]

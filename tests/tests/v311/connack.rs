@@ -3,7 +3,7 @@
 use primer_harness::wire::{connect, publish, subscribe};
 use primer_harness::{Client, Raw};
 
-use crate::fixture::{ACCEPTED, RESUMED, V, broker, durable, knock};
+use crate::v311::fixture::{ACCEPTED, RESUMED, V, broker, durable, knock};
 
 /// CONNACK comes before all other packets [MQTT-3.2.0-1], even if the session has queued messages and the client does
 /// not wait for CONNACK.

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, binary, connect, frame, pingreq, publish, string, subscribe};
 use primer_harness::{Client, Raw, Received, SILENCE};
 
-use crate::fixture::{ACCEPTED, V, assert_no_connack, broker, knock, opened, unique};
+use crate::v311::fixture::{ACCEPTED, V, assert_no_connack, broker, knock, opened, unique};
 
 /// Returns a CONNECT with this name, level and connect flags, a keep alive of 60 s and these payload fields.
 fn connect_of(name: &str, level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {

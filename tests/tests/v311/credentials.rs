@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, publish, subscribe};
 use primer_harness::{Broker, Client, Raw, SILENCE};
 
-use crate::fixture::{ACCEPTED, V, knock};
+use crate::v311::fixture::{ACCEPTED, V, knock};
 
 fn broker_with_users() -> Broker {
     Broker::with_args(&["--user", "ann:secret", "--user", "bob:b:\u{e9}"])

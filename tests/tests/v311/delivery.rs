@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, publish};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{V, broker, durable, opened, unique};
+use crate::v311::fixture::{V, broker, durable, opened, unique};
 
 /// A message goes to every client with a matching subscription, connected or not, and to no other [MQTT-4.5.0-1].
 #[test]

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, Packet, SILENCE};
 
-use crate::fixture::{V, broker, durable, durable_manual, opened};
+use crate::v311::fixture::{V, broker, durable, durable_manual, opened};
 
 /// A PUBLISH that is repeated before its PUBREL gets a PUBREC each time, and is delivered once. PUBREL gets a PUBCOMP,
 /// and may be repeated too [MQTT-4.3.3-2] [MQTT-2.3.1-6].

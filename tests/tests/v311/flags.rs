@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, disconnect, frame, publish, subscribe, unsubscribe};
 use primer_harness::{Client, Raw, SILENCE};
 
-use crate::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker, opened, unique};
+use crate::v311::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker, opened, unique};
 
 /// Returns each packet with fixed flags that a client may send on an open connection, with its answer.
 fn packets() -> Vec<(Vec<u8>, Vec<u8>)> {

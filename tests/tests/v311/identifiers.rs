@@ -5,7 +5,7 @@ use std::collections::{HashSet, VecDeque};
 use primer_harness::wire::{Ack, puback, publish, pubrel, subscribe, unsubscribe};
 use primer_harness::{Client, Packet, Raw};
 
-use crate::fixture::{V, assert_closes, assert_takes, broker, opened};
+use crate::v311::fixture::{V, assert_closes, assert_takes, broker, opened};
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.3.1-1]. The
 /// lowest and the highest valid identifier get an answer, which repeats the identifier [MQTT-2.3.1-6] [MQTT-2.3.1-7].

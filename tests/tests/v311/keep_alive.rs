@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::Client;
 use primer_harness::wire::{Will, connect, pingreq, publish};
 
-use crate::fixture::{ACCEPTED, V, broker, knock, opened};
+use crate::v311::fixture::{ACCEPTED, V, broker, knock, opened};
 
 /// The broker disconnects a client that is silent for one and a half keep alives, as if the network had failed
 /// [MQTT-3.1.2-24]: not sooner, and the will is published.

@@ -3,7 +3,7 @@
 use primer_harness::wire::publish;
 use primer_harness::{Client, Publish};
 
-use crate::fixture::{V, broker, durable, opened, unique};
+use crate::v311::fixture::{V, broker, durable, opened, unique};
 
 /// Each subscriber gets a publisher's messages of one topic and QoS in the order of their arrival [MQTT-4.6.0-6]; every
 /// topic is ordered [MQTT-4.6.0-5].

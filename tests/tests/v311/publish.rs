@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, frame, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Packet, Raw, SILENCE};
 
-use crate::fixture::{V, assert_closes, assert_takes, broker, durable, opened};
+use crate::v311::fixture::{V, assert_closes, assert_takes, broker, durable, opened};
 
 /// A QoS 0 PUBLISH with DUP closes the connection [MQTT-3.3.1-2] [MQTT-4.3.1-1] [MQTT-4.8.0-1].
 #[test]

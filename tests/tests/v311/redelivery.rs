@@ -3,7 +3,7 @@
 use primer_harness::wire::Ack;
 use primer_harness::{Client, Publish, SILENCE};
 
-use crate::fixture::{broker, durable, durable_manual};
+use crate::v311::fixture::{broker, durable, durable_manual};
 
 fn essence(messages: &[Publish]) -> Vec<(Option<u16>, u8, String)> {
     messages.iter().map(|m| (m.pid, m.qos, m.text())).collect()

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use primer_harness::{Client, Publish, SILENCE};
 
-use crate::fixture::{broker, durable, unique};
+use crate::v311::fixture::{broker, durable, unique};
 
 /// Returns the first message that a new subscriber gets, if any.
 fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {

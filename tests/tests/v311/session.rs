@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{V, broker, durable, durable_manual};
+use crate::v311::fixture::{V, broker, durable, durable_manual};
 
 /// Without CleanSession the broker creates a session [MQTT-3.1.2-4], which outlives the connection [MQTT-4.1.0-1] and
 /// keeps the client's subscriptions.

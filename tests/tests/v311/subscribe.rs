@@ -3,7 +3,7 @@
 use primer_harness::wire::{frame, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{V, assert_closes, assert_takes, broker, opened, unique};
+use crate::v311::fixture::{V, assert_closes, assert_takes, broker, opened, unique};
 
 /// A SUBSCRIBE without a filter closes the connection [MQTT-3.8.3-3].
 #[test]

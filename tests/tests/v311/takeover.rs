@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, disconnect, publish};
 use primer_harness::{Client, Raw, Version};
 
-use crate::fixture::broker;
+use crate::v311::fixture::broker;
 
 /// A DISCONNECT drops the will, even if the next CONNECT arrives before the broker has read it [MQTT-3.14.4-3].
 #[test]

@@ -3,7 +3,7 @@
 use primer_harness::wire::{binary, frame, publish, subscribe};
 use primer_harness::{Client, Raw};
 
-use crate::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker};
+use crate::v311::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker};
 
 /// Returns a CONNECT with a clean session, a will and a user name. Its strings may be any bytes.
 fn connect_with(id: &[u8], will_topic: &[u8], user: &[u8]) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{broker, unique};
+use crate::v311::fixture::{broker, unique};
 
 /// Asserts that a subscriber to the filter gets the messages of `topics`, and none of `others`.
 #[track_caller]

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, connect, publish, subscribe};
 use primer_harness::{Client, Raw};
 
-use crate::fixture::{ACCEPTED, V, broker};
+use crate::v311::fixture::{ACCEPTED, V, broker};
 
 /// TCP is supported, and loses and reorders nothing [MQTT-7.1.1-1]: a payload larger than all buffers on the way
 /// arrives unchanged.

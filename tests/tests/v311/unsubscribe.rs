@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, binary, frame, unsubscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{V, assert_closes, assert_takes, broker, durable_manual, opened};
+use crate::v311::fixture::{V, assert_closes, assert_takes, broker, durable_manual, opened};
 
 /// An UNSUBSCRIBE without a filter closes the connection [MQTT-3.10.3-2].
 #[test]

@@ -3,7 +3,7 @@
 use primer_harness::wire::{connect, publish};
 use primer_harness::{Client, Version};
 
-use crate::fixture::{broker, knock};
+use crate::v311::fixture::{broker, knock};
 
 /// A client of 3.1 (`MQIsdp`, level 3) is accepted, and exchanges messages with clients of 3.1.1 in both directions.
 /// Its CONNACK has no session present flag.

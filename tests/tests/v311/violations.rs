@@ -3,7 +3,7 @@
 use primer_harness::wire::{frame, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{V, broker, durable, opened};
+use crate::v311::fixture::{V, broker, durable, opened};
 
 /// A violation closes its connection [MQTT-4.8.0-1] without a packet, because 3.1.1 has none for it. All other
 /// connections stay open, and earlier packets on the same connection take effect.

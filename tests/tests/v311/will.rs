@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use primer_harness::wire::{Will, disconnect, subscribe};
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::fixture::{V, broker, durable, unique};
+use crate::v311::fixture::{V, broker, durable, unique};
 
 /// Connects a client that subscribes to the topics below `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {

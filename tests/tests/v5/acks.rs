@@ -3,7 +3,9 @@
 use primer_harness::wire::{Ack, ack_with, frame, prop, puback, publish, pubrec, pubrel};
 use primer_harness::{Client, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual, unique};
+use crate::v5::fixture::{
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual, unique,
+};
 
 /// A publish without a matching subscription gets 0x10, and a publish that is queued for a session, online or not, gets
 /// 0x00 [MQTT-3.4.2-1] [MQTT-3.5.2-1]. PUBCOMP has 0x00 [MQTT-3.7.2-1].

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::fixture::{PROTOCOL_ERROR, assert_closed_with, broker, durable};
+use crate::v5::fixture::{PROTOCOL_ERROR, assert_closed_with, broker, durable};
 
 const ALIAS_INVALID: u8 = 0x94;
 

@@ -6,7 +6,7 @@ use primer_harness::wire::{self, Packet, auth, frame, prop};
 use primer_harness::{Broker, Client, Prop, Raw, Version};
 use primer_mqtt::auth::scram::{ClientStep, METHOD, NONCE_BYTES, ScramClient};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, Shared, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, Shared, assert_closed_with, broker, unique};
 
 const CONTINUE: u8 = 0x18;
 const RE_AUTHENTICATE: u8 = 0x19;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Packet, prop, publish};
 use primer_harness::{Broker, Client, Prop, Publish, TIMEOUT, Version};
 
-use crate::fixture::{NO_LOCAL, broker, durable, durable_manual, unique};
+use crate::v5::fixture::{NO_LOCAL, broker, durable, durable_manual, unique};
 
 /// Returns QoS 1 publishes to a topic, with identifiers from 1 on and their number as payload.
 fn burst(topic: &str, count: u16) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::broker;
+use crate::v5::fixture::broker;
 
 /// A delayed message arrives under its topic, not before its time, with its QoS and properties.
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use primer_harness::wire::{Ack, ack_with, puback, pubcomp, publish, pubrec, pubrel};
 use primer_harness::{Client, Publish, SILENCE, Version};
 
-use crate::fixture::{broker, manual, unique};
+use crate::v5::fixture::{broker, manual, unique};
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer_harness::wire::{self, Packet, disconnect_with, frame, prop, publish};
 use primer_harness::{Broker, Client, Raw, SILENCE, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
 
 const SHUTTING_DOWN: u8 = 0x8b;
 const TAKEN_OVER: u8 = 0x8e;

@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Will, frame, prop, puback, publish, subscribe};
 use primer_harness::{Client, Raw, SILENCE, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
 
 /// [MQTT-3.12.4-1]
 #[test]

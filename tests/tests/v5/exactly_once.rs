@@ -7,7 +7,7 @@ use std::time::Duration;
 use primer_harness::wire::{Ack, Packet, pubcomp, publish, pubrec, pubrel};
 use primer_harness::{Client, TIMEOUT, Version};
 
-use crate::fixture::{broker, durable, durable_manual};
+use crate::v5::fixture::{broker, durable, durable_manual};
 
 /// Publisher at QoS 2 that keeps its state across broken connections, as section 4.4 requires.
 struct Publisher {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use primer_harness::wire::{Ack, prop, publish, pubrel};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{broker, durable, durable_manual};
+use crate::v5::fixture::{broker, durable, durable_manual};
 
 /// Time after which a message with an interval of one second has expired.
 const EXPIRED: Duration = Duration::from_millis(1300);

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, ack_with, prop, pubcomp, publish, pubrec, pubrel};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::fixture::{broker, manual, unique};
+use crate::v5::fixture::{broker, manual, unique};
 
 const RECEIVE_MAXIMUM_EXCEEDED: u8 = 0x93;
 

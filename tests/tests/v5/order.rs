@@ -3,7 +3,7 @@
 use primer_harness::wire::publish;
 use primer_harness::{Client, Publish, TIMEOUT, Version};
 
-use crate::fixture::{broker, durable};
+use crate::v5::fixture::{broker, durable};
 
 /// Each subscriber gets a publisher's messages of one topic and QoS in order [MQTT-4.6.0-5], on every topic that is not
 /// shared [MQTT-4.6.0-6].

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Broker, Client, Publish, Version};
 
-use crate::fixture::durable;
+use crate::v5::fixture::durable;
 
 fn texts(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()

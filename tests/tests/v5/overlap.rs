@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, Prop, Publish, SILENCE};
 
-use crate::fixture::{RETAIN_AS_PUBLISHED, broker};
+use crate::v5::fixture::{RETAIN_AS_PUBLISHED, broker};
 
 fn ids(message: &Publish) -> Vec<u32> {
     let mut ids: Vec<u32> = message
@@ -86,13 +86,13 @@ fn kept_and_queued_messages_have_the_identifier_too() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "idkept-pub");
     publisher.publish_retained("idkept/t", "kept", 1);
-    let mut client = crate::fixture::durable(broker.addr(), "idkept");
+    let mut client = crate::v5::fixture::durable(broker.addr(), "idkept");
     subscribe(&mut client, "idkept/t", 1, Some(77));
     let message = client.recv();
     assert_eq!((ids(&message), message.retain), (vec![77], true));
     client.disconnect();
     publisher.publish("idkept/t", "queued", 1);
-    let mut client = crate::fixture::durable(broker.addr(), "idkept");
+    let mut client = crate::v5::fixture::durable(broker.addr(), "idkept");
     assert_eq!(ids(&client.recv()), [77]);
 }
 

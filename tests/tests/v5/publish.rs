@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Ack, Packet, Will, frame, prop, publish, string};
 use primer_harness::{Client, Prop, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual};
 
 /// Returns properties that every subscriber gets unchanged.
 fn forwarded() -> Vec<Prop> {

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, ack_with, publish, pubrel};
 use primer_harness::{Client, Publish, Version};
 
-use crate::fixture::{broker, durable_manual};
+use crate::v5::fixture::{broker, durable_manual};
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()

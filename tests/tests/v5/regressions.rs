@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{self, Packet, prop};
 use primer_harness::{Broker, Client, Version};
 
-use crate::fixture::{broker, durable, unique};
+use crate::v5::fixture::{broker, durable, unique};
 
 /// A lookup of retained messages waited for room in the buffer, and nothing resumed it after the buffer was written:
 /// the client got 64 KiB with each of its PINGREQs, and nothing in between.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::fixture::{RETAIN_AS_PUBLISHED, broker, unique};
+use crate::v5::fixture::{RETAIN_AS_PUBLISHED, broker, unique};
 
 /// Returns the texts of the retained messages that a new subscription to the filter gets.
 fn kept(broker: &Broker, filter: &str) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Ack, prop, publish, pubrel};
 use primer_harness::{Client, TIMEOUT, Version};
 
-use crate::fixture::{broker, durable};
+use crate::v5::fixture::{broker, durable};
 
 /// The expiry interval runs only without a connection [MQTT-4.1.0-1].
 #[test]
@@ -86,7 +86,7 @@ fn a_message_goes_into_the_session_of_every_client_that_matches() {
 #[test]
 fn a_session_outlives_a_change_of_the_version() {
     let broker = broker();
-    let mut client = crate::fixture::durable_manual(broker.addr(), "change");
+    let mut client = crate::v5::fixture::durable_manual(broker.addr(), "change");
     client.subscribe_with(&[("change/t", 2)], &[prop::subscription_identifier(7)]);
     let mut publisher = Client::v5(broker.addr(), "change-pub");
     let props = [prop::content_type("text"), prop::message_expiry_interval(1000)];

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use primer_harness::wire::{Ack, ack_with, prop, subscribe};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual, manual};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual, manual};
 
 /// Connects two members of a group with QoS 2 that do not acknowledge automatically.
 fn members(broker: &Broker, name: &str) -> (Client, Client) {

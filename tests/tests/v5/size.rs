@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Ack, Packet, auth, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Raw, Received, SILENCE, TIMEOUT, Version};
 
-use crate::fixture::{broker, durable, unique};
+use crate::v5::fixture::{broker, durable, unique};
 
 const TOO_LARGE: u8 = 0x95;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use primer_harness::wire::{self, Packet, frame, prop, subscribe, subscribe_with};
 use primer_harness::{Client, TIMEOUT, Version};
 
-use crate::fixture::{MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
+use crate::v5::fixture::{MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
 
 /// Returns the body of a SUBSCRIBE with one filter, which may be any bytes.
 fn with_filter(filter: &[u8]) -> Vec<u8> {

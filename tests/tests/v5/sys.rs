@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT};
 use serde_json::Value;
 
-use crate::fixture::broker;
+use crate::v5::fixture::broker;
 
 /// Names of mosquitto(8), below `$SYS/broker/`.
 const NAMES: [&str; 33] = [

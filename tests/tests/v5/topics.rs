@@ -3,7 +3,7 @@
 use primer_harness::wire::{frame, publish, string, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
 
 /// Returns those of the topics that a subscriber to the filter gets.
 fn matched<'t>(broker: &Broker, filter: &str, topics: &[&'t str]) -> Vec<&'t str> {

@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Ack, Packet, frame, unsubscribe};
 use primer_harness::{Client, SILENCE, TIMEOUT, Version};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual};
 
 fn with_filter(filter: &[u8]) -> Vec<u8> {
     let mut body = vec![0, 1, 0];

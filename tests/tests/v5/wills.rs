@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Will, disconnect, disconnect_with, prop};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::fixture::{broker, unique};
+use crate::v5::fixture::{broker, unique};
 
 /// Connects a subscriber to the topic, and a client with a will to it.
 fn pair(topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {

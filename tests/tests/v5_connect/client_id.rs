@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use primer_harness::wire::{connect, prop};
 use primer_harness::{Client, Version};
 
-use crate::fixture::{V, broker, opened_with};
+use crate::v5_connect::fixture::{V, broker, opened_with};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters. The broker
 /// assigns no identifier to a client that has one.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use primer_harness::wire::{connect, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Packet, Raw, Received, SILENCE};
 
-use crate::fixture::{V, broker, knock};
+use crate::v5_connect::fixture::{V, broker, knock};
 
 /// A message that is too large for a client is dropped and counts as delivered [MQTT-3.1.2-25]. Later messages are not
 /// held up, whether live, queued or retained. No packet is larger than the client's maximum [MQTT-3.1.2-24].

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Raw};
 
-use crate::fixture::{V, broker, knock, opened_with};
+use crate::v5_connect::fixture::{V, broker, knock, opened_with};
 
 /// Codes that CONNACK may have (table 3-1).
 const CODES: [u8; 22] = [

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, binary, connect, disconnect, frame, pingreq, prop, publish, string, subscribe};
 use primer_harness::{Client, Raw, SILENCE};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_not_let_in, broker, knock, opened_with, unique};
+use crate::v5_connect::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_not_let_in, broker, knock, opened_with, unique};
 
 const TOPIC_NAME_INVALID: u8 = 0x90;
 

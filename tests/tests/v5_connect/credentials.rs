@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, auth, connect, disconnect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Raw, SILENCE};
 
-use crate::fixture::{V, assert_refused, opened_with};
+use crate::v5_connect::fixture::{V, assert_refused, opened_with};
 
 const BAD_USER_NAME_OR_PASSWORD: u8 = 0x86;
 

@@ -2,7 +2,9 @@
 
 use primer_harness::wire::{connect, subscribe, unsubscribe};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_closes, assert_not_let_in, assert_takes, broker, opened};
+use crate::v5_connect::fixture::{
+    MALFORMED, PROTOCOL_ERROR, V, assert_closes, assert_not_let_in, assert_takes, broker, opened,
+};
 
 /// Flags other than the listed ones are malformed [MQTT-2.1.3-1]. With the listed flags each packet is accepted.
 #[test]

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use primer_harness::wire::{Ack, binary, frame, publish, pubrel, subscribe, unsubscribe};
 use primer_harness::{Client, Packet, Received};
 
-use crate::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_not_let_in, assert_takes, broker, opened};
+use crate::v5_connect::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_not_let_in, assert_takes, broker, opened};
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.2.1-3].
 /// Valid identifiers, up to the highest, get an answer, which repeats the identifier [MQTT-2.2.1-5] [MQTT-2.2.1-6].
@@ -132,7 +132,7 @@ fn a_packet_without_properties_has_their_length() {
     let id = binary(b"plen-connect");
     let head = b"\x00\x04MQTT\x05\x02\x00\x3c";
     assert_not_let_in(broker.addr(), &frame(0x10, &[&head[..], &id].concat()), &[MALFORMED]);
-    let mut raw = crate::fixture::knock(broker.addr(), &frame(0x10, &[&head[..], &[0], &id].concat()));
+    let mut raw = crate::v5_connect::fixture::knock(broker.addr(), &frame(0x10, &[&head[..], &[0], &id].concat()));
     assert!(matches!(raw.recv_within(primer_harness::TIMEOUT), Received::Packet(packet) if packet[3] == 0));
     assert_takes(broker.addr(), b"\x30\x09\x00\x06plen/t\x00");
 }

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Prop};
 
-use crate::fixture::{V, broker, opened_with};
+use crate::v5_connect::fixture::{V, broker, opened_with};
 
 /// A client that does not request response information gets none [MQTT-3.1.2-28], with 0 or without the property. A
 /// client that requests it gets the operator's setting.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Connect, Will, connect, prop};
 use primer_harness::{Broker, Client};
 
-use crate::fixture::{V, broker, opened_with};
+use crate::v5_connect::fixture::{V, broker, opened_with};
 
 const KEEP_ALIVE_TIMEOUT: u8 = 0x8d;
 

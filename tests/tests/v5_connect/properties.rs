@@ -4,7 +4,7 @@ use primer_harness::Prop;
 use primer_harness::wire::{Ack, Value, Will, ack_with, connect, disconnect_with, prop};
 use primer_harness::wire::{publish, subscribe_with, unsubscribe_with};
 
-use crate::fixture::{
+use crate::v5_connect::fixture::{
     MALFORMED, PROTOCOL_ERROR, V, assert_closes, assert_refused, assert_takes, broker, opened_with, unique,
 };
 

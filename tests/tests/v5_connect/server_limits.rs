@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, prop, publish, subscribe_with};
 use primer_harness::{Broker, Client, Packet, Prop};
 
-use crate::fixture::{V, assert_refused, broker, opened_with};
+use crate::v5_connect::fixture::{V, assert_refused, broker, opened_with};
 
 const TOPIC_ALIAS_INVALID: u8 = 0x94;
 const PACKET_TOO_LARGE: u8 = 0x95;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::fixture::broker;
+use crate::v5_connect::fixture::broker;
 
 /// Connects a client with this clean start flag and session expiry.
 #[track_caller]

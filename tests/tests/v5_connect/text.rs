@@ -3,7 +3,7 @@
 use primer_harness::wire::{binary, connect, frame, prop, varint};
 use primer_harness::{Client, Prop};
 
-use crate::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened_with};
+use crate::v5_connect::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened_with};
 
 /// Reason code that an invalid topic name may get instead of `MALFORMED`. Filters have a similar one.
 const TOPIC_NAME_INVALID: u8 = 0x90;
@@ -75,7 +75,7 @@ fn strings_of_connect_are_utf8_without_null() {
             connect_with(plain, text, b"user"),
             connect_with(plain, b"text/will", text),
         ] {
-            let mut raw = crate::fixture::knock(broker.addr(), &packet);
+            let mut raw = crate::v5_connect::fixture::knock(broker.addr(), &packet);
             assert_eq!(raw.recv(true).reason(), Some(0));
         }
     }
@@ -96,7 +96,7 @@ fn topic_names_and_filters_are_utf8_without_null() {
     };
     for text in bad_texts() {
         for (request, other_reason) in requests(text) {
-            let mut raw = crate::fixture::opened(broker.addr(), "text-names");
+            let mut raw = crate::v5_connect::fixture::opened(broker.addr(), "text-names");
             raw.send(&request);
             let reason = raw.expect_refused(true);
             assert!(reason.is_some_and(|reason| reason == MALFORMED || reason == other_reason), "{reason:02x?}");

@@ -3,7 +3,7 @@
 use primer_harness::wire::{binary, connect, frame, publish, varint};
 use primer_harness::{Client, Raw};
 
-use crate::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened};
+use crate::v5_connect::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened};
 
 /// A remaining length, property length or subscription identifier with more bytes than necessary is malformed
 /// [MQTT-1.5.5-1].

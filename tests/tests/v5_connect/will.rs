@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Will, prop};
 use primer_harness::{Client, SILENCE};
 
-use crate::fixture::{broker, unique};
+use crate::v5_connect::fixture::{broker, unique};
 
 /// Connects a client that subscribes to the topics below `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use primer_harness::{peers, ran::against, sys::await_sys};
 
-use crate::site::{RULE, Site};
-use crate::worker::{Kind, Worker, mosquitto_options, script};
+use crate::workers::site::{RULE, Site};
+use crate::workers::worker::{Kind, Worker, mosquitto_options, script};
 
 const PLAIN: &str = "$queue/jobs";
 const EXPLICIT: &str = "$ack/+/$queue/jobs";

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::cases::safe_filter;
-use crate::site::Site;
-use crate::worker::{Kind, Worker};
+use crate::workers::cases::safe_filter;
+use crate::workers::site::Site;
+use crate::workers::worker::{Kind, Worker};
 
 const KINDS: [Kind; 5] = [Kind::Paho, Kind::Aiomqtt, Kind::MqttJs, Kind::NodeRed, Kind::Rumqttc];
 const JOBS: usize = 1_000;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::site::Site;
-use crate::worker::{Kind, Worker};
+use crate::workers::site::Site;
+use crate::workers::worker::{Kind, Worker};
 
 /// Gives an example a good job and an empty one, and then another after a restart of the broker.
 fn check(kind: Kind, name: &str) {

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use primer_core::topic;
 
-use crate::site::{RULE, Site};
-use crate::worker::Kind;
+use crate::workers::site::{RULE, Site};
+use crate::workers::worker::Kind;
 
 /// Topics that the examples publish to. Each filter of an example has to get a message from one of them.
 const PUBLISHED: [&str; 11] = [

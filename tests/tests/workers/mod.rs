@@ -32,7 +32,7 @@ macro_rules! matrix {
         $(mod $module {
             $(#[test]
             fn $case() {
-                crate::site::at_all_sites(crate::Kind::$kind, crate::cases::$case);
+                crate::workers::site::at_all_sites(crate::workers::Kind::$kind, crate::workers::cases::$case);
             })*
         })*
         const MATRIX: &[(Kind, &[&str])] = &[$((Kind::$kind, &[$(stringify!($case)),*])),*];

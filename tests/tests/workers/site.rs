@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, ScratchDir, port::free_port, ran::against};
 use serde_json::Value;
 
-use crate::worker::{Kind, Worker};
+use crate::workers::worker::{Kind, Worker};
 
 /// Time limit of each wait. Node-RED needs seconds for its start on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);

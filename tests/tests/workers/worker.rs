@@ -74,7 +74,7 @@ impl Worker {
             Kind::Paho => command.arg(script("paho_worker.py")),
             Kind::Aiomqtt => command.arg(script("aiomqtt_worker.py")),
             Kind::MqttJs => command.arg(script("mqttjs_worker.js")),
-            Kind::Rumqttc => command.args(["--exact", "rumqttc_worker::work", "--ignored"]),
+            Kind::Rumqttc => command.args(["--exact", "workers::rumqttc_worker::work", "--ignored"]),
         };
         Self::of(command)
     }

@@ -11,7 +11,7 @@ use primer_harness::{
 use serde_json::{Value, json};
 
 use super::{body, device, listed, watch};
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, WRONG, code, may_write, start, write},
     place::Place,
 };

@@ -4,7 +4,7 @@ use primer_harness::{Broker, Client, eventually, wire::Will};
 use serde_json::json;
 
 use super::{device, listed, watch};
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, start},
     place::Place,
 };

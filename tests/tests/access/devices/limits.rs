@@ -8,7 +8,7 @@ use primer_harness::{
 };
 
 use super::{add, device, from};
-use crate::{
+use crate::access::{
     login::{login, start},
     place::Place,
 };

@@ -15,7 +15,7 @@ use primer_harness::{
 use serde_json::json;
 
 use super::{body, device, listed, watch};
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, code, start, stop},
     place::Place,
 };

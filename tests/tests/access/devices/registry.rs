@@ -7,7 +7,7 @@ use primer_harness::{
 use serde_json::json;
 
 use super::{add, device, listed, watch};
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, WRONG, code, login, may_write, start, stop, write},
     place::Place,
     service::{Reply, Service},

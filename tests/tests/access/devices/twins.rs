@@ -7,7 +7,7 @@ use primer_harness::{
 use serde_json::json;
 
 use super::{body, device, watch};
-use crate::{
+use crate::access::{
     login::{NOT_AUTHORIZED, start, write},
     place::Place,
 };

@@ -16,7 +16,7 @@ use primer_harness::{
     wire::{self, Ack, Packet, Publish, Version},
 };
 
-use crate::fixture::eventually;
+use crate::cluster::fixture::eventually;
 
 /// Number of the publisher, and of its message.
 pub(super) type Number = (usize, u64);

@@ -13,7 +13,7 @@ use super::{
     clients::{Run, WILLS, lock},
     probes::heals,
 };
-use crate::fixture::{Sites, eventually, json, status_of};
+use crate::cluster::fixture::{Sites, eventually, json, status_of};
 
 /// Time after which a client may be too late to prevent its will, which is due 3 s after the last sign of its node.
 const IN_TIME: Duration = Duration::from_secs(2);

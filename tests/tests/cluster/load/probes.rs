@@ -12,7 +12,7 @@ use std::{
 use primer_harness::{Broker, Client, ran::against};
 
 use super::clients::{Number, Run, WILLS, lock, number_in};
-use crate::{
+use crate::cluster::{
     fixture::{eventually, json, resume},
     logs::records,
 };

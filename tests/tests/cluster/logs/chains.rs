@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, process::Command};
 use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
 
 use super::{DUPLICATE, await_chain, damage, header, is_redelivered, log, numbered, produce, records};
-use crate::fixture::{
+use crate::cluster::fixture::{
     Cluster, DATA, Sites, await_ready, cluster_args, eventually, expect_numbers, json, publish_numbers, resume,
     status_of, worker,
 };
@@ -260,7 +260,7 @@ fn acknowledged_publishes_wait_for_a_log_while_their_producer_goes_on_elsewhere(
         0
     );
     assert_eq!(client.publish("$delayed/1/$log/l", "3", 1), 0);
-    crate::fixture::await_messages(&sites.nodes[1], "$outbox/l", 2);
+    crate::cluster::fixture::await_messages(&sites.nodes[1], "$outbox/l", 2);
     assert_eq!(produce(&sites.nodes[0], 2), 0);
     sites.heal();
     let all = worker(&sites.nodes[0], "$log/l/from/0").recv_publishes(3);

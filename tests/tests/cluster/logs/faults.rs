@@ -12,7 +12,7 @@ use std::{
 use primer_harness::{Client, wire::prop};
 
 use super::{DUPLICATE, await_chain, chains::await_voters, header, log, records};
-use crate::fixture::{Sites, eventually, json, status_of};
+use crate::cluster::fixture::{Sites, eventually, json, status_of};
 
 /// Ends the clients, also when the test fails.
 struct Running<'r>(&'r AtomicBool);

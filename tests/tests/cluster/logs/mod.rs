@@ -11,7 +11,7 @@ use std::ops::Range;
 use primer_harness::{Broker, Client, Publish, ran::against, wire::prop};
 use serde_json::Value;
 
-use crate::fixture::eventually;
+use crate::cluster::fixture::eventually;
 
 /// Runs `primer log`, and returns its JSON.
 #[track_caller]

@@ -7,7 +7,7 @@ use primer_harness::{
 };
 
 use super::{DUPLICATE, damage, files, header, log, numbered, produce, records};
-use crate::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
+use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
 fn commands_say_what_they_did_and_what_is_wrong() {

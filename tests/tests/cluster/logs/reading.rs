@@ -6,7 +6,7 @@ use primer_harness::{
 };
 
 use super::{DUPLICATE, header, is_redelivered, log, numbered, produce, records};
-use crate::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
+use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
 fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
@@ -163,7 +163,7 @@ fn rules_append_and_consume() {
         rule("copy", "log raw", |msg| { if `${msg.position}` == msg.text { append("l", msg); } });
     "#;
     scratch.write("r.rhai", script);
-    crate::fixture::json(&broker, &["rules", "apply", &scratch.arg("r.rhai")]);
+    crate::cluster::fixture::json(&broker, &["rules", "apply", &scratch.arg("r.rhai")]);
     let producer = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", "1")];
     assert_eq!(Client::v5(broker.addr(), "").publish_with("t", "3000", 1, &producer), 0);
     expect_numbers(&mut worker(&broker, "$log/l/from/0"), 0..3_001);

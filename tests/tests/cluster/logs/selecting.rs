@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Client, SILENCE, ScratchDir, ran::against};
 
 use super::{header, log};
-use crate::fixture::{Cluster, DATA, eventually, publish_numbers, queue_info, resume, worker};
+use crate::cluster::fixture::{Cluster, DATA, eventually, publish_numbers, queue_info, resume, worker};
 
 fn publish(node: &Broker, messages: &[(&str, &str)]) {
     let mut client = Client::v5_with(node.addr(), "", |connect| connect.user("root").password(b"secret"));

@@ -20,7 +20,7 @@ use self::ledger::Received;
 use self::publisher::{Publisher, Sent};
 use self::random::Random;
 use self::subscriber::{Habit, Subscriber};
-use crate::fixture::{Stop, broker_with, end};
+use crate::durable::fixture::{Stop, broker_with, end};
 
 /// State shared by the threads of a run.
 #[derive(Debug, Default)]

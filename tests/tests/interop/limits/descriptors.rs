@@ -8,7 +8,7 @@ use primer_harness::port::free_port;
 use primer_harness::wire;
 use primer_harness::{Broker, Client, Raw, Received, Version};
 
-use crate::support::Program;
+use crate::interop::support::Program;
 
 /// Starts a broker from a shell with this `ulimit`, for example `-S -n 64`.
 fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {

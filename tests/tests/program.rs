@@ -1,0 +1,21 @@
+//! All other tests of the real program. They are one test program, because cargo runs programs one after another, and
+//! only the tests of one program side by side.
+
+mod access;
+mod bench;
+mod bridge;
+mod client;
+mod cluster;
+mod config;
+mod dump;
+mod durable;
+mod greedy;
+mod http;
+mod inspect;
+mod interop;
+mod migration;
+mod package;
+mod rules;
+mod transports;
+mod v5_connect;
+mod workers;
