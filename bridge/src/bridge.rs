@@ -34,9 +34,10 @@ pub(crate) const TABLE: &str = "$bridges";
 
 const CLIENT_ID: &str = "client_id";
 
-/// Opens a byte stream to a server. The simulation has no sockets.
-pub(crate) type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
-pub(crate) type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, String>> + Send>>;
+/// Function that opens a byte stream to a server.
+pub type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
+/// Attempt of a [`Dialer`]. The error is a sentence for the operator.
+pub type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, String>> + Send>>;
 
 /// Instruction for the connections of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

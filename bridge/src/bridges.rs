@@ -1,10 +1,6 @@
 //! Handle of all bridges of a broker.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use primer_broker::bridging::Bridging;
 
@@ -27,10 +23,16 @@ impl Bridges {
     #[must_use]
     pub fn start(broker: &Bridging, configured: Vec<(String, BridgeDefinition)>) -> Self {
         let dialer: Dialer = Arc::new(|server| Box::pin(greeting::dial(server)));
-        Self::start_with(broker, configured, dialer, RandomState::new().hash_one(()))
+        Self::start_with(broker, configured, dialer, primer::system::random())
     }
 
-    pub(crate) fn start_with(
+    /// Starts the bridges like [`start`](Self::start), with connections that the host program opens, such as
+    /// simulated ones. `seed` decides the pauses between attempts to connect.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    #[must_use]
+    pub fn start_with(
         broker: &Bridging,
         configured: Vec<(String, BridgeDefinition)>,
         dialer: Dialer,

@@ -87,7 +87,7 @@ enum Rebuff {
 
 /// Opens a stream. Reads the certificates each time, so that renewed ones count.
 pub(crate) async fn dial(server: Server) -> Result<Link, String> {
-    let read = tokio::task::spawn_blocking(move || primer_dial::tls::config(&server).map(|tls| (server, tls)));
+    let read = primer::system::spawn_blocking(move || primer_dial::tls::config(&server).map(|tls| (server, tls)));
     let (server, tls) = read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))?;
     primer_dial::open(&server, tls.as_ref()).await.map_err(|error| in_keys(&error.to_string()))
 }
@@ -112,7 +112,7 @@ pub(crate) fn in_keys(text: &str) -> String {
 /// Returns the password of a bridge: from the definition, or freshly read from the file.
 pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, String> {
     let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
-    let read = tokio::task::spawn_blocking(move || {
+    let read = primer::system::spawn_blocking(move || {
         read_line(&path).map_err(|error| format!("cannot read the password_file {}: {error}", path.display()))
     });
     read.await.map_err(|error| error.to_string())?.map(Some)

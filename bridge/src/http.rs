@@ -1,13 +1,6 @@
 //! HTTP as a remote: messages of the outbox in batches, one POST at a time.
 
-use std::{
-    collections::VecDeque,
-    future::poll_fn,
-    pin::Pin,
-    sync::Arc,
-    task::Poll,
-    time::{Duration, SystemTime},
-};
+use std::{collections::VecDeque, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -307,7 +300,7 @@ async fn exchange(
 
 /// Reads seconds or a date (RFC 9110, 10.2.3).
 fn retry_after(value: &str) -> Option<Duration> {
-    let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok();
+    let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(primer::system::wall_time()).ok();
     value.trim().parse().ok().map(Duration::from_secs).or_else(by_date)
 }
 

@@ -37,6 +37,7 @@ mod topic_map;
 mod trial;
 
 pub use self::{
+    bridge::{Dialer, Dialing},
     bridges::Bridges,
     definition::{
         Addresses, Body, BridgeDefinition, DefinitionError, Lazy, Mapping, MqttVersion, Overflow, Size, Time,

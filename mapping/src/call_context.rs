@@ -4,11 +4,12 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use rhai::{Caches, Dynamic, EvalAltResult, GlobalRuntimeState, Module, Position, Scope, Shared, Stmt};
+use tokio::time::Instant;
 
 use crate::{
     call::{Call, CallHandle},

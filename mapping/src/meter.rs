@@ -5,10 +5,11 @@
 
 use std::{
     cell::{Cell, RefCell},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rhai::Dynamic;
+use tokio::time::Instant;
 
 use crate::{failure::FailureReason, limits::PRINTS_MAX};
 

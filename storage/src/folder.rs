@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
+    hash::{BuildHasher, RandomState},
     io,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -65,6 +66,13 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
 
     /// Marks the end of a start, after all files were opened and read.
     fn started(&self) {}
+
+    /// Returns the salt for the checksums of a new store: a number that nobody can guess. A simulated disk returns a
+    /// number from its seed, so that a run writes the same bytes again.
+    fn new_salt(&self) -> u64 {
+        // The hasher's keys come from the system's random source.
+        RandomState::new().hash_one(0)
+    }
 }
 
 /// Creates a durable file of `len` bytes, or leaves none. The content is random, because some file systems store no

@@ -12,10 +12,7 @@
 //! journal is created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost
 //! `STORE` is rebuilt from the segments.
 
-use std::{
-    hash::{BuildHasher, Hasher, RandomState},
-    io,
-};
+use std::io;
 
 use crate::{folder::Disk, segment::FORMAT};
 
@@ -36,11 +33,6 @@ pub(crate) enum Identity {
     Newer(u8),
     /// The file does not exist or has no sound copy.
     Missing,
-}
-
-/// Returns a number that nobody can guess. The hasher's keys come from the system's random source.
-pub(crate) fn draw() -> u64 {
-    RandomState::new().build_hasher().finish()
 }
 
 pub(crate) fn read(disk: &dyn Disk) -> io::Result<Identity> {

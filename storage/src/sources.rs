@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use crate::{
-    identity,
     limits::{ACTIVE_CACHE_BYTES, READ_CACHE_BYTES},
     recover::OpenError,
     reserve,
@@ -93,7 +92,7 @@ fn guess(opener: &Opener, bad: &[(String, String)]) -> Result<u64, OpenError> {
     for (name, _) in bad {
         salts.extend(with_file(opener, name, salvage::guess_salt)?);
     }
-    Ok(most(salts.into_iter()).unwrap_or_else(identity::draw))
+    Ok(most(salts.into_iter()).unwrap_or_else(|| opener.disk.new_salt()))
 }
 
 fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenError> {

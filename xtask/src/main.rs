@@ -29,7 +29,9 @@ cargo xtask deny                 licences, sources and banned crates of the depe
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
 cargo xtask interop              the tests with foreign clients, all of which have to be there
-cargo xtask sim [--seed N]       clusters of simulated nodes with faults; with a seed, the events of one run
+cargo xtask sim [--seeds N] [--from N] [--record]
+                                 whole brokers with faults, in the simulator; --record updates the known failures
+cargo xtask sim --seed N         the story of one seed, and the smallest schedule for each of its failures
 cargo xtask perf [--record]      instructions a message on the main paths, beside the recorded ones (needs valgrind)
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped";
@@ -54,8 +56,7 @@ fn run(args: &[String]) -> Result<()> {
         ["conformance"] => conformance::run(&Workspace::find()?),
         ["interop"] => interop::run(&Workspace::find()?),
         ["embeddable"] => embeddable::check(&Workspace::find()?),
-        ["sim"] => sim::run(&Workspace::find()?, None),
-        ["sim", "--seed", seed] => sim::run(&Workspace::find()?, Some(seed)),
+        ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),
         ["package", ref options @ ..] => package::run(&Workspace::find()?, options),

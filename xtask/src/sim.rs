@@ -1,20 +1,38 @@
-//! `cargo xtask sim`: runs the simulator of a cluster (`primer/mesh/tests/sim`).
+//! `cargo xtask sim`: runs the simulator of whole brokers (`tests/simulation`).
 
 use anyhow::{Result, bail};
 
 use crate::workspace::Workspace;
 
-/// Runs all scenarios for the seeds from 0, or only the seed `only`, whose events are printed.
-pub(crate) fn run(workspace: &Workspace, only: Option<&str>) -> Result<()> {
-    let mut command = workspace.cargo(&["test", "--package", "primer-mesh", "--test", "sim"]);
-    if let Some(seed) = only {
-        if seed.parse::<u64>().is_err() {
-            bail!("--seed takes a number, and not {seed:?}");
-        }
-        command.env("PRIMER_SEED", seed).args(["--", "--nocapture", "--test-threads=1"]);
+/// Options that take a number, each with the variable that the simulator reads.
+const NUMBERS: [(&str, &str); 3] =
+    [("--seed", "PRIMER_SEED"), ("--seeds", "PRIMER_SEEDS"), ("--from", "PRIMER_FIRST_SEED")];
+
+pub(crate) fn run(workspace: &Workspace, mut options: &[&str]) -> Result<()> {
+    // With `--workspace` the dependencies have the features of the other tests, and are not built again.
+    let test = ["test", "--quiet", "--workspace", "--test", "simulation", "--", "--nocapture", "sweep::seeds_keep"];
+    let mut command = workspace.cargo(&test);
+    loop {
+        options = match options {
+            [] => break,
+            ["--record", rest @ ..] => {
+                command.env("PRIMER_RECORD", "1");
+                rest
+            }
+            [option, rest @ ..] => {
+                let Some((_, variable)) = NUMBERS.iter().find(|(known, _)| known == option) else {
+                    bail!("sim has no option {option}: it takes --seed N, --seeds N, --from N and --record");
+                };
+                let Some(number) = rest.first().filter(|text| text.parse::<u64>().is_ok()) else {
+                    bail!("{option} takes a number");
+                };
+                command.env(variable, number);
+                &rest[1..]
+            }
+        };
     }
     if !command.status()?.success() {
-        bail!("a run of the simulator failed; its message names the seed for `cargo xtask sim --seed N`");
+        bail!("the simulator has failed; its output above says why");
     }
     Ok(())
 }

@@ -179,7 +179,7 @@ impl Broker {
         prepare: impl FnOnce(&Bridging),
     ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|_| StartError::Random)?;
+        primer::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
         for (pattern, definition) in &hub.options.queues {
@@ -374,7 +374,7 @@ impl Broker {
             task.abort();
         }
         let hub = self.hub;
-        let closed = tokio::task::spawn_blocking(move || {
+        let closed = primer::system::spawn_blocking(move || {
             if let Some(journal) = hub.plane.journal() {
                 journal.close();
             }

@@ -50,6 +50,7 @@ async fn run(hub: Arc<Hub>) {
             next = next.min(hub.plane.clock.instant(at_ms).into());
         }
         tokio::select! {
+            biased;
             () = sleep_until(next) => {}
             () = hub.timers_changed.notified() => {}
         }

@@ -126,7 +126,7 @@ pub(crate) struct Hub {
     pub(crate) decider: Box<dyn Decider>,
     /// Hasher with one seed per process. The fast variant is not suitable: with every fiftieth seed, neighbouring keys
     /// get the same bits, and a sticky share group sent the messages of all publishers to one member.
-    pub(crate) hasher: foldhash::quality::RandomState,
+    pub(crate) hasher: primer::system::HashState,
     /// Secret for the salts of unknown users.
     pub(crate) secret: [u8; 32],
     pub(crate) denials: Denials,
@@ -183,7 +183,7 @@ impl Hub {
             timers_changed: Notify::new(),
             authenticator,
             decider,
-            hasher: foldhash::quality::RandomState::default(),
+            hasher: primer::system::hash_state(),
             secret,
             denials: Denials::default(),
             incidents: Incidents::default(),

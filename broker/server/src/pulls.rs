@@ -84,7 +84,9 @@ impl Pulls {
             return Ok(Vec::new());
         }
         let mut pulls = self.0.lock();
-        let number = getrandom::u64().ok().filter(|number| pulls.len() < PULLS_OPEN_MAX && !pulls.contains_key(number));
+        let mut secret = [0; 8];
+        let number = primer::system::fill_secret(&mut secret).ok().map(|()| u64::from_le_bytes(secret));
+        let number = number.filter(|number| pulls.len() < PULLS_OPEN_MAX && !pulls.contains_key(number));
         let Some(number) = number else {
             drop(pulls);
             end_all(leases, Verdict::Release);

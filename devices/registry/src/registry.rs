@@ -12,7 +12,6 @@ use primer_broker::{
 };
 use primer_core::packed::PackedMap;
 use primer_devices::registration::{Registration, SecretHash, Stage};
-use ring::rand::{SystemRandom, generate};
 
 use crate::{limits::share, saver::Saver};
 
@@ -226,8 +225,9 @@ pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
 
 /// Returns random bytes of the system.
 pub(crate) fn random() -> Result<[u8; 32], String> {
-    let bytes = generate(&SystemRandom::new()).map_err(|_| "the system gives no random bytes".to_owned())?;
-    Ok(bytes.expose())
+    let mut bytes = [0; 32];
+    primer::system::fill_secret(&mut bytes).map_err(|_| "the system gives no random bytes".to_owned())?;
+    Ok(bytes)
 }
 
 /// Makes all logins of a device void. With `has_secret`, the device gets a new secret, which is returned.

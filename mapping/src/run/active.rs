@@ -327,6 +327,7 @@ impl Runner {
                 let rule = group::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
                 shared.runtime.spawn(async move {
                     tokio::select! {
+                        biased;
                         () = rule => {}
                         Some(never) = async { Some(own.feed?.run(&node, &own.queue).await) } => match never {},
                     }

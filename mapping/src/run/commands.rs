@@ -153,7 +153,7 @@ async fn beside<R: Send + 'static>(
     act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
 ) -> Result<R, String> {
     let its = Arc::clone(shared);
-    let done = tokio::task::spawn_blocking(move || act(&its)).await;
+    let done = primer::system::spawn_blocking(move || act(&its)).await;
     done.map_err(|_| "it ended in a panic".to_owned())
 }
 

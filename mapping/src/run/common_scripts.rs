@@ -26,7 +26,8 @@ impl CommonValues for CommonScripts {
         let Some(shared) = self.0.upgrade() else { return };
         let name = key.to_owned();
         let runtime = shared.runtime.clone();
-        runtime.spawn_blocking(move || {
+        let _context = runtime.enter();
+        primer::system::spawn_blocking(move || {
             let mut active = shared.active.lock();
             // Read under the lock, so that the last of several changes counts.
             let text = shared.node.common_value(COMMON, &name).map(|text| String::from_utf8_lossy(&text).into_owned());

@@ -3,11 +3,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use primer::face::Fields;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{
     Shared,

@@ -4,14 +4,12 @@
 //! Each rule has one batch at a time. If the disk does not take a batch, the batch has no effects and its messages
 //! are processed again.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, face::Product};
 use primer_core::commit::Refused;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
 use crate::{
@@ -71,6 +69,7 @@ pub(crate) async fn run(
         }
         if let Some(pause) = pause.filter(|_| !is_stopped) {
             tokio::select! {
+                biased;
                 _ = stop.wait_for(|is_stopped| *is_stopped) => {}
                 () = tokio::time::sleep(pause) => {}
             }
@@ -96,7 +95,7 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(member);
     let batch = std::mem::take(backlog);
-    let worked = tokio::task::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
+    let worked = primer::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
         tracing::error!(rule = &*member.id, "a batch ended in a panic: its messages come again");
         return Some(AGAIN);

@@ -196,7 +196,7 @@ async fn watch(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };
-        let looked = tokio::task::spawn_blocking(move || {
+        let looked = primer::system::spawn_blocking(move || {
             if shared.node.is_stopping() {
                 return;
             }

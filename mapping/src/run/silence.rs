@@ -1,12 +1,10 @@
 //! Execution of silence rules. A check for silent topics runs when the next topic is due. The task that processes the
 //! rule's messages also runs the checks, so a message and a silence of the same topic cannot race.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use primer::{Consumer, face::Product};
+use tokio::time::Instant;
 
 use super::{
     Shared, convert,
@@ -52,7 +50,8 @@ impl Watch {
     pub(crate) async fn is_due(&mut self, member: &Member) {
         let look_at = if self.first.is_some() { Instant::now() + COUNT_AGAIN } else { self.look_at };
         tokio::select! {
-            () = tokio::time::sleep_until(look_at.into()) => {}
+            biased;
+            () = tokio::time::sleep_until(look_at) => {}
             () = member.changed.notified() => self.look_at = Instant::now(),
         }
         self.first = None;
@@ -102,7 +101,7 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(member);
     let Ok(Looked { calls, noted, has_more }) =
-        tokio::task::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
+        primer::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
         tracing::error!(rule = &*member.id, "a look for silent topics ended in a panic");
         return RETRY;

@@ -1,4 +1,4 @@
-//! Clock of a node, and the only place that reads the time. State machines receive the time as a number.
+//! Clock of a node. State machines receive the time as a number.
 //!
 //! Deadlines run on the monotonic clock. The store contains deadlines in *steady time*: milliseconds since 1970, taken
 //! from the wall clock when the store was new, and advanced by the monotonic clock from then on, also across restarts.
@@ -93,7 +93,7 @@ impl Clock {
 }
 
 fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
+    unix_ms_of(crate::system::wall_time())
 }
 
 /// Returns the current steady time. The pause between two processes counts only if the wall clock is plausible.

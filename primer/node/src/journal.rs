@@ -126,7 +126,7 @@ impl Journal {
         let mut taken = [(RETAINED, 0), (DELAYED, 0)];
         let mut has_time = false;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
-        let (store, state, report) = Store::open(disk, options.clone(), &mut |state, stored| {
+        let (store, state, report) = crate::system::open_store(disk, options.clone(), &mut |state, stored| {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }

@@ -35,9 +35,11 @@ mod retained_store;
 mod room;
 mod routes;
 mod subscription;
+pub mod system;
 mod table;
 mod table_name;
 mod transaction;
+mod watched;
 
 #[doc(inline)]
 pub use primer_core::queue::{GroupOptions, Mode, Order};

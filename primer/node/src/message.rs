@@ -170,7 +170,7 @@ impl Message {
     /// Delays the delivery until this time of the wall clock. A time in the past causes no delay.
     #[must_use]
     pub fn at(self, time: std::time::SystemTime) -> Self {
-        let delay = time.duration_since(std::time::SystemTime::now()).unwrap_or_default();
+        let delay = time.duration_since(crate::system::wall_time()).unwrap_or_default();
         self.delay(delay)
     }
 

@@ -142,7 +142,7 @@ impl Builder {
         if let Some(data) = self.data {
             let opening = node.clone();
             let store = self.store;
-            let opened = tokio::task::spawn_blocking(move || opening.open(data, store));
+            let opened = crate::system::spawn_blocking(move || opening.open(data, store));
             opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
         }
         node.run()?;
@@ -306,7 +306,7 @@ impl Node {
             leased = self.leased();
         }
         let inner = Arc::clone(&self.inner);
-        let closed = tokio::task::spawn_blocking(move || {
+        let closed = crate::system::spawn_blocking(move || {
             if let Some(journal) = inner.journal() {
                 journal.close();
             }

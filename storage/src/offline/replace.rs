@@ -67,7 +67,7 @@ impl Building {
     pub fn store(&self, options: Options, incarnation: u64) -> Result<Store, OpenError> {
         let disk = self.disk().map_err(OpenError::Disk)?;
         let unwritable = |error: String| OpenError::Unwritable(error);
-        let salt = identity::draw();
+        let salt = disk.new_salt();
         identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
         let stats = Arc::new(Stats::default());
         let opener = Opener { disk: Arc::clone(&disk), stats, len_max: options.segment_bytes(), salt };

@@ -52,6 +52,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-daemon", Anything),
     ("primer-examples", These(&["primer", "primer-broker"])),
     ("primer-tests", Anything),
+    ("primer-simulation", These(&[])),
     // The harness cross-checks Primer's codec, so it must not share code with Primer.
     ("primer-harness", These(&["primer-scratch"])),
     ("primer-scratch", These(&[])),

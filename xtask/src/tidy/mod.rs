@@ -7,6 +7,7 @@ mod language;
 mod names;
 mod packing;
 mod publishing;
+mod replay;
 mod rings;
 mod sizes;
 mod stack;
@@ -71,6 +72,7 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
             findings.extend(sizes.check(file, source.code_lines()));
             findings.extend(language::check(file, &source));
             findings.extend(packing::check(file, &source));
+            findings.extend(replay::check(file, &source));
             rings.read(file, &source);
         }
     }

@@ -70,10 +70,10 @@ impl Secret {
     ///
     /// # Errors
     /// Fails if the system provides no random bytes.
-    pub fn generate() -> Result<Self, getrandom::Error> {
+    pub fn generate() -> std::io::Result<Self> {
         const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         let mut bytes = [0; 26];
-        getrandom::fill(&mut bytes)?;
+        primer::system::fill_secret(&mut bytes)?;
         Ok(Self(bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()))
     }
 

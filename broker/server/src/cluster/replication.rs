@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
-    hash::{BuildHasher, RandomState},
     ops::{Range, RangeInclusive},
     sync::{
         Arc,
@@ -182,7 +181,7 @@ impl Replication {
 
     /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
     pub(crate) fn new_actor(&self, cluster: &Cluster) -> u64 {
-        cluster.next_stamp().unix_ms << 22 | RandomState::new().hash_one(cluster.node()) >> 42
+        cluster.next_stamp().unix_ms << 22 | primer::system::random() >> 42
     }
 
     /// Returns the confirmation that enough nodes answer, and that all holders have their messages.

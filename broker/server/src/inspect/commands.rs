@@ -17,9 +17,9 @@ use std::{
 };
 
 use primer::face::{Carrying, Commands, Fields};
+use primer::system::spawn_blocking;
 use primer_mqtt::ReasonCode;
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
 
 use super::{
     model::{Kind, Sort, Traced, cut},

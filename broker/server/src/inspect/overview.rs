@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use primer::{
@@ -12,6 +12,7 @@ use primer::{
     journal::Figures,
 };
 use primer_core::address::{Dialect, FilterAddress};
+use tokio::time::Instant;
 use tokio::{sync::Mutex, task::yield_now, time::sleep};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{
     cell::Cell,
     sync::{Arc, OnceLock},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use primer::drops::Reason;
@@ -11,6 +11,7 @@ use primer_mqtt::{
     codec::packet::QoS,
     session::{Step, Terms},
 };
+use tokio::time::Instant;
 
 use crate::{device_port::Totals, sys::counters::Counters};
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    hash::{BuildHasher, RandomState},
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU8, Ordering::Relaxed},
@@ -277,7 +276,7 @@ impl Sampler {
         } else if samples > SAMPLES_A_SECOND && samples.is_multiple_of(SAMPLES_A_SECOND / 4) {
             self.one_in = 2 * weight;
         }
-        1 + (RandomState::new().hash_one(publishes) % (2 * self.one_in.max(1) - 1)) as i64
+        1 + (primer::system::random() % (2 * self.one_in.max(1) - 1)) as i64
     }
 
     fn forget_old(&mut self, now_ms: u64) {

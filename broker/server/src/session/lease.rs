@@ -110,7 +110,7 @@ impl OpenLeases {
     /// Returns the number of the next delivery. A connection begins at a random number, because a client may repeat an
     /// answer of its last connection, and that answer must not settle another message.
     pub(crate) fn next_number(&mut self) -> u64 {
-        let random = || getrandom::u64().unwrap_or_default() >> 1;
+        let random = || primer::system::random() >> 1;
         *self.last_number.insert(self.last_number.unwrap_or_else(random) + 1)
     }
 

@@ -25,14 +25,14 @@ type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 #[derive(Debug)]
 pub(crate) struct Registry {
     shards: Box<[Shard]>,
-    hasher: foldhash::fast::RandomState,
+    hasher: primer::system::HashState,
     next_key: AtomicU64,
 }
 
 impl Default for Registry {
     fn default() -> Self {
         let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
-        Self { shards, hasher: foldhash::fast::RandomState::default(), next_key: AtomicU64::new(0) }
+        Self { shards, hasher: primer::system::hash_state(), next_key: AtomicU64::new(0) }
     }
 }
 

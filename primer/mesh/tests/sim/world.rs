@@ -96,7 +96,7 @@ struct NamedSeed(u64);
 impl Drop for NamedSeed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("this was seed {0}: cargo xtask sim --seed {0}", self.0);
+            eprintln!("this was seed {0}: PRIMER_SEED={0} cargo test -p primer-mesh --test sim -- --nocapture", self.0);
         }
     }
 }

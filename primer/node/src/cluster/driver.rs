@@ -55,8 +55,9 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
             return;
         }
         tokio::select! {
-            () = task => {}
+            biased;
             () = ended => {}
+            () = task => {}
         }
     });
 }

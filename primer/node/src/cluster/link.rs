@@ -95,7 +95,7 @@ impl LinkTask {
             return Err(io::Error::other("the other node uses the identifier of a third one"));
         }
         if frames.iter().any(|frame| matches!(frame, Frame::Removed)) {
-            self.cluster.is_removed.send_replace(true);
+            self.cluster.is_removed.set(true);
             return Err(io::Error::other("this node was removed from the cluster"));
         }
         self.cluster.act_now(|state, now_ms| {

@@ -25,14 +25,14 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_mesh::id::Origin;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use self::{
     content::{Common, common_key, read_common_key},
     host::{Departure, Host},
     state::{State, Todo, retained_key},
 };
-use crate::clock::Clock;
+use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
     id::Stamp,
@@ -98,7 +98,7 @@ struct Shared {
     /// True once the node has stopped or has left the cluster.
     has_ended: AtomicBool,
     ended: Notify,
-    is_removed: watch::Sender<bool>,
+    is_removed: Watched<bool>,
     host: Box<dyn Host>,
 }
 
@@ -365,8 +365,7 @@ impl Cluster {
 
     /// Waits until another node says that an operator has removed this node. The program should then stop the node.
     pub async fn removed(&self) {
-        // The wait cannot fail, because `self` holds the sender.
-        let _ = self.0.is_removed.subscribe().wait_for(|is_removed| *is_removed).await.is_ok();
+        self.0.is_removed.wait_for(|is_removed| *is_removed).await;
     }
 
     /// Leaves the cluster: the other nodes forget this one, and the node is alone until its next start.
@@ -453,7 +452,7 @@ impl Shared {
             became_ready: Notify::new(),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
-            is_removed: watch::Sender::new(false),
+            is_removed: Watched::default(),
             host,
         }
     }

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     error::LogError,
     limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
-    logs::{Logs, random},
+    logs::Logs,
     outbox, record,
     wire::Query,
 };
@@ -34,6 +34,7 @@ use crate::{
     journal::{Draft, Patience},
     log_port::Origin,
     node::Node,
+    system::random,
 };
 
 /// Entrance of a log at one node. For faces.

@@ -3,7 +3,7 @@
 //! Each commit expects the task's last one. A task whose commit fails ends, so that a group has one dealer.
 
 use std::{
-    hash::{BuildHasher, RandomState},
+    hash::BuildHasher,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -29,7 +29,7 @@ use super::{
     error::LogError,
     group::split_key,
     limits::{BEAT, GROUP_IDLE_MS, PULLS_MAX, TICK},
-    logs::{Logs, random},
+    logs::Logs,
     record::{self, Record},
     shared_log::SharedLog,
     wire::{Answer, Deal, Page, Pull, Verdict, fault},
@@ -39,6 +39,7 @@ use crate::{
     clock::millis,
     queue::timers::STALL,
     queue::{ConsumeOptions, DeadLetter, record::REASONS},
+    system::{HashState, hash_state, random},
 };
 
 type Fetching = Pin<Box<dyn Future<Output = Result<Option<Page>, LogError>> + Send>>;
@@ -65,7 +66,7 @@ struct Dealing {
     /// Trim point at the start of the task.
     first: u64,
     waiting: Vec<Waiting>,
-    keys: RandomState,
+    keys: HashState,
     charge: Charge,
     /// Held while acknowledgements are not committed.
     unfinished: Option<Arc<()>>,
@@ -106,7 +107,7 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
             skipped: 0,
             first,
             waiting: Vec::new(),
-            keys: RandomState::new(),
+            keys: hash_state(),
             charge: Charge::default(),
             unfinished: None,
         };
@@ -130,11 +131,12 @@ impl Dealing {
             }
             fetching = fetching.or_else(|| self.fetch());
             tokio::select! {
-                _ = pulls.recv_many(&mut arrived, usize::MAX) => {}
+                biased;
                 Some(fetched) = async { Some(fetching.as_mut()?.await) } => {
                     fetching = None;
                     self.offer(fetched);
                 }
+                _ = pulls.recv_many(&mut arrived, usize::MAX) => {}
                 () = sleep(TICK) => {}
             }
         }

@@ -187,7 +187,7 @@ impl Driver {
 
     fn look(&mut self, node: &Node) {
         let reach = self.lives.look(node);
-        self.logs.reach.send_if_modified(|known| std::mem::replace(known, reach) != *known);
+        self.logs.reach.update(|known| std::mem::replace(known, reach) != *known);
     }
 
     fn begin_life(&mut self) {
@@ -195,7 +195,7 @@ impl Driver {
             "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
         );
         self.machine.begin_life(self.lives.renew(), self.lives.own.start);
-        self.logs.reach.send_modify(|reach| reach.own = self.lives.own.life);
+        self.logs.reach.update(|reach| std::mem::replace(&mut reach.own, self.lives.own.life) != reach.own);
     }
 
     fn handle(&mut self, now_ms: u64, input: Input) {
@@ -389,10 +389,10 @@ impl Driver {
                 .iter()
                 .filter_map(|layout| Some((layout.id, Arc::clone(self.shared.get(&layout.id)?))))
                 .collect();
-            self.logs.catalog.send_replace(Catalog { directory, logs: listed, is_spread: false });
+            self.logs.catalog.set(Catalog { directory, logs: listed, is_spread: false });
             self.logs.bind();
         }
-        self.logs.catalog.send_if_modified(|catalog| std::mem::replace(&mut catalog.is_spread, is_spread) != is_spread);
+        self.logs.catalog.update(|catalog| std::mem::replace(&mut catalog.is_spread, is_spread) != is_spread);
     }
 
     fn answer(&mut self) {

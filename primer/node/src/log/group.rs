@@ -28,11 +28,11 @@ use super::{
     delivery::{LogDelivery, Unsent, Verdicts},
     error::LogError,
     limits::{BEAT, TICK},
-    logs::{Logs, OwnedTask, random},
+    logs::{Logs, OwnedTask},
     shared_log::SharedLog,
     wire::{Pull, Query},
 };
-use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions};
+use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions, system::random};
 
 /// Separator of a group's name and its filter in the key of the group. No name has this character.
 const SEPARATOR: char = '+';

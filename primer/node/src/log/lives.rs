@@ -9,13 +9,14 @@ use primer_mesh::log::{LogPeer, wire::Life};
 
 use super::{
     limits::KNOWN_MAX,
-    logs::{Logs, Reach, random},
+    logs::{Logs, Reach},
     wire::{Frame, Identity, KnownLife},
 };
 use crate::{
     cluster::{LOST_MS, LogMember, NodeId, Peer},
     node::Node,
     queue::cluster::replicator::REMOVED,
+    system::random,
 };
 
 #[derive(Debug)]

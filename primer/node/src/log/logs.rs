@@ -3,7 +3,6 @@
 use std::{
     any::Any,
     collections::BTreeMap,
-    hash::{BuildHasher, RandomState},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -17,7 +16,7 @@ use primer_mesh::log::{
     wire::{Directory, Life, LogId},
 };
 use tokio::{
-    sync::{Notify, oneshot, watch},
+    sync::{Notify, oneshot},
     task::JoinHandle,
     time::timeout,
 };
@@ -39,6 +38,7 @@ use crate::{
     journal::{CommitId, Patience},
     log_port::{LogPort, Origin, PreparedRecord},
     node::Node,
+    watched::Watched,
 };
 
 pub(crate) struct Logs {
@@ -50,8 +50,8 @@ pub(crate) struct Logs {
     pub(super) inputs: Mutex<Vec<Input>>,
     pub(super) has_inputs: Notify,
     pub(super) has_records_to_move: Notify,
-    pub(super) catalog: watch::Sender<Catalog>,
-    pub(super) reach: watch::Sender<Reach>,
+    pub(super) catalog: Watched<Catalog>,
+    pub(super) reach: Watched<Reach>,
     /// Definitions from the configuration that the directory does not have yet.
     pub(super) defined: Mutex<BTreeMap<String, Arc<LogDefinition>>>,
     /// Appenders by the name of their log, and by whether they use the outbox.
@@ -68,7 +68,7 @@ pub(crate) struct Logs {
     pub(super) unfinished: Arc<()>,
     /// True once the node is about to stop, so that nothing is put off.
     pub(super) is_flushing: AtomicBool,
-    is_stopped: watch::Sender<bool>,
+    is_stopped: Arc<Watched<bool>>,
 }
 
 /// Prints no fields: each delivery refers to the logs.
@@ -128,10 +128,6 @@ impl Drop for OwnedTask {
     }
 }
 
-pub(super) fn random() -> u64 {
-    RandomState::new().hash_one(0)
-}
-
 impl Reach {
     pub(super) fn name_of(&self, life: Life) -> String {
         match self.names.get(&life).filter(|name| !name.is_empty()) {
@@ -158,8 +154,8 @@ impl Logs {
             inputs: Mutex::default(),
             has_inputs: Notify::new(),
             has_records_to_move: Notify::new(),
-            catalog: watch::Sender::default(),
-            reach: watch::Sender::default(),
+            catalog: Watched::default(),
+            reach: Watched::default(),
             defined: Mutex::default(),
             appenders: Mutex::default(),
             bindings: RwLock::new(Trie::new()),
@@ -169,7 +165,7 @@ impl Logs {
             common_record_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
             unfinished: Arc::default(),
             is_flushing: AtomicBool::new(false),
-            is_stopped: watch::Sender::default(),
+            is_stopped: Arc::default(),
         }
     }
 
@@ -185,12 +181,12 @@ impl Logs {
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let runtime =
             self.node().and_then(|node| node.inner.runtime().cloned()).unwrap_or_else(tokio::runtime::Handle::current);
-        let mut is_stopped = self.is_stopped.subscribe();
+        let is_stopped = Arc::clone(&self.is_stopped);
         let task = Box::pin(task);
         runtime.spawn(async move {
             tokio::select! {
                 biased;
-                _ = is_stopped.wait_for(|is_stopped| *is_stopped) => {}
+                () = is_stopped.wait_for(|is_stopped| *is_stopped) => {}
                 () = task => {}
             }
         })
@@ -225,7 +221,7 @@ impl Logs {
 
     /// Waits some seconds at most until `is_so` returns true.
     pub(super) async fn until(&self, seconds: u32, is_so: impl FnMut(&Catalog) -> bool) -> Result<(), LogError> {
-        timeout(BEAT * seconds, self.catalog.subscribe().wait_for(is_so)).await.map(drop).map_err(|_| LogError::Blocked)
+        timeout(BEAT * seconds, self.catalog.wait_for(is_so)).await.map_err(|_| LogError::Blocked)
     }
 
     /// Returns the maximum number of bytes of a record. A request has as many at most.
@@ -305,7 +301,7 @@ impl LogPort for Arc<Logs> {
     }
 
     fn end(&self) {
-        self.is_stopped.send_replace(true);
+        self.is_stopped.set(true);
         self.restored.lock().take();
         self.inputs.lock().clear();
         self.all().iter().for_each(|log| log.close());

@@ -16,7 +16,6 @@ use super::{
     definition::LogDefinition,
     error::LogError,
     limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
-    logs::random,
     record::{self, Record},
     shared_log,
     stored::{FoundBatches, Places},
@@ -25,6 +24,7 @@ use super::{
 use crate::{
     journal::{Disk, Draft, Store, StoreState},
     log_port::Origin,
+    system::random,
 };
 
 /// Log without its records.
@@ -148,7 +148,7 @@ impl LogImport {
     /// Creates a writer of files on a disk.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        let directory = Directory::founded(random(), crate::clock::unix_ms_of(std::time::SystemTime::now()));
+        let directory = Directory::founded(random(), crate::clock::unix_ms_of(crate::system::wall_time()));
         Self { disk, directory, logs: Vec::new(), rows: Default::default(), next_offset: 0 }
     }
 

@@ -20,11 +20,12 @@ use super::{
     error::LogError,
     handle::Log,
     limits::{BEAT, DIRECTORY_BYTES_MAX, RETRY},
-    logs::{Input, Logs, random},
+    logs::{Input, Logs},
     outbox,
     shared_log::SharedLog,
 };
 use crate::node::Node;
+use crate::system::random;
 
 /// Time to wait for a decision, in seconds.
 const DECISION_S: u32 = 6;

@@ -13,11 +13,12 @@ use super::{
     dealing,
     error::LogError,
     limits::{BEAT, PATIENCE, RETRY, TICK},
-    logs::{Input, Logs, Reach, random},
+    logs::{Input, Logs, Reach},
     shared_log::SharedLog,
     wire::{Answer, Frame, Query, Status, fault},
 };
 use crate::cluster::NodeId;
+use crate::system::random;
 
 /// Topic of the frames between nodes.
 pub(crate) const TOPIC: &str = "$cluster/logs";
@@ -45,12 +46,10 @@ impl Logs {
             let logs = Arc::clone(self);
             self.spawn(async move {
                 // The sender may have seen this node a moment before this node sees the sender.
-                let is_known = timeout(
-                    BEAT,
-                    logs.reach.subscribe().wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from)),
-                )
-                .await
-                .is_ok();
+                let is_known =
+                    timeout(BEAT, logs.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from)))
+                        .await
+                        .is_ok();
                 if is_known && [0, logs.reach.borrow().start].contains(&start) {
                     logs.send(Frame { to: from, number, answer: Some(logs.answer(query).await), ..Frame::default() });
                 }
@@ -79,7 +78,7 @@ impl Logs {
 
     /// Asks one node. Returns `None` if the node does not answer, or cannot now.
     pub(super) async fn ask(self: &Arc<Self>, to: Life, query: Query) -> Option<Answer> {
-        let mut reach = self.reach.subscribe();
+        let reach = &self.reach;
         let own = reach.borrow().own;
         if to == own {
             return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
@@ -97,8 +96,9 @@ impl Logs {
             reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start
         };
         tokio::select! {
+            biased;
             answer = timeout(PATIENCE / 2, answer) => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
-            _ = reach.wait_for(is_gone) => None,
+            () = reach.wait_for(is_gone) => None,
         }
     }
 

@@ -207,7 +207,7 @@ impl SharedLog {
         work: impl FnOnce(&mut History) -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
         let log = Arc::clone(self);
-        let done = tokio::task::spawn_blocking(move || {
+        let done = crate::system::spawn_blocking(move || {
             let mut history = log.history.lock();
             let history = history.as_mut().ok_or_else(|| io::Error::other("the node has stopped"))?;
             let before = (history.bytes(), history.damaged());

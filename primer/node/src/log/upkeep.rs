@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use super::{
     error::LogError,
     limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
-    logs::{Input, Logs, OwnedTask, random},
+    logs::{Input, Logs, OwnedTask},
     outbox, repair,
     shared_log::{self, SharedLog},
     wire::Page,
 };
-use crate::{budget::Charge, clock::millis, node::Node};
+use crate::{budget::Charge, clock::millis, node::Node, system::random};
 
 /// Memory of the upkeep about one log.
 #[derive(Debug, Default)]

@@ -70,6 +70,7 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
             next = next.min(clock.instant(at_ms).into());
         }
         tokio::select! {
+            biased;
             () = sleep_until(next) => {}
             () = timers.changed.notified() => {}
         }

@@ -1,182 +1,129 @@
-//! Numbered messages from clients that change nodes, and the checks at the end of a run.
+//! The clients of a run, and what they have sent and seen. The module `checks` judges it.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod client;
+pub(crate) mod devices;
+pub(crate) mod expiry;
+pub(crate) mod numbers;
+pub(crate) mod registers;
+pub(crate) mod subscribers;
+pub(crate) mod watchers;
+mod wills;
 
-use primer_harness::wire::{self, Ack, Connect, Packet, Publish, Version, Will, prop};
+use primer_harness::wire::{self, Version};
+use serde_json::json;
 
+pub(crate) use self::subscribers::persistent;
+use self::{
+    client::Client,
+    devices::Devices,
+    expiry::Visitors,
+    numbers::{Numbers, Publishers},
+    registers::Registers,
+    subscribers::Subscribers,
+    watchers::Watcher,
+    wills::Wills,
+};
 use crate::{
-    client::Connection,
-    expiry::Expiring,
-    machine::QUEUES,
-    sim::Random,
-    world::{PATIENCE, SECOND, World},
+    schedule::Workload,
+    world::{
+        SECOND, World,
+        software::{LOG, NUMBERED, RULED},
+    },
 };
 
-/// Subscribers with persistent sessions: client identifier, filter, QoS, and the mean number of steps between two
-/// changes of the node. A subscriber with 0 stays away until the end, so that its messages have to outlive all faults.
-const SUBSCRIBERS: [(&str, &str, u8, u64); 7] = [
-    ("hopper", "n/#", 1, SECOND),
-    ("exact", "n/#", 2, 5 * SECOND),
-    ("sleeper", "n/#", 1, 0),
-    ("worker", "$queue/jobs", 1, 2 * SECOND),
-    ("archivist", "$queue/archive", 1, 0),
-    ("member 1", GROUP, 1, 2 * SECOND),
-    ("member 2", GROUP, 1, 5 * SECOND),
-];
+/// Steps before a fault in which the publishers are busy, so that the fault meets messages on their way.
+pub(crate) const BUSY: u64 = 10;
 
-/// Share group, whose members have to get each message between them.
-const GROUP: &str = "$share/g/n/#";
-
-/// Messages whose number is a multiple of this one are retained, each on a topic of its own.
-const RETAINED_EVERY: u16 = 8;
-
-pub(crate) fn persistent(id: &str) -> Connect {
-    wire::connect(Version::V5, id).clean(false).session_expiry(3600)
-}
-
-fn with_will(number: u16, expiry_s: u32) -> Connect {
-    let will = Will::new(&format!("n/{number}"), number.to_string().as_bytes()).qos(2);
-    wire::connect(Version::V5, &format!("mortal{number}")).clean(false).session_expiry(expiry_s).will(will)
-}
-
-#[derive(Default)]
-struct Subscriber {
-    connection: Option<Connection>,
-    got: BTreeSet<u16>,
-    doubled: usize,
-    /// Messages at QoS 2 by packet identifier. They count at their PUBREL, as in most client libraries.
-    unreleased: BTreeMap<u16, u16>,
-}
-
-impl Subscriber {
-    fn receive(&mut self, id: &str) {
-        let Some(connection) = &mut self.connection else { return };
-        while let Some(packet) = connection.next() {
-            let (number, answer) = match packet {
-                Packet::Connack { code, session_present, .. } => {
-                    assert!(code != 0 || session_present, "{id} has lost its session");
-                    continue;
-                }
-                Packet::Publish(message) => {
-                    let (pid, number) = (message.pid.unwrap(), message.text().parse().unwrap());
-                    if message.qos == 1 {
-                        (Some(number), wire::puback(pid))
-                    } else {
-                        self.unreleased.entry(pid).or_insert(number);
-                        (None, wire::pubrec(pid))
-                    }
-                }
-                Packet::Ack { kind: Ack::Pubrel, pid, .. } => (self.unreleased.remove(&pid), wire::pubcomp(pid)),
-                _ => continue,
-            };
-            self.doubled += usize::from(number.is_some_and(|number| !self.got.insert(number)));
-            connection.send(&answer);
-        }
-        self.connection.take_if(|connection| connection.is_closed);
-    }
-}
+/// Large retained messages that a split leaves to be merged: 200 KB.
+const BULK_MESSAGES: u16 = 50;
+const BULK_BYTES: usize = 4000;
 
 pub(crate) struct Load {
-    random: Random,
-    /// One publisher for each machine. The number of a message is its packet identifier, and is never repeated.
-    publishers: Vec<Option<Connection>>,
-    subscribers: [Subscriber; SUBSCRIBERS.len()],
-    sent: u16,
-    acknowledged: BTreeSet<u16>,
-    /// Clients with a will, each with the number of the will.
-    mortals: Vec<(u16, Connection)>,
-    /// Wills that have to be published.
-    wills: BTreeSet<u16>,
-    /// Wills that must not be published.
-    unwanted: BTreeSet<u16>,
-    expiring: Expiring,
-    /// True if a fault may begin before the last one is over.
-    pub(crate) has_overlaps: bool,
+    pub(crate) numbers: Numbers,
+    publishers: Publishers,
+    pub(crate) subscribers: Subscribers,
+    pub(crate) wills: Wills,
+    pub(crate) registers: Registers,
+    pub(crate) devices: Option<Devices>,
+    visitors: Option<Visitors>,
+    /// One watcher for each node.
+    pub(crate) watchers: Vec<Watcher>,
+    bulk: Client,
 }
 
 impl Load {
-    /// Subscribes for the only time, and lets all nodes store the sessions.
+    /// Creates the subscriptions and the rule, and lets all nodes store them.
     pub(crate) fn begin(world: &mut World) -> Self {
-        for (id, filter, qos, _) in SUBSCRIBERS {
-            let at = world.any();
-            world.connect(at, persistent(id), &[(filter, qos)]);
+        if world.has(Workload::Rule) {
+            let script = format!(r#"rule("forward", "{NUMBERED}", |msg| {{ enqueue("{RULED}", msg); ok }});"#);
+            let response =
+                world.command(0, "rules", &json!({"command": "applyScript", "name": "load", "text": script}));
+            assert!(response.get("error").is_none(), "{response}");
         }
-        let expiring = Expiring::begin(world);
+        if world.has(Workload::Log) {
+            let has_log = |world: &World, at| world.with(at, |node| node.log_infos().iter().any(|log| log.name == LOG));
+            world.until("all nodes know the log", |world| world.all().all(|at| has_log(world, at)).then_some(()));
+        }
+        let load = Self {
+            numbers: Numbers::default(),
+            publishers: Publishers::new(world),
+            subscribers: Subscribers::begin(world),
+            wills: Wills::default(),
+            registers: Registers::new(world),
+            devices: world.has(Workload::Devices).then(|| Devices::new(world.seed)),
+            visitors: world.has(Workload::Expiry).then(|| Visitors::begin(world)),
+            watchers: world.all().map(|_| Watcher::default()).collect(),
+            bulk: Client::default(),
+        };
         world.run(SECOND / 2);
-        let (random, publishers) = (Random(world.random.next()), world.all().map(|_| None).collect());
-        let (subscribers, acknowledged, mortals, wills, unwanted, has_overlaps) = Default::default();
-        Self {
-            random,
-            publishers,
-            subscribers,
-            sent: 0,
-            acknowledged,
-            mortals,
-            wills,
-            unwanted,
-            expiring,
-            has_overlaps,
+        for at in world.all() {
+            let mut synced = world.spawn(at, |node| async move { node.sync().await });
+            assert!(world.until("a sync", |_| synced.try_recv().ok()));
         }
+        load
     }
 
-    /// Connects two clients with wills to a node: one with a persistent session, and one without.
-    pub(crate) fn add_mortals(&mut self, world: &mut World, at: usize) {
-        world.note("pairs of clients with wills", at);
-        for expiry_s in [0, 3600] {
-            let number = self.next_will();
-            self.mortals.extend(world.dial(at, with_will(number, expiry_s)).map(|connection| (number, connection)));
+    /// Lets the clients act, and one step pass.
+    pub(crate) fn step(&mut self, world: &mut World, is_busy: bool) {
+        self.publishers.act(world, &mut self.numbers, is_busy);
+        self.subscribers.act(world);
+        self.registers.act(world);
+        if let Some(devices) = &mut self.devices {
+            devices.act(world);
         }
-    }
-
-    /// Drops the connections of these clients. The will of each that has its CONNACK counts as acknowledged.
-    pub(crate) fn end_mortals(&mut self) {
-        for (number, mut connection) in self.mortals.drain(..) {
-            if connection.next().is_some_and(|connack| connack.reason() == Some(0)) {
-                self.wills.insert(number);
-            }
+        if let Some(visitors) = &mut self.visitors {
+            visitors.act(world);
         }
+        self.listen(world);
     }
 
-    /// Lets a node fail under a client that connects to the next node at once, and whose will must therefore not come.
-    /// Returns the new connection.
-    pub(crate) fn outlive(
-        &mut self,
-        world: &mut World,
-        at: usize,
-        fail: impl FnOnce(&mut World, &mut Self),
-    ) -> Connection {
-        let number = self.next_will();
-        self.unwanted.insert(number);
-        let connect = || with_will(number, u32::from(number % 4 == 1) * 3600);
-        let before = world.connect(at, connect(), &[]);
-        fail(world, self);
-        drop(before);
-        world.count("wills of clients that were back in time", 1);
-        world.dial((at + 1) % world.machines.len(), connect()).unwrap()
-    }
-
-    /// Allows the will of the last client that has [outlived](Self::outlive) its node. It may still come only once.
-    pub(crate) fn allow_will(&mut self) {
-        self.unwanted.pop_last();
-    }
-
-    /// Lets time pass. The last steps are the busiest, so that the next fault meets messages on their way.
+    /// Lets time pass before a fault of a script.
     pub(crate) fn run(&mut self, world: &mut World, steps: u64) {
         for left in (0..steps).rev() {
-            let mut random = Random(self.random.next());
-            for at in world.all().filter(|_| random.below(if left < 10 { 2 } else { 40 }) == 0) {
-                self.publish(world, at);
+            self.step(world, left < BUSY);
+        }
+    }
+
+    /// Lets time pass without new operations, in which all subscribers connect and take their messages.
+    pub(crate) fn rest(&mut self, world: &mut World, steps: u64) {
+        if let Some(visitors) = &mut self.visitors {
+            visitors.leave();
+        }
+        for step in 0..steps {
+            if step.is_multiple_of(SECOND / 4) {
+                self.subscribers.gather(world);
             }
-            for ((id, .., stay), subscriber) in SUBSCRIBERS.into_iter().zip(&mut self.subscribers) {
-                if stay > 0 && random.below(if subscriber.connection.is_some() { stay } else { 20 }) == 0 {
-                    subscriber.connection = world.dial(random.below(world.all().end as u64) as usize, persistent(id));
-                }
-            }
-            if random.below(SECOND) == 0 {
-                self.expiring.visit(world, random.below(world.all().end as u64) as usize);
-            }
-            world.step();
-            self.receive();
+            self.listen(world);
+        }
+    }
+
+    /// Publishes large retained messages at a node.
+    pub(crate) fn publish_bulk(&mut self, world: &World, at: usize) {
+        self.bulk.dial(world, at, wire::connect(Version::V5, ""));
+        let payload = format!("{:<BULK_BYTES$}", world.steps);
+        for pid in 1..=BULK_MESSAGES {
+            let message = wire::publish(Version::V5, &format!("bulk/{pid}"), payload.as_bytes());
+            self.bulk.send(&message.qos(1, pid).retain().build());
         }
     }
 
@@ -188,102 +135,17 @@ impl Load {
         });
     }
 
-    /// Checks a cluster without faults: each acknowledged message reaches each subscriber, nothing else does, all
-    /// queues become empty, and all nodes have the retained messages, and nothing outlives its expiry.
-    /// Returns the repetitions at QoS 2.
-    pub(crate) fn check(mut self, world: &mut World) -> usize {
-        // A will waits for a failing disk in memory, where a power cut ends it.
-        if !["full disks", "failed syncs", "worn cards"].iter().any(|fault| world.figures.contains_key(fault)) {
-            world.count("wills", self.wills.len());
-            self.acknowledged.extend(&self.wills);
+    fn listen(&mut self, world: &mut World) {
+        world.step();
+        let now = world.steps;
+        self.publishers.receive(now, &mut self.numbers);
+        self.subscribers.receive(now);
+        self.registers.receive(now);
+        if let Some(devices) = &mut self.devices {
+            devices.receive(world);
         }
-        let end = world.steps + PATIENCE;
-        while let Some(flaw) = self.flaw(world) {
-            assert!(world.steps < end, "{flaw}");
-            for ((id, ..), subscriber) in SUBSCRIBERS.into_iter().zip(&mut self.subscribers) {
-                let at = world.any();
-                subscriber.connection = subscriber.connection.take().or_else(|| world.dial(at, persistent(id)));
-            }
-            for _ in 0..10 {
-                world.step();
-                self.receive();
-            }
-        }
-        assert!(!self.acknowledged.is_empty(), "the run has shown nothing");
-        assert!(self.subscribers.iter().all(|one| one.got.last() <= Some(&self.sent)), "ghosts");
-        let early: Vec<_> = self.subscribers[1].got.intersection(&self.unwanted).collect();
-        assert!(early.is_empty(), "the wills {early:?} have come although their clients were back in time");
-        world.all().for_each(|at| self.check_retained(world, at));
-        self.expiring.check(world);
-        world.count("acknowledged", self.acknowledged.len());
-        world.count("repeated at QoS 2", self.subscribers[1].doubled);
-        world.count("simulated seconds", (world.steps / SECOND) as usize);
-        self.subscribers[1].doubled
-    }
-
-    /// Returns the number of a will, which is not retained.
-    fn next_will(&mut self) -> u16 {
-        self.sent += 1 + u16::from((self.sent + 1).is_multiple_of(RETAINED_EVERY));
-        self.sent
-    }
-
-    fn publish(&mut self, world: &World, at: usize) {
-        let publisher = &mut self.publishers[at];
-        *publisher = publisher.take().or_else(|| world.dial(at, wire::connect(Version::V5, "")));
-        let Some(connection) = publisher else { return };
-        self.sent += 1;
-        let (topic, retain) = (format!("n/{}", self.sent), self.sent.is_multiple_of(RETAINED_EVERY));
-        let message = wire::publish(Version::V5, &topic, self.sent.to_string().as_bytes()).qos(2, self.sent);
-        // A third of the messages has an expiry that no run reaches.
-        let expiry = [prop::message_expiry_interval(3600)];
-        let message = message.props(&expiry[..usize::from(self.sent.is_multiple_of(3))]);
-        connection.send(&Publish { retain, ..message }.build());
-    }
-
-    fn receive(&mut self) {
-        for publisher in &mut self.publishers {
-            let Some(connection) = publisher else { continue };
-            while let Some(packet) = connection.next() {
-                if let Packet::Ack { kind: Ack::Pubrec, pid, reason: ..0x80, .. } = packet {
-                    self.acknowledged.insert(pid);
-                    connection.send(&wire::pubrel(pid));
-                }
-            }
-            publisher.take_if(|connection| connection.is_closed);
-        }
-        SUBSCRIBERS.into_iter().zip(&mut self.subscribers).for_each(|((id, ..), subscriber)| subscriber.receive(id));
-    }
-
-    /// Describes the first promise that does not hold yet.
-    fn flaw(&self, world: &World) -> Option<String> {
-        let all = || SUBSCRIBERS.into_iter().zip(&self.subscribers);
-        for ((id, filter, ..), subscriber) in all() {
-            let members = || all().filter(|((_, other, ..), _)| [filter, *other] == [GROUP; 2]);
-            // A will on its way to a member at a dead node ends with a second power cut.
-            let may_lack = |number: &&u16| filter == GROUP && self.has_overlaps && self.wills.contains(number);
-            let lost = self.acknowledged.difference(&subscriber.got).filter(|number| !may_lack(number));
-            let lost: Vec<_> = lost.filter(|number| members().all(|(_, one)| !one.got.contains(number))).collect();
-            if !lost.is_empty() {
-                return Some(format!("{id} lacks the acknowledged messages {lost:?}"));
-            }
-        }
-        world.all().flat_map(|at| QUEUES.map(|queue| (at, queue))).find_map(|(at, queue)| {
-            let left = world.with(at, |node| node.queue(queue).unwrap().info().messages);
-            (left > 0).then(|| format!("{left} messages stay in {queue} at node{at}"))
-        })
-    }
-
-    fn check_retained(&self, world: &mut World, at: usize) {
-        let mut missing = self.acknowledged.clone();
-        missing.retain(|number| number.is_multiple_of(RETAINED_EVERY));
-        let end = world.steps + PATIENCE;
-        while !missing.is_empty() {
-            assert!(world.steps < end, "node{at} lacks the retained messages {missing:?}");
-            let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("n/#", 0)]);
-            world.run(5);
-            while let Some(Packet::Publish(message)) = reader.next() {
-                missing.retain(|number| !message.retain || message.text() != number.to_string());
-            }
+        for (at, watcher) in self.watchers.iter_mut().enumerate() {
+            watcher.receive(world, at);
         }
     }
 }

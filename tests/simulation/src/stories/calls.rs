@@ -6,10 +6,7 @@ use primer::{Message, Node, cluster::FEATURE_LEVEL};
 use primer_harness::wire::{self, Packet, Publish, Version, prop};
 use tokio::sync::oneshot;
 
-use crate::{
-    client::Connection,
-    world::{SECOND, World},
-};
+use crate::world::{Connection, SECOND, World};
 
 /// Identifier of the property Response Topic (MQTT 5.0, 3.3.2.3.5).
 const RESPONSE_TOPIC: u8 = 0x08;

@@ -6,10 +6,9 @@ use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Ack, Packet, Publish, Version, Will};
 
 use crate::{
-    client::Connection,
     load::persistent,
     sim::{Error, Fault, What},
-    world::{SECOND, World},
+    world::{Connection, SECOND, World},
 };
 
 /// Number of the node with the bad card.
@@ -117,7 +116,7 @@ fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
         publish(world, world.all().end - 1, 1..11);
         world.run(SECOND);
         publish(world, 1, 11..21);
-        world.all().for_each(|at| world.cut_power_keeping(at, 0));
+        world.all().for_each(|at| world.cut_power_losing_unsynced(at));
         drop(silent);
         world.machines[SICK].disk.set_fault(None);
         world.all().for_each(|at| world.boot(at));

@@ -4,9 +4,8 @@ use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Ack, Packet, Version};
 
 use crate::{
-    client::Connection,
     load::persistent,
-    world::{SECOND, World},
+    world::{Connection, SECOND, World},
 };
 
 /// Starts a cluster, with a subscriber at the first node.
@@ -49,10 +48,10 @@ fn complete(world: &mut World, mut meter: Connection, pid: u16) {
 fn a_home_that_has_lost_a_pubrec_with_its_power_sends_the_pubrel() {
     let (mut world, mut meter) = start(2);
     let pid = deliver(&mut world, 0, &mut meter);
-    world.machines[0].disk.set_stalled(true);
+    world.machines[0].set_disk_hangs(true);
     meter.send(&wire::pubrec(pid));
     world.run(SECOND / 2);
-    world.cut_power_keeping(0, 0);
+    world.cut_power_losing_unsynced(0);
     world.boot(0);
     world.until("the home has merged", |world| world.objections(0).is_empty().then_some(()));
     world.run(SECOND);
@@ -106,7 +105,7 @@ fn two_sides_do_not_begin_with_the_same_packet_identifier() {
 /// Restarts a node with all that its store has.
 fn restart(world: &mut World, at: usize) {
     world.run(SECOND);
-    world.cut_power(at);
+    world.kill(at);
     world.boot(at);
     world.run(SECOND);
 }

@@ -19,7 +19,7 @@ fn a_node_that_restarts_is_not_elected_beside_another_one() {
             world.all().filter(|at| Some(*at) != without && world.with(*at, |_| candidates[*at].is_active())).collect()
         };
         world.run(2 * SECOND);
-        world.network.lock().is_slow = true;
+        world.slow_down();
         for at in world.all().chain(world.all()) {
             world.cut_power(at);
             world.run(4 * SECOND);

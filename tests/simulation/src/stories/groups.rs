@@ -26,7 +26,7 @@ fn an_acknowledged_message_for_a_member_at_a_dead_node_is_on_a_disk() {
         world.cut_power(0);
         publisher.send(&wire::publish(Version::V5, "orders", b"paid").qos(1, 1).build());
         assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
-        world.cut_power_keeping(1, 0);
+        world.cut_power_losing_unsynced(1);
         world.all().for_each(|at| world.boot(at));
         world.await_whole();
         let mut member = world.connect(0, persistent("member"), &[]);

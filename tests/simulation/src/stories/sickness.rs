@@ -37,7 +37,7 @@ fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     let ills: [(&str, Illness); 3] = [
         ("cut off", World::cut_off),
         ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL))),
-        ("stuck disk", |world, at| world.machines[at].disk.set_stalled(true)),
+        ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true)),
     ];
     let mut has_hit_the_follower = false;
     for (name, fall_ill) in ills {
@@ -58,7 +58,7 @@ fn messages_for_a_sleeping_node_stop_at_16_mib() {
     let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
-    world.machines[1].process.as_mut().unwrap().slept.get_or_insert_default();
+    world.machines[1].process.as_mut().unwrap().fall_asleep();
     let mut most = 0;
     for pid in 1..=96 {
         publisher.send(&wire::publish(Version::V5, "pictures", &[7; 256 << 10]).qos(1, pid).build());
@@ -77,7 +77,7 @@ fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
     let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
     world.connect(0, persistent("van"), &[("orders", 2)]).send(&wire::disconnect());
     world.run(SECOND);
-    world.machines[0].process.as_mut().unwrap().slept.get_or_insert_default();
+    world.machines[0].process.as_mut().unwrap().fall_asleep();
     let first_attempt = world.dial(0, persistent("van"));
     let mut patient = world.dial(0, persistent("patient")).unwrap();
     world.run(4 * SECOND);

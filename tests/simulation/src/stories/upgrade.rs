@@ -6,22 +6,22 @@ use std::time::Duration;
 use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Version};
 
+use super::{check, simulate};
 use crate::{
     load::Load,
-    simulate,
     world::{SECOND, World},
 };
 
 /// Stops a broker as SIGTERM does, and starts it with another level.
 fn restart(world: &mut World, load: &mut Load, at: usize, level: u32) {
-    world.note("restarts with another level", at);
+    world.note(format!("node{at} restarts with the level {level}"));
     let process = world.machines[at].process.as_mut().unwrap();
     let stopping = process.runtime.spawn(process.broker.take().unwrap().shutdown(Duration::from_secs(1)));
     world.until("the broker has stopped", |world| {
         load.run(world, 1);
         stopping.is_finished().then_some(())
     });
-    world.machines[at].end_process();
+    world.kill(at);
     load.run(world, SECOND / 2);
     world.machines[at].level = level;
     world.boot(at);
@@ -42,12 +42,12 @@ fn roll(world: &mut World, load: &mut Load, level: u32) {
 /// From level 0 to this level, on to the next one, and back.
 #[test]
 fn a_rolling_upgrade_under_load_loses_nothing() {
-    simulate("upgrades", 2, 0, |world| {
+    simulate(6, 0, |world| {
         let mut load = Load::begin(world);
         for level in [FEATURE_LEVEL, FEATURE_LEVEL + 1, FEATURE_LEVEL] {
             roll(world, &mut load, level);
         }
-        assert_eq!(load.check(world), 0, "repetitions at QoS 2");
+        check(world, load);
     });
 }
 

@@ -2,17 +2,22 @@
 
 use primer_harness::wire::{self, Packet};
 
-use crate::network::Socket;
+use super::{
+    network::Socket,
+    trace::{Place, Trace},
+};
 
 pub(crate) struct Connection {
     socket: Socket,
     input: Vec<u8>,
+    machine: usize,
+    trace: Trace,
     pub(crate) is_closed: bool,
 }
 
 impl Connection {
-    pub(crate) const fn new(socket: Socket) -> Self {
-        Self { socket, input: Vec::new(), is_closed: false }
+    pub(crate) const fn new(socket: Socket, machine: usize, trace: Trace) -> Self {
+        Self { socket, input: Vec::new(), machine, trace, is_closed: false }
     }
 
     pub(crate) fn send(&mut self, packet: &[u8]) {
@@ -28,7 +33,9 @@ impl Connection {
             let mut buffer = [0; 1 << 10];
             let bytes = self.socket.read(&mut buffer);
             self.is_closed = bytes.is_none();
-            self.input.extend(bytes.filter(|bytes| !bytes.is_empty())?);
+            let bytes = bytes.filter(|bytes| !bytes.is_empty())?;
+            self.trace.note(Place::Client { from: self.machine }, bytes);
+            self.input.extend(bytes);
         }
     }
 }

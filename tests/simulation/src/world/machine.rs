@@ -1,38 +1,39 @@
-//! A machine with its disk, and the process of a broker on it. Each process has a runtime whose clock moves only in
-//! steps. Dropping the runtime ends all tasks at once, as a power cut does.
+//! A machine with its disk and its wall clock, and the process of a broker on it. Each process has a runtime whose
+//! clock moves only in steps. Dropping the runtime ends all tasks at once, as a power cut does.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use parking_lot::Mutex;
-use primer::{
-    Definition, Node,
-    cluster::{self, NodeId},
-};
-use primer_broker::{
-    Broker, DataOptions, Options,
-    access::{Anonymous, Open},
-    cluster::{ClusterOptions, Secret},
-    options::Ports,
-};
+use primer::{Node, cluster::NodeId, system};
+use primer_broker::{Broker, StartError};
 use tokio::runtime::{Builder, Runtime};
 
+use super::{
+    STEP, Time,
+    software::Parts,
+    system::{SimulatedSystem, WallClock},
+};
 use crate::{
-    network::{Interface, Network},
-    sim::{SimDisk, drive::small},
+    dice::Dice,
+    sim::{Folder, SimDisk},
 };
 
-/// Simulated time of one step.
-pub(crate) const STEP: Duration = Duration::from_millis(10);
-
-/// Queues that get all messages of the load.
-pub(crate) const QUEUES: [&str; 2] = ["jobs", "archive"];
-
 pub(crate) struct Machine {
+    name: String,
     /// Identifier, which belongs to the disk.
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
+    pub(crate) clock: WallClock,
     pub(crate) level: u32,
     pub(crate) process: Option<Process>,
+    does_disk_hang: Arc<AtomicBool>,
+    dice: Dice,
 }
 
 pub(crate) struct Process {
@@ -41,60 +42,88 @@ pub(crate) struct Process {
     pub(crate) broker: Option<Broker>,
     pub(crate) node: Node,
     /// Time that the process has missed; `None` while the process is awake.
-    pub(crate) slept: Option<Duration>,
+    slept: Option<Duration>,
+    system: Rc<SimulatedSystem>,
+    /// Name of the machine in the broker's log lines.
+    span: tracing::Span,
+    _parts: Parts,
 }
 
 impl Machine {
-    pub(crate) fn boot(&mut self, network: &Arc<Mutex<Network>>, at: usize, machines: usize) {
-        let node = cluster::ClusterOptions {
-            name: format!("node{at}"),
-            addresses: vec![at.to_string()],
-            seeds: (0..machines).filter(|other| *other != at).map(|other| other.to_string()).collect(),
-            feature_level: Some(self.level),
-            ..Default::default()
+    pub(crate) fn new(seed: u64, name: String, level: u32, time: &Time) -> Self {
+        let mut machine = Self {
+            dice: Dice::new(seed, &name),
+            name,
+            id: NodeId(0),
+            disk: SimDisk::new(),
+            clock: WallClock::new(time.clone()),
+            level,
+            process: None,
+            does_disk_hang: Arc::default(),
         };
-        // A message comes again after each fault, and must not become a dead letter.
-        let bound = Definition { bind: vec!["n/#".to_owned()], deliveries_max: 1_000, ..Definition::default() };
-        let options = Options {
-            listeners: Vec::new(),
-            sys_interval: Duration::ZERO,
-            data: Some(DataOptions { directory: "simulated".into(), store: small(), probe: None }),
-            ports: Ports {
-                disk: Some(Arc::new(self.disk.clone())),
-                transport: Some(Arc::new(Interface::plug_in(network, at, self.id))),
-            },
-            cluster: ClusterOptions {
-                secret: Some(Secret::new("a secret for the tests").unwrap()),
-                node,
-                ..ClusterOptions::default()
-            },
-            queues: QUEUES.map(|name| (name.to_owned(), bound.clone())).into(),
-            ..Options::default()
-        };
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let broker = runtime.block_on(async { Broker::start(options, Anonymous, Open) }).unwrap();
-        self.process = Some(Process { runtime, node: broker.node(), broker: Some(broker), slept: None });
+        machine.replace_box();
+        machine
     }
 
-    /// Lets one step pass. If `flushes`, also waits for the threads of the store, which know only the real time.
-    pub(crate) fn step(&mut self, flushes: bool) {
+    /// Puts an empty box in the place of this one.
+    pub(crate) fn replace_box(&mut self) {
+        self.id = NodeId(self.dice.next());
+        self.load_image(Folder::default());
+    }
+
+    /// Replaces the content of the disk.
+    pub(crate) fn load_image(&mut self, image: Folder) {
+        self.disk = SimDisk::of(image).record();
+    }
+
+    pub(crate) fn set_disk_hangs(&self, does_hang: bool) {
+        self.does_disk_hang.store(does_hang, Ordering::Relaxed);
+    }
+
+    /// Runs `start` as the beginning of a new process.
+    pub(crate) fn boot(
+        &mut self,
+        start: impl FnOnce() -> Result<(Broker, Parts), StartError>,
+    ) -> Result<(), StartError> {
+        let dice = Dice::new(self.dice.next(), "process");
+        self.disk.set_salt(self.dice.next());
+        let system = Rc::new(SimulatedSystem::new(self.clock.clone(), dice, Arc::clone(&self.does_disk_hang)));
+        let _system = system::enter(system.clone());
+        let span = tracing::error_span!("", at = %self.name);
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let (broker, parts) = span.in_scope(|| runtime.block_on(async { start() }))?;
+        let node = broker.node();
+        self.process = Some(Process { runtime, broker: Some(broker), node, slept: None, system, span, _parts: parts });
+        Ok(())
+    }
+
+    pub(crate) fn step(&mut self) {
         let Some(process) = &mut self.process else { return };
         match &mut process.slept {
             Some(slept) => *slept += STEP,
-            None => process.runtime.block_on(async { tokio::time::sleep(STEP).await }),
-        }
-        if flushes && !self.disk.is_stalled() {
-            process.flush();
+            None => process.block_on(async { tokio::time::sleep(STEP).await }),
         }
     }
 
-    /// Ends the process. The caller has taken what the disk keeps.
-    pub(crate) fn end_process(&mut self) {
-        self.disk.set_stalled(false);
-        if let Some(Process { runtime, node, .. }) = self.process.take() {
-            drop(runtime);
-            node.journal().unwrap().store().close();
+    /// Returns the disk as a power cut at this moment leaves it, and the number of operations that were not durable.
+    ///
+    /// The cut may fall into a commit. A step of the writer cannot be interrupted, so the writer takes whole steps that
+    /// no other task sees, and the disk forgets their last operations.
+    pub(crate) fn tear_disk(&mut self) -> (SimDisk, usize) {
+        let before = self.disk.log().len();
+        if let Some(process) = &self.process {
+            process.enter(|| process.system.write_unheard());
         }
+        let unheard = self.disk.log().len() - before;
+        self.disk.forget_after(before + self.dice.index(unheard + 1));
+        let seed = if self.dice.one_in(2) { 0 } else { self.dice.next() };
+        self.disk.after_power_cut(seed)
+    }
+
+    pub(crate) fn end_process(&mut self) {
+        let Some(process) = self.process.take() else { return };
+        let _system = system::enter(process.system.clone());
+        drop(process);
     }
 }
 
@@ -105,28 +134,35 @@ impl Drop for Machine {
 }
 
 impl Process {
+    pub(crate) fn fall_asleep(&mut self) {
+        self.slept.get_or_insert_default();
+    }
+
     pub(crate) fn wake_up(&mut self) {
         if let Some(slept) = self.slept.take() {
-            self.runtime.block_on(tokio::time::advance(slept));
+            self.block_on(tokio::time::advance(slept));
         }
     }
 
-    /// Returns true if the store takes messages. After a failure, the store tries again in real time.
+    /// Returns the time for which the process has been asleep; `None` while it is awake.
+    pub(crate) const fn slept(&self) -> Option<Duration> {
+        self.slept
+    }
+
+    /// Calls code of the broker, which then sees the clocks and the random numbers of this process.
+    pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
+        let _system = system::enter(self.system.clone());
+        let _runtime = self.runtime.enter();
+        self.span.in_scope(action)
+    }
+
+    /// Returns true if the store takes messages.
     pub(crate) fn is_store_well(&self) -> bool {
         self.node.journal().unwrap().store().admits().is_ok()
     }
 
-    fn flush(&self) {
-        if self.broker.is_none() || !self.is_store_well() {
-            return; // the store may be closed, or repeat a read for seconds
-        }
-        let store = self.node.journal().unwrap().store();
-        let (last, (sender, loaded)) = (store.last(), std::sync::mpsc::sync_channel(1));
-        store.hurry();
-        store.load(Vec::new(), move |_| sender.send(()).unwrap());
-        loaded.recv().unwrap();
-        while store.outcome(last).is_none() && self.is_store_well() {
-            std::thread::park_timeout(Duration::from_micros(100));
-        }
+    fn block_on(&self, future: impl Future<Output = ()>) {
+        let _system = system::enter(self.system.clone());
+        self.span.in_scope(|| self.runtime.block_on(future));
     }
 }

@@ -1,18 +1,45 @@
 //! Machines and their network, the faults of both, and the passing of time.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+mod connection;
+mod machine;
+mod network;
+pub(crate) mod software;
+mod system;
+pub(crate) mod trace;
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use primer::{Node, cluster::NodeId};
+use primer::{Node, cluster};
 use primer_harness::wire::{self, Connect, Packet, Version};
 use serde_json::{Value, json};
+use tokio::{io::DuplexStream, sync::oneshot};
 
-use crate::{
-    client::Connection,
-    machine::{Machine, Process, STEP},
-    network::{Network, Socket},
-    sim::{Random, SimDisk},
+pub(crate) use self::{
+    connection::Connection,
+    machine::Process,
+    network::{Links, REMOTE, SLOW_BYTES},
 };
+use self::{
+    machine::Machine,
+    network::{Interface, Network, Socket},
+    software::{Configuration, Parts},
+    trace::Trace,
+};
+use crate::{
+    dice::Dice,
+    schedule::{Workload, Workloads},
+};
+
+/// Simulated time of one step.
+pub(crate) const STEP: Duration = Duration::from_millis(10);
 
 /// Steps in a simulated second.
 pub(crate) const SECOND: u64 = 100;
@@ -20,137 +47,237 @@ pub(crate) const SECOND: u64 = 100;
 /// Steps after which a wait has failed.
 pub(crate) const PATIENCE: u64 = 40 * SECOND;
 
+/// True time of a run, in steps.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Time(Arc<AtomicU64>);
+
+impl Time {
+    pub(crate) fn now(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Formats a step as the time of a story.
+pub(crate) fn seconds(step: u64) -> String {
+    format!("{}.{:02} s", step / SECOND, step % SECOND)
+}
+
+/// Observers of a run.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Observers {
+    pub(crate) time: Time,
+    pub(crate) trace: Trace,
+}
+
 pub(crate) struct World {
     pub(crate) seed: u64,
-    pub(crate) random: Random,
+    pub(crate) steps: u64,
+    pub(crate) workloads: Workloads,
+    /// Choices of a script.
+    pub(crate) dice: Dice,
     pub(crate) machines: Vec<Machine>,
     pub(crate) network: Arc<Mutex<Network>>,
-    pub(crate) steps: u64,
-    /// Counts of faults and messages.
-    pub(crate) figures: BTreeMap<&'static str, usize>,
-    history: Vec<String>,
-    /// Source of the delays. A wait for the threads of a store must not change the later faults.
-    delays: Random,
+    /// Machine at the far end of the bridge, which has no faults.
+    remote: Machine,
+    observers: Observers,
+    story: Vec<String>,
 }
 
 impl World {
-    /// Starts a machine for each feature level, and waits until the cluster is whole.
+    /// Starts a machine for each feature level, with the workloads of scripts, and waits until the cluster is whole.
     pub(crate) fn start(seed: u64, levels: &[u32]) -> Self {
-        let mut random = Random(seed);
-        let machine = |level: &u32| Machine {
-            id: NodeId(random.next()),
-            disk: SimDisk::new().record(),
-            level: *level,
-            process: None,
+        let workloads = [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry].into();
+        Self::start_with(seed, levels, workloads, Observers::default())
+    }
+
+    pub(crate) fn start_with(seed: u64, levels: &[u32], workloads: Workloads, observers: Observers) -> Self {
+        let machine = |name, level| Machine::new(seed, name, level, &observers.time);
+        let network = Network::new(Dice::new(seed, "network"), observers.trace.clone());
+        let mut world = Self {
+            seed,
+            steps: 0,
+            workloads,
+            dice: Dice::new(seed, "script"),
+            machines: levels.iter().enumerate().map(|(at, level)| machine(format!("node{at}"), *level)).collect(),
+            network: Arc::new(Mutex::new(network)),
+            remote: machine("remote".to_owned(), 0),
+            observers,
+            story: Vec::new(),
         };
-        let (machines, delays) = (levels.iter().map(machine).collect(), Random(random.next()));
-        let (network, figures, history) = Default::default();
-        let mut world = Self { seed, random, machines, network, steps: 0, figures, history, delays };
-        world.all().for_each(|at| world.boot(at));
+        if world.has(Workload::Bridge) {
+            world.remote.boot(|| Ok((software::start_remote(), Parts::default()))).unwrap();
+        }
+        for at in world.all() {
+            world.boot(at);
+        }
         world.await_whole();
         world
     }
 
-    pub(crate) fn all(&self) -> std::ops::Range<usize> {
+    pub(crate) fn has(&self, workload: Workload) -> bool {
+        self.workloads.contains(&workload)
+    }
+
+    pub(crate) const fn all(&self) -> Range<usize> {
         0..self.machines.len()
+    }
+
+    /// Returns the machines on which a broker runs.
+    pub(crate) fn running(&self) -> Vec<usize> {
+        self.all().filter(|at| self.machines[*at].process.is_some()).collect()
     }
 
     /// Returns the number of a machine at random.
     pub(crate) fn any(&mut self) -> usize {
-        self.random.below(self.machines.len() as u64) as usize
+        self.dice.index(self.machines.len())
+    }
+
+    /// Adds a line to the story of the run.
+    pub(crate) fn note(&mut self, line: impl AsRef<str>) {
+        tracing::info!("*** {}", line.as_ref());
+        self.story.push(format!("{:>9}  {}", seconds(self.steps), line.as_ref()));
     }
 
     pub(crate) fn step(&mut self) {
         self.steps += 1;
-        self.network.lock().step(&mut self.delays);
-        // On average after 50 ms, the time after which a store writes copies by itself.
-        self.machines.iter_mut().for_each(|machine| machine.step(self.delays.below(5) == 0));
+        self.observers.time.0.store(self.steps, Ordering::Relaxed);
+        self.observers.trace.set_step(self.steps);
+        self.network.lock().step();
+        let bridges = std::mem::take(&mut self.network.lock().for_remote);
+        for stream in bridges {
+            self.serve(REMOTE, stream);
+        }
+        self.remote.step();
+        self.machines.iter_mut().for_each(Machine::step);
     }
 
     pub(crate) fn run(&mut self, steps: u64) {
-        (0..steps).for_each(|_| self.step());
-    }
-
-    /// Moves the clocks of all machines ahead, as if all had slept.
-    pub(crate) fn skip(&mut self, steps: u64) {
-        for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
-            process.slept = Some(STEP * steps as u32);
-            process.wake_up();
-        }
-        self.step();
-    }
-
-    /// Lets time pass until `result` returns a value.
-    #[track_caller]
-    pub(crate) fn until<T>(&mut self, what: &str, mut result: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let end = self.steps + PATIENCE;
-        loop {
-            if let Some(result) = result(self) {
-                return result;
-            }
-            assert!(self.steps < end, "waited in vain: {what}");
+        for _ in 0..steps {
             self.step();
         }
     }
 
-    /// Adds to a figure.
-    pub(crate) fn count(&mut self, name: &'static str, count: usize) {
-        *self.figures.entry(name).or_default() += count;
-    }
-
-    /// Counts a fault, and keeps it for the report of a failure.
-    pub(crate) fn note(&mut self, fault: &'static str, at: usize) {
-        self.count(fault, 1);
-        self.history.push(format!("step {}: {fault}, node{at}", self.steps));
-    }
-
-    /// Starts the broker of a machine that is off.
-    pub(crate) fn boot(&mut self, at: usize) {
-        if self.machines[at].process.is_none() {
-            let count = self.machines.len();
-            self.machines[at].boot(&self.network, at, count);
-            self.history.push(format!("step {}: node{at} starts", self.steps));
+    /// Lets at most so many steps pass until `result` returns a value.
+    pub(crate) fn within<T>(&mut self, steps: u64, mut result: impl FnMut(&mut Self) -> Option<T>) -> Option<T> {
+        let end = self.steps + steps;
+        loop {
+            let result = result(self);
+            if result.is_some() || self.steps >= end {
+                return result;
+            }
+            self.step();
         }
     }
 
-    /// Silences a machine, ends its process, and loses or tears the writes that were not synced.
-    pub(crate) fn cut_power(&mut self, at: usize) {
-        let seed = self.random.next();
-        self.cut_power_keeping(at, if seed.is_multiple_of(2) { 0 } else { seed });
+    /// Lets time pass until `result` returns a value.
+    #[track_caller]
+    pub(crate) fn until<T>(&mut self, what: &str, result: impl FnMut(&mut Self) -> Option<T>) -> T {
+        let Some(result) = self.within(PATIENCE, result) else { panic!("waited in vain: {what}") };
+        result
+    }
+}
+
+/// # Faults
+impl World {
+    /// Starts the broker of a machine that is off. A broker that cannot start stays off.
+    pub(crate) fn boot(&mut self, at: usize) {
+        if self.machines[at].process.is_some() {
+            return;
+        }
+        self.note(format!("node{at} starts"));
+        let others = self.all().filter(|other| *other != at);
+        let log_copies = if self.seed.is_multiple_of(2) { 2 } else { 3 };
+        let machine = &mut self.machines[at];
+        let configuration = Configuration {
+            node: cluster::ClusterOptions {
+                name: format!("node{at}"),
+                addresses: vec![at.to_string()],
+                seeds: others.map(|other| other.to_string()).collect(),
+                feature_level: Some(machine.level),
+                ..Default::default()
+            },
+            workloads: &self.workloads,
+            log_copies,
+            disk: Arc::new(machine.disk.clone()),
+            transport: Arc::new(Interface::plug_in(&self.network, at, machine.id)),
+            dialer: network::dialer(&self.network, at),
+        };
+        if let Err(error) = machine.boot(|| software::start(configuration)) {
+            self.network.lock().unplug(at);
+            self.note(format!("node{at} cannot start: {error:?}"));
+        }
     }
 
-    /// Does the same with a seed for the unsynced writes that the disk keeps; 0 for none.
-    pub(crate) fn cut_power_keeping(&mut self, at: usize, seed: u64) {
-        self.note("power cuts", at);
+    /// Silences a machine and ends its process, perhaps within a commit. Writes that were not synced may be lost or
+    /// torn.
+    pub(crate) fn cut_power(&mut self, at: usize) {
+        let (disk, unsynced) = self.machines[at].tear_disk();
+        self.note(format!("node{at} loses its power, with {unsynced} operations of its disk not synced"));
+        self.end(at, disk);
+    }
+
+    /// Cuts the power between two commits. All writes that were not synced are lost.
+    pub(crate) fn cut_power_losing_unsynced(&mut self, at: usize) {
+        let (disk, unsynced) = self.machines[at].disk.after_power_cut(0);
+        self.note(format!("node{at} loses its power, and {unsynced} operations of its disk"));
+        self.end(at, disk);
+    }
+
+    /// Ends a process as kill -9 does. The disk keeps all writes, and the other machines see their connections close.
+    pub(crate) fn kill(&mut self, at: usize) {
+        let (disk, _) = self.machines[at].disk.after_power_cut(1);
+        self.note(format!("the process at node{at} ends"));
+        self.network.lock().reset(at);
+        self.end(at, disk);
+    }
+
+    fn end(&mut self, at: usize, disk: crate::sim::SimDisk) {
         self.network.lock().unplug(at);
-        let (disk, unsynced) = self.machines[at].disk.after_power_cut(seed);
-        self.count("unsynced operations at power cuts", unsynced);
-        self.machines[at].end_process();
-        self.machines[at].disk = disk;
+        let machine = &mut self.machines[at];
+        self.observers.trace.note_disk(at, || machine.disk.log());
+        machine.end_process();
+        machine.set_disk_hangs(false);
+        machine.disk = disk;
     }
 
     /// Cuts the cables between one machine and all others.
     pub(crate) fn cut_off(&mut self, at: usize) {
-        self.note("splits", at);
+        self.note(format!("node{at} is cut off"));
         let others = self.all().filter(|other| *other != at);
-        self.network.lock().cut.extend(others.flat_map(|other| [(at, other), (other, at)]));
+        self.network.lock().links.cut.extend(others.flat_map(|other| [(at, other), (other, at)]));
+    }
+
+    pub(crate) fn slow_down(&mut self) {
+        self.note("the network is slow");
+        self.network.lock().links.bandwidth = Some(SLOW_BYTES);
     }
 
     pub(crate) fn heal(&mut self) {
-        let mut network = self.network.lock();
-        (network.cut, network.is_slow) = Default::default();
-        self.history.push(format!("step {}: the network heals", self.steps));
+        self.note("the network heals");
+        self.network.lock().links = Links::default();
     }
+}
 
+/// # Use of the brokers
+impl World {
     /// Waits until each node hears all others.
     #[track_caller]
     pub(crate) fn await_whole(&mut self) {
         self.until("the cluster is whole", |world| world.is_whole().then_some(()));
     }
 
+    /// Returns true if each running node hears all others that run.
     pub(crate) fn is_whole(&self) -> bool {
         let heard = |node: &Node| node.cluster().unwrap().peers().iter().filter(|peer| peer.is_steady()).count();
-        self.all().all(|at| self.with(at, heard) == self.machines.len())
+        let running = self.running();
+        running.iter().all(|at| self.with(*at, heard) == running.len())
+    }
+
+    /// Waits until each store has recovered from the faults of its disk.
+    #[track_caller]
+    pub(crate) fn await_stores(&mut self) {
+        let is_well = |world: &Self| world.all().all(|at| world.process(at).is_store_well());
+        self.until("all stores take messages", |world| is_well(world).then_some(()));
     }
 
     pub(crate) fn process(&self, at: usize) -> &Process {
@@ -159,17 +286,40 @@ impl World {
 
     /// Uses a node as its host program does.
     pub(crate) fn with<T>(&self, at: usize, action: impl FnOnce(&Node) -> T) -> T {
-        let _its_clock = self.process(at).runtime.enter();
-        action(&self.process(at).node)
+        let process = self.process(at);
+        process.enter(|| action(&process.node))
+    }
+
+    /// Starts a task of the host program of a node, and returns the receiver of its result.
+    pub(crate) fn spawn<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        at: usize,
+        task: impl FnOnce(Node) -> F,
+    ) -> oneshot::Receiver<T> {
+        let (sender, result) = oneshot::channel();
+        self.with(at, |node| {
+            let task = task(node.clone());
+            tokio::spawn(async move { sender.send(task.await).is_ok() });
+        });
+        result
     }
 
     /// Opens a connection and sends the CONNECT; `None` if no broker runs on the machine.
     pub(crate) fn dial(&self, at: usize, connect: Connect) -> Option<Connection> {
-        let (broker, (socket, stream)) = (self.machines[at].process.as_ref()?.broker.as_ref()?, Socket::pair());
-        self.with(at, |_| broker.serve_stream(stream, ([127, 0, 0, 1], 1).into()));
-        let mut connection = Connection::new(socket);
+        let (socket, stream) = Socket::pair();
+        self.serve(at, stream)?;
+        let mut connection = Connection::new(socket, at, self.observers.trace.clone());
         connection.send(&connect.keep_alive(0).build());
         Some(connection)
+    }
+
+    /// Gives a connection to the broker of a machine; `None` if no broker runs there.
+    fn serve(&self, at: usize, stream: DuplexStream) -> Option<()> {
+        let machine = if at == REMOTE { &self.remote } else { &self.machines[at] };
+        let process = machine.process.as_ref()?;
+        let broker = process.broker.as_ref()?;
+        process.enter(|| broker.serve_stream(stream, ([127, 0, 0, 1], 1).into()));
+        Some(())
     }
 
     /// Connects a client, and waits for the answers to its CONNECT and to a SUBSCRIBE for each filter.
@@ -185,31 +335,41 @@ impl World {
         connection
     }
 
-    /// Returns the reasons why a node must not be stopped now, as `primer cluster ready` does.
-    pub(crate) fn objections(&mut self, at: usize) -> Vec<String> {
+    /// Sends a command to `$CONTROL/{subject}/v1`, and returns its response.
+    #[track_caller]
+    pub(crate) fn command(&mut self, at: usize, subject: &str, command: &Value) -> Value {
         let mut operator = self.connect(at, wire::connect(Version::V5, ""), &[]);
-        let request = json!({"commands": [{"command": "ready"}]}).to_string();
-        operator.send(&wire::publish(Version::V5, "$CONTROL/cluster/v1", request.as_bytes()).build());
+        operator.send(&request(subject, &[command.clone()]));
         let Packet::Publish(answer) = self.until("a response", |_| operator.next()) else { panic!("no response") };
-        let mut answer: Value = serde_json::from_slice(&answer.payload).unwrap();
-        serde_json::from_value(answer["responses"][0]["data"]["objections"].take()).unwrap()
+        responses(&answer.payload).remove(0)
     }
 
-    /// Waits in real time until each store has recovered from the faults of its disk.
-    pub(crate) fn await_stores(&self) {
-        let is_well = || self.all().all(|at| self.process(at).is_store_well());
-        let has_recovered = (0..3_000).any(|_| {
-            std::thread::park_timeout(Duration::from_millis(10));
-            is_well()
-        });
-        assert!(has_recovered, "a store does not recover");
+    /// Returns the reasons why a node must not be stopped now, as `primer cluster ready` does.
+    pub(crate) fn objections(&mut self, at: usize) -> Vec<String> {
+        let mut response = self.command(at, "cluster", &json!({"command": "ready"}));
+        serde_json::from_value(response["data"]["objections"].take()).unwrap()
     }
+}
+
+/// Returns the PUBLISH with commands for `$CONTROL/{subject}/v1`.
+pub(crate) fn request(subject: &str, commands: &[Value]) -> Vec<u8> {
+    let body = json!({"commands": commands}).to_string();
+    wire::publish(Version::V5, &format!("$CONTROL/{subject}/v1"), body.as_bytes()).build()
+}
+
+/// Returns the responses in the answer to a [`request`].
+pub(crate) fn responses(payload: &[u8]) -> Vec<Value> {
+    let mut answer: Value = serde_json::from_slice(payload).unwrap();
+    serde_json::from_value(answer["responses"].take()).unwrap()
 }
 
 impl Drop for World {
     fn drop(&mut self) {
+        for (at, machine) in self.machines.iter().enumerate() {
+            self.observers.trace.note_disk(at, || machine.disk.log());
+        }
         if std::thread::panicking() {
-            println!("PRIMER_SEED={} has failed at step {}:\n{}", self.seed, self.steps, self.history.join("\n"));
+            println!("The seed {} has failed at {}:\n{}", self.seed, seconds(self.steps), self.story.join("\n"));
         }
     }
 }

@@ -10,16 +10,26 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::cluster::{NodeId, Opening, PeerStream, Transport};
+use primer_bridge::Dialer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex},
     sync::mpsc,
 };
 
-use crate::sim::Random;
+use super::trace::{Place, Trace};
+use crate::dice::Dice;
 
-/// Bytes that pass a slow cable in one step and direction: 20 KB/s.
-const SLOW_BYTES: usize = 200;
+/// Number of the machine with the broker at the far end of the bridge.
+pub(crate) const REMOTE: usize = usize::MAX;
+
+/// Bytes that pass a cable in one step and direction: 13 Mbit/s.
 const FAST_BYTES: usize = 1 << 14;
+
+/// The same for a slow cable: 160 kbit/s.
+pub(crate) const SLOW_BYTES: usize = 200;
+
+/// Most bytes that pass together where large packets are lost.
+const SMALL_PACKET_BYTES: usize = 1400;
 
 /// End of a connection that the simulator reads and writes without a runtime.
 #[derive(Debug)]
@@ -49,31 +59,88 @@ impl Socket {
     }
 }
 
+/// Faults of the network. Nobody is told of them.
 #[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// Directions in which nothing passes.
+    pub(crate) cut: BTreeSet<(usize, usize)>,
+    /// Directions in which large packets are lost, as behind a tunnel that drops ICMP.
+    pub(crate) narrow: BTreeSet<(usize, usize)>,
+    /// Bytes that each cable takes in one step and direction; `None` for fast cables.
+    pub(crate) bandwidth: Option<usize>,
+}
+
+/// End of a cable at one machine.
+#[derive(Debug)]
+struct Plug {
+    machine: usize,
+    socket: Socket,
+    /// Bytes of a lost packet. TCP repeats them until they pass, and all later bytes wait behind them.
+    stuck: Vec<u8>,
+}
+
+#[derive(Debug)]
 pub(crate) struct Network {
     /// Machines that have power.
     listeners: BTreeMap<usize, (NodeId, mpsc::Sender<PeerStream>)>,
-    cables: Vec<[(usize, Socket); 2]>,
-    /// Directions in which nothing passes. Nobody is told.
-    pub(crate) cut: BTreeSet<(usize, usize)>,
-    pub(crate) is_slow: bool,
+    cables: Vec<[Plug; 2]>,
+    /// Connections of bridges that the remote broker has not accepted yet.
+    pub(crate) for_remote: Vec<DuplexStream>,
+    pub(crate) links: Links,
+    dice: Dice,
+    trace: Trace,
+    buffer: Vec<u8>,
 }
 
 impl Network {
+    pub(crate) fn new(dice: Dice, trace: Trace) -> Self {
+        Self {
+            listeners: BTreeMap::new(),
+            cables: Vec::new(),
+            for_remote: Vec::new(),
+            links: Links::default(),
+            dice,
+            trace,
+            buffer: vec![0; FAST_BYTES],
+        }
+    }
+
     /// Moves bytes, and delays some at random.
-    pub(crate) fn step(&mut self, random: &mut Random) {
-        let (mut buffer, room) = ([0; FAST_BYTES], if self.is_slow { SLOW_BYTES } else { FAST_BYTES });
-        // The number of cables depends on the threads, and must not change the later choices of the seed.
-        let (mut random, mut cables) = (Random(random.next()), std::mem::take(&mut self.cables));
-        cables.retain_mut(|ends| {
-            [(0, 1), (1, 0)].into_iter().all(|(from, to)| {
-                if !self.passes(ends[from].0, ends[to].0) || random.below(4) == 0 {
-                    return true;
-                }
-                ends[from].1.read(&mut buffer[..room]).inspect(|bytes| ends[to].1.write(bytes)).is_some()
-            })
-        });
+    pub(crate) fn step(&mut self) {
+        let mut cables = std::mem::take(&mut self.cables);
+        cables.retain_mut(|[one, other]| self.carry(one, other) && self.carry(other, one));
         self.cables = cables;
+    }
+
+    /// Moves the bytes of one direction. Returns false if the sender has closed the connection.
+    fn carry(&mut self, sender: &mut Plug, receiver: &mut Plug) -> bool {
+        let from = sender.machine;
+        let to = receiver.machine;
+        if !self.passes(from, to) || self.dice.one_in(4) {
+            return true;
+        }
+        if sender.stuck.is_empty() {
+            let room = self.links.bandwidth.unwrap_or(FAST_BYTES);
+            let Some(bytes) = sender.socket.read(&mut self.buffer[..room]) else { return false };
+            sender.stuck.extend_from_slice(bytes);
+        }
+        let is_lost = sender.stuck.len() > SMALL_PACKET_BYTES && self.links.narrow.contains(&(from, to));
+        if !is_lost && !sender.stuck.is_empty() {
+            self.trace.note(Place::Cable { from, to }, &sender.stuck);
+            receiver.socket.write(&sender.stuck);
+            sender.stuck.clear();
+        }
+        true
+    }
+
+    /// Lays a cable, and returns its ends at the two machines.
+    fn connect(&mut self, machines: [usize; 2]) -> [DuplexStream; 2] {
+        let [(one, near), (other, far)] = machines.map(|machine| {
+            let (socket, stream) = Socket::pair();
+            (Plug { machine, socket, stuck: Vec::new() }, stream)
+        });
+        self.cables.push([one, other]);
+        [near, far]
     }
 
     /// Silences a machine. Its connections stay open at the other machines.
@@ -83,12 +150,24 @@ impl Network {
 
     /// Ends the connections of a machine, and loses the bytes on their way.
     pub(crate) fn reset(&mut self, machine: usize) {
-        self.cables.retain(|ends| ends.iter().all(|(at, _)| *at != machine));
+        self.cables.retain(|ends| ends.iter().all(|plug| plug.machine != machine));
     }
 
     fn passes(&self, from: usize, to: usize) -> bool {
-        self.listeners.contains_key(&from) && self.listeners.contains_key(&to) && !self.cut.contains(&(from, to))
+        let has_power = |machine| machine == REMOTE || self.listeners.contains_key(&machine);
+        has_power(from) && has_power(to) && !self.links.cut.contains(&(from, to))
     }
+}
+
+/// Returns the function with which the bridges of a machine reach the remote broker.
+pub(crate) fn dialer(network: &Arc<Mutex<Network>>, machine: usize) -> Dialer {
+    let network = Arc::clone(network);
+    Arc::new(move |_| {
+        let mut network = network.lock();
+        let [near, far] = network.connect([machine, REMOTE]);
+        network.for_remote.push(far);
+        Box::pin(std::future::ready(Ok(Box::new(near) as _)))
+    })
 }
 
 /// Access of one process to the network. The address of a machine is its number.
@@ -112,7 +191,7 @@ impl Interface {
         let mut network = self.network.lock();
         let is_open = network.passes(self.machine, to) && network.passes(to, self.machine);
         let (node, listener) = network.listeners.get(&to).filter(|_| is_open)?.clone();
-        let ((near, here), (far, there)) = (Socket::pair(), Socket::pair());
+        let [here, there] = network.connect([self.machine, to]);
         let stream = |stream, node, machine: usize| PeerStream {
             stream: Box::new(stream),
             node,
@@ -120,7 +199,6 @@ impl Interface {
             reached_at: None,
         };
         listener.try_send(stream(there, self.node, self.machine)).ok()?;
-        network.cables.push([(self.machine, near), (to, far)]);
         Some(stream(here, node, to))
     }
 }

@@ -19,6 +19,7 @@ async fn appears(hub: &Hub, place: &Bind, listener: &Listener) -> Option<Listeni
     let mut told = io::ErrorKind::AddrNotAvailable;
     loop {
         tokio::select! {
+            biased;
             () = sleep(limits::ADDRESS_RETRY) => {}
             () = hub.stop.notified() => return None,
         }

@@ -41,8 +41,9 @@ pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<L
     let hub = &front.hub;
     while !hub.is_stopping() {
         let accepted = tokio::select! {
-            accepted = accept(&listening) => accepted,
+            biased;
             () = hub.stop.notified() => return,
+            accepted = accept(&listening) => accepted,
         };
         if hub.is_stopping() {
             return;
@@ -79,7 +80,7 @@ pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<L
 
 /// Logs a warning if the listener's certificate expires soon.
 fn warn_of_end(listener: &Listener) {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let now = primer::system::wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let days = listener.tls().map(|tls| (tls.expires_at_s() - now_s) / DAY_S.cast_signed());
     if let Some(days) = days.filter(|days| (0..limits::CERTIFICATE_DAYS_WARNED).contains(days)) {
@@ -101,7 +102,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, listeners: Vec<Arc<Listene
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in &listeners {
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
-            let outcome = tokio::task::spawn_blocking(move || tls.reload()).await;
+            let outcome = primer::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
                 Ok(Ok(true)) => tracing::info!(listener = listener.name(), "serves new certificates"),
                 Ok(Ok(false)) => {}
@@ -160,6 +161,7 @@ where
         let arrival = Arc::clone(&origin.arrival);
         let entering = Box::pin(arrival.note_in(async {
             tokio::select! {
+                biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
                 () = front.hub.stop.notified() => Ok(Err("the broker is stopping".to_owned())),
             }
@@ -225,6 +227,7 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     let peer = origin.peer;
     let mut first = Vec::with_capacity(512);
     let has_spoken = tokio::select! {
+        biased;
         read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
         () = hub.stop.notified() => return None,
     };
@@ -233,6 +236,7 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
         return None;
     }
     let shaken = tokio::select! {
+        biased;
         shaken = timeout_at(deadline, handshake::shake(&front, &mut stream, &origin, first)) => shaken,
         () = hub.stop.notified() => return None,
     };

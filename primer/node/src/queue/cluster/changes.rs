@@ -1,7 +1,6 @@
 //! Keeps a queue and its replica equal: events of the queue go to the replica, and merges go to the queue.
 
 use std::{
-    hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::Ordering},
     task::Waker,
 };
@@ -50,7 +49,7 @@ impl SharedQueue {
         let Some(view) = inner.replicator.view.read().clone() else { return };
         let found = state.found_replica.take().unwrap_or_default();
         let unix_ms = inner.clock.unix_ms();
-        let actor = unix_ms << 22 | RandomState::new().hash_one(view.own) >> 42 | 1;
+        let actor = unix_ms << 22 | crate::system::random() >> 42 | 1;
         let (first_actor, stored) = found
             .entry
             .split_first_chunk()

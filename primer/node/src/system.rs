@@ -1,0 +1,117 @@
+//! What a node takes from the operating system besides its disk and its network: the wall clock, random numbers, and
+//! threads. Tokio provides the monotonic clock.
+//!
+//! All code of a node and of its faces calls the functions of this module. A simulator that runs nodes on one thread
+//! [enters](enter) a [`System`] of its own before each step of a node. The course of the node then depends on the
+//! simulator's seed alone (decision 0056). Like the paused clock of tokio, the replacement belongs to the thread, so
+//! no function has to pass it on.
+
+use std::{
+    cell::RefCell,
+    hash::{BuildHasher, RandomState},
+    io,
+    rc::Rc,
+    sync::Arc,
+    time::SystemTime,
+};
+
+use foldhash::SharedSeed;
+pub use foldhash::quality::SeedableRandomState as HashState;
+use primer_storage::{Disk, Loader, OpenError, Opened, Options, Report, Store, StoreState, Stored, Writer};
+use tokio::task::JoinHandle;
+
+/// Replacement for the operating system in a simulation.
+pub trait System {
+    /// Returns the time of the wall clock.
+    fn wall_time(&self) -> SystemTime;
+
+    /// Returns the next random number.
+    fn random(&self) -> u64;
+
+    /// Takes the two step functions of a store that has opened. The simulator calls them in place of threads.
+    fn run_store(&self, writer: Writer, loader: Loader);
+}
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Rc<dyn System>>> = const { RefCell::new(None) };
+}
+
+/// Guard of [`enter`]. Dropping it restores the system that the thread had before.
+#[must_use = "the system is left when the guard is dropped"]
+pub struct Entered(Option<Rc<dyn System>>);
+
+impl std::fmt::Debug for Entered {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Entered")
+    }
+}
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        SIMULATED.set(self.0.take());
+    }
+}
+
+/// Replaces the operating system for this thread. Only for simulations: secrets then come from [`System::random`].
+pub fn enter(system: Rc<dyn System>) -> Entered {
+    Entered(SIMULATED.replace(Some(system)))
+}
+
+fn simulated() -> Option<Rc<dyn System>> {
+    // A thread that is ending has no thread-local values any more.
+    SIMULATED.try_with(|system| system.borrow().clone()).ok().flatten()
+}
+
+/// Returns the time of the wall clock, which can be wrong and can jump.
+#[must_use]
+pub fn wall_time() -> SystemTime {
+    simulated().map_or_else(SystemTime::now, |system| system.wall_time())
+}
+
+/// Returns a random number for an identifier or a choice. Secrets come from [`fill_secret`].
+#[must_use]
+pub fn random() -> u64 {
+    simulated().map_or_else(|| RandomState::new().hash_one(0), |system| system.random())
+}
+
+/// Fills `bytes` from the cryptographic random source of the system.
+///
+/// # Errors
+/// Fails if the system provides no random bytes.
+pub fn fill_secret(bytes: &mut [u8]) -> io::Result<()> {
+    let Some(system) = simulated() else { return getrandom::fill(bytes).map_err(io::Error::from) };
+    bytes.fill_with(|| system.random().to_le_bytes()[0]);
+    Ok(())
+}
+
+/// Returns a hasher with a random key, for hashes that influence what the node does, such as the order of a table.
+#[must_use]
+pub fn hash_state() -> HashState {
+    match simulated() {
+        Some(system) => HashState::with_seed(system.random(), SharedSeed::global_fixed()),
+        None => HashState::random(),
+    }
+}
+
+/// Runs `work` on a thread that may block. In a simulation, the work is an ordinary task that takes no time.
+///
+/// # Panics
+/// Panics outside of a tokio runtime.
+pub fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
+    // Boxed, so that the program has tokio's tasks once for each result and not for each closure.
+    let work: Box<dyn FnOnce() -> R + Send> = Box::new(work);
+    if simulated().is_some() { tokio::spawn(async move { work() }) } else { tokio::task::spawn_blocking(work) }
+}
+
+/// Opens a store as [`Store::open`] does, and lets the simulator run its steps if there is one.
+pub(crate) fn open_store(
+    disk: Arc<dyn Disk>,
+    options: Options,
+    visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+) -> Result<(Store, StoreState, Report), OpenError> {
+    let Some(system) = simulated() else { return Store::open(disk, options, visit) };
+    let now = tokio::time::Instant::now().into_std();
+    let Opened { store, writer, loader, state, report } = Store::open_without_threads(disk, options, now, visit)?;
+    system.run_store(writer, loader);
+    Ok((store, state, report))
+}

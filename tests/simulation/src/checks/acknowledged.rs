@@ -1,0 +1,74 @@
+//! Nothing acknowledged is lost: each message reaches each session, the share group, each queue, the rule's queue, the
+//! log, the far end of the bridge and, if it is retained, the retained store of each node.
+
+use std::collections::BTreeSet;
+
+use super::{Evidence, Verdict};
+use crate::{
+    exemptions::Reason,
+    load::{
+        numbers::{Number, Sent},
+        subscribers::{GROUP, Habit},
+    },
+    schedule::Workload,
+    world::seconds,
+};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    for subscriber in &evidence.load.subscribers.all {
+        if let Some((node, step)) = subscriber.lost_session {
+            return Err(format!("{} has no session at node{node} at {}", subscriber.role.name, seconds(step)));
+        }
+    }
+    let published: Vec<&Sent> = owed(evidence).filter(|sent| sent.publisher.is_some()).collect();
+    has_arrived_everywhere(evidence, &published)?;
+    for (at, state) in &evidence.survey.nodes {
+        let is_stored = |sent: &Sent| !sent.is_retained() || state.retained.contains_key(&format!("n/{}", sent.number));
+        has_all(&format!("the retained store of node{at}"), &published, is_stored)?;
+    }
+    Ok(())
+}
+
+/// Returns the acknowledged messages and wills of which a disk has to be left.
+pub(super) fn owed<'r>(evidence: &Evidence<'r>) -> impl Iterator<Item = &'r Sent> {
+    let exemptions = evidence.exemptions;
+    evidence.load.numbers.all().iter().filter(move |sent| {
+        sent.acknowledged_at.is_some_and(|step| !exemptions.covers(Reason::OnlyCopy, sent.node, step))
+    })
+}
+
+/// Checks that the messages have reached all subscribers and the log.
+pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) -> Verdict {
+    let subscribers = &evidence.load.subscribers.all;
+    let is_with_group =
+        |sent: &Sent| subscribers.iter().any(|one| one.role.filter == GROUP && one.got.contains(&sent.number));
+    for subscriber in subscribers {
+        // A brief session is owed its messages only if its connection has lasted, so that it cannot have expired.
+        if subscriber.role.habit == Habit::Brief && !subscriber.client.is_connected() {
+            continue;
+        }
+        if subscriber.role.filter == GROUP {
+            has_all("the share group", owed, is_with_group)?;
+        } else {
+            has_all(subscriber.role.name, owed, |sent| subscriber.got.contains(&sent.number))?;
+        }
+    }
+    if !evidence.workloads.contains(&Workload::Log) {
+        return Ok(());
+    }
+    for (at, state) in &evidence.survey.nodes {
+        let logged: BTreeSet<Number> = state.records.iter().map(|(_, number)| *number).collect();
+        let error = state.log_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+        has_all(&format!("the log at node{at}{error}"), owed, |sent| logged.contains(&sent.number))?;
+    }
+    Ok(())
+}
+
+fn has_all(who: &str, owed: &[&Sent], has: impl Fn(&Sent) -> bool) -> Verdict {
+    let lost: Vec<&Sent> = owed.iter().copied().filter(|sent| !has(sent)).collect();
+    let (Some(first), Some(last)) = (lost.first(), lost.last()) else { return Ok(()) };
+    let told = |sent: &Sent| {
+        format!("{} (node{}, {})", sent.number, sent.node, seconds(sent.acknowledged_at.unwrap_or_default()))
+    };
+    Err(format!("{who} lacks {} of {}, from {} to {}", lost.len(), owed.len(), told(first), told(last)))
+}

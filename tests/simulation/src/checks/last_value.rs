@@ -1,0 +1,31 @@
+//! The last value that a subscriber has got on a retained topic is the value in the store.
+
+use super::{Evidence, Verdict};
+use crate::load::registers::{Kind, Register};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    for (at, state) in &evidence.survey.nodes {
+        let watcher = &evidence.load.watchers[*at];
+        if watcher.subscribed_at.is_none() {
+            return Err(format!("node{at} takes no subscription"));
+        }
+        for register in evidence.load.registers.used().into_iter().filter(|register| register.kind == Kind::Retained) {
+            let topic = register.name();
+            let seen = watcher.last_values.get(&topic).filter(|payload| !payload.is_empty());
+            let stored = state.retained.get(&topic);
+            if seen != stored && !was_refused(evidence, register, seen) {
+                return Err(format!("a subscriber at node{at} has {seen:?} for {topic}, and the store {stored:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a payload is that of a publish without an acknowledgement, which has no promise: subscribers may
+/// get a message that the disk then refuses.
+fn was_refused(evidence: &Evidence<'_>, register: Register, payload: Option<&String>) -> bool {
+    let value = payload.map(|text| text.parse().unwrap());
+    let operations = &evidence.load.registers.operations;
+    let last = operations.iter().rfind(|operation| operation.register == register && operation.value == value);
+    last.is_some_and(|operation| !operation.is_acknowledged)
+}

@@ -1,0 +1,58 @@
+//! Of two operations on one register that are more than a second apart, the later one wins at every node, whatever
+//! the wall clocks say. The checker `deleted` reports the cases in which the later one is a deletion.
+
+use super::{Evidence, Verdict};
+use crate::{
+    exemptions::Reason,
+    load::registers::Operation,
+    world::{SECOND, seconds},
+};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    none_undone(evidence, |operation| operation.value.is_some())?;
+    let mut nodes = evidence.survey.nodes.iter();
+    let Some((one, first)) = nodes.next() else { return Ok(()) };
+    match nodes.find(|(_, state)| state.registers != first.registers) {
+        Some((other, state)) => {
+            Err(format!("node{one} has {:?}, and node{other} {:?}", first.registers, state.registers))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks each register whose last acknowledged operation is of interest: no node may have an older value.
+pub(super) fn none_undone(evidence: &Evidence<'_>, is_of_interest: fn(&Operation) -> bool) -> Verdict {
+    let operations = &evidence.load.registers.operations;
+    for register in evidence.load.registers.used() {
+        let history = || operations.iter().filter(move |operation| operation.register == register);
+        let last = history().rfind(|operation| is_binding(evidence, operation));
+        let Some(last) = last.filter(|last| is_of_interest(last)) else { continue };
+        for (at, state) in &evidence.survey.nodes {
+            let found = state.registers.get(&register).copied();
+            if !history().any(|operation| operation.value == found && may_win(evidence, operation, last)) {
+                let name = register.name();
+                let when = seconds(last.sent_at);
+                return Err(format!(
+                    "{name} is {found:?} at node{at}, after {:?} at node{} at {when}",
+                    last.value, last.node
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if an operation has to replace all that are older.
+fn is_binding(evidence: &Evidence<'_>, operation: &Operation) -> bool {
+    let is_exempt = |reason| {
+        let mut steps = [Some(operation.sent_at), operation.ended_at].into_iter().flatten();
+        steps.any(|step| evidence.exemptions.covers(reason, operation.node, step))
+    };
+    operation.is_acknowledged && !is_exempt(Reason::OnlyCopy) && !is_exempt(Reason::TimeUnknown)
+}
+
+/// Returns true if nobody can know that an operation took effect well before the last one.
+fn may_win(evidence: &Evidence<'_>, operation: &Operation, last: &Operation) -> bool {
+    let is_older = operation.ended_at.is_some_and(|ended_at| ended_at + SECOND < last.sent_at);
+    !is_older || evidence.exemptions.covers(Reason::TimeUnknown, operation.node, operation.sent_at)
+}

@@ -1,0 +1,55 @@
+//! The invariants of a cluster. Each has a checker in a file of its own, which judges what the clients have seen.
+
+mod acknowledged;
+mod deleted;
+mod drained;
+mod expiry;
+mod ghosts;
+mod last_value;
+mod later_wins;
+mod log_replicas;
+mod order;
+mod presence;
+mod status;
+mod wills;
+
+use crate::{exemptions::Exemptions, load::Load, run::Violations, schedule::Workloads, survey::Survey};
+
+/// All that is known about a run.
+pub(crate) struct Evidence<'r> {
+    pub(crate) workloads: &'r Workloads,
+    pub(crate) load: &'r Load,
+    pub(crate) survey: &'r Survey,
+    pub(crate) exemptions: &'r Exemptions,
+}
+
+/// Result of a checker. The error describes the first violation.
+type Verdict = Result<(), String>;
+
+type Checker = fn(&Evidence<'_>) -> Verdict;
+
+/// Invariants that have to hold in the end. A cluster that is still merging may violate them.
+const EVENTUAL: [(&str, Checker); 10] = [
+    ("acknowledged", acknowledged::check),
+    ("wills", wills::check),
+    ("drained", drained::check),
+    ("log_replicas", log_replicas::check),
+    ("deleted", deleted::check),
+    ("later_wins", later_wins::check),
+    ("last_value", last_value::check),
+    ("presence", presence::check),
+    ("expiry", expiry::check),
+    ("status", status::check),
+];
+
+/// Invariants whose violation no later event can undo.
+const PERMANENT: [(&str, Checker); 2] = [("order", order::check), ("ghosts", ghosts::check)];
+
+/// Returns the violations, and whether more time could end one of them.
+pub(crate) fn judge(evidence: &Evidence<'_>) -> (Violations, bool) {
+    let violation = |(name, check): (&'static str, Checker)| Some((name, check(evidence).err()?));
+    let mut violations: Violations = EVENTUAL.into_iter().filter_map(violation).collect();
+    let may_heal = !violations.is_empty();
+    violations.extend(PERMANENT.into_iter().filter_map(violation));
+    (violations, may_heal)
+}

@@ -1,0 +1,75 @@
+//! The status is true. While it says `connected`, messages pass. Whatever holds up publishers shows within 10 s. No
+//! member vanishes from it.
+
+use std::ops::RangeInclusive;
+
+use super::{Evidence, Verdict};
+use crate::{
+    load::watchers::{LOOK, Look, Said, Watcher},
+    world::{SECOND, seconds},
+};
+
+/// Time within which the status has to show a trouble.
+const DELAY: u64 = 10 * SECOND;
+
+/// Time after a beat for which both nodes have to say `connected`, so that no later fault can have lost it.
+const UNDISTURBED: u64 = 3 * SECOND;
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    let watchers = &evidence.load.watchers;
+    for from in 0..watchers.len() {
+        for to in (0..watchers.len()).filter(|to| *to != from) {
+            beats_pass(watchers, from, to)?;
+            stays_listed(&watchers[from], from, to)?;
+        }
+    }
+    long_waits_show(evidence)
+}
+
+/// Returns the looks of a time; `None` if the node was off or asleep at one of them.
+fn looks(watcher: &Watcher, steps: RangeInclusive<u64>) -> Option<&[Look]> {
+    let first = watcher.looks.partition_point(|look| look.step < *steps.start());
+    let end = watcher.looks.partition_point(|look| look.step <= *steps.end());
+    let expected = steps.filter(|step| step.is_multiple_of(LOOK)).count();
+    (end - first == expected).then(|| &watcher.looks[first..end])
+}
+
+fn beats_pass(watchers: &[Watcher], from: usize, to: usize) -> Verdict {
+    let Some(subscribed_at) = watchers[to].subscribed_at else { return Ok(()) };
+    let unheard = watchers[from].beats.iter().filter(|beat| !watchers[to].heard.contains(&(from, **beat)));
+    for &beat in unheard.filter(|beat| **beat > subscribed_at + SECOND) {
+        let says_connected = |at: usize, other| {
+            let is_connected = |look: &Look| look.listed.get(&other).is_some_and(|said| *said != Said::Away);
+            looks(&watchers[at], beat - SECOND..=beat + UNDISTURBED).is_some_and(|all| all.iter().all(is_connected))
+        };
+        if says_connected(from, to) && says_connected(to, from) {
+            let when = seconds(beat);
+            return Err(format!("node{from} and node{to} say `connected`, and a message of {when} does not pass"));
+        }
+    }
+    Ok(())
+}
+
+fn stays_listed(watcher: &Watcher, at: usize, other: usize) -> Verdict {
+    let lacks = |look: &Look| !look.listed.contains_key(&other);
+    for Look { step, .. } in watcher.looks.iter().filter(|look| lacks(look)) {
+        if looks(watcher, *step..=step + DELAY).is_some_and(|all| all.iter().all(lacks)) {
+            return Err(format!("the status at node{at} does not list node{other} for 10 s from {}", seconds(*step)));
+        }
+    }
+    Ok(())
+}
+
+fn long_waits_show(evidence: &Evidence<'_>) -> Verdict {
+    let is_all_well = |look: &Look| look.listed.values().all(|said| *said == Said::Well);
+    for sent in evidence.load.numbers.all().iter().filter(|sent| sent.publisher.is_some()) {
+        let deadline = sent.sent_at + DELAY;
+        let has_waited = sent.ended_at.is_none_or(|ended_at| ended_at > deadline);
+        let looks = || looks(&evidence.load.watchers[sent.node], sent.sent_at..=deadline);
+        if has_waited && looks().is_some_and(|all| all.iter().all(is_all_well)) {
+            let when = seconds(sent.sent_at);
+            return Err(format!("node{} says that all is well, and a publish of {when} waits for 10 s", sent.node));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,43 @@
+//! Random choices. Each part of a run has a stream of its own, so that a schedule without one of its parts still makes
+//! the same choices in all others.
+
+use std::ops::Range;
+
+use crate::sim::Random;
+
+/// One stream of random numbers.
+#[derive(Debug, Clone)]
+pub(crate) struct Dice(Random);
+
+impl Dice {
+    /// Returns the stream of a seed for the part with this name.
+    pub(crate) fn new(seed: u64, part: &str) -> Self {
+        let mix = |state: u64, byte: u8| Random(state ^ u64::from(byte)).next();
+        Self(Random(part.bytes().fold(Random(seed).next(), mix)))
+    }
+
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0.next()
+    }
+
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
+        self.0.below(end)
+    }
+
+    pub(crate) fn within(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.below(range.end - range.start)
+    }
+
+    /// Returns true once in `times` on average.
+    pub(crate) fn one_in(&mut self, times: u64) -> bool {
+        self.below(times) == 0
+    }
+
+    pub(crate) fn index(&mut self, len: usize) -> usize {
+        self.below(len as u64) as usize
+    }
+
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())]
+    }
+}

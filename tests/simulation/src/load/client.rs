@@ -1,0 +1,126 @@
+//! An MQTT client as a library provides it: it acknowledges messages, and gives up a broker that does not answer.
+
+use std::collections::BTreeMap;
+
+use primer_harness::wire::{self, Ack, Connect, Packet, Publish};
+
+use crate::world::{Connection, SECOND, World};
+
+/// Steps after which a client gives up a CONNECT.
+const CONNECT_TIMEOUT: u64 = 5 * SECOND;
+
+/// Lowest reason code of a failure (MQTT 5.0, 2.4).
+const FAILURE: u8 = 0x80;
+
+#[derive(Debug)]
+pub(crate) enum Event {
+    Connected {
+        session_present: bool,
+    },
+    /// A message. At QoS 2 it counts at its PUBREL, as in most client libraries.
+    Message(Publish),
+    /// The answer to a PUBLISH, a SUBSCRIBE or an UNSUBSCRIBE.
+    Answer {
+        pid: u16,
+        is_success: bool,
+    },
+    Closed,
+}
+
+#[derive(Default)]
+pub(crate) struct Client {
+    connection: Option<Connection>,
+    /// Node of the last connection.
+    pub(crate) node: usize,
+    dialed_at: u64,
+    is_connected: bool,
+    unreleased: BTreeMap<u16, Publish>,
+}
+
+impl Client {
+    /// Drops the present connection, and opens the next one. Returns false if no broker runs at the node.
+    pub(crate) fn dial(&mut self, world: &World, node: usize, connect: Connect) -> bool {
+        self.connection = world.dial(node, connect);
+        self.node = node;
+        self.dialed_at = world.steps;
+        self.is_connected = false;
+        self.connection.is_some()
+    }
+
+    /// Returns true if the client neither has a connection nor waits for a CONNACK.
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.connection.is_none()
+    }
+
+    pub(crate) const fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
+    pub(crate) fn send(&mut self, packet: &[u8]) {
+        if let Some(connection) = &mut self.connection {
+            connection.send(packet);
+        }
+    }
+
+    /// Drops the connection without a DISCONNECT.
+    pub(crate) fn hang_up(&mut self) {
+        self.connection = None;
+        self.is_connected = false;
+    }
+
+    /// Returns the next thing that has happened.
+    pub(crate) fn poll(&mut self, now: u64) -> Option<Event> {
+        while let Some(packet) = self.connection.as_mut()?.next() {
+            if let Some(event) = self.handle(packet) {
+                return Some(event);
+            }
+        }
+        let has_timed_out = !self.is_connected && now > self.dialed_at + CONNECT_TIMEOUT;
+        if self.connection.as_ref()?.is_closed || has_timed_out {
+            self.hang_up();
+            return Some(Event::Closed);
+        }
+        None
+    }
+
+    fn handle(&mut self, packet: Packet) -> Option<Event> {
+        match packet {
+            Packet::Connack { code: 0, session_present, .. } => {
+                self.is_connected = true;
+                if !session_present {
+                    self.unreleased.clear();
+                }
+                Some(Event::Connected { session_present })
+            }
+            Packet::Publish(message) => self.receive(message),
+            Packet::Ack { kind: Ack::Pubrel, pid, .. } => {
+                self.send(&wire::pubcomp(pid));
+                self.unreleased.remove(&pid).map(Event::Message)
+            }
+            Packet::Ack { kind: kind @ (Ack::Puback | Ack::Pubrec), pid, reason, .. } => {
+                let is_success = reason < FAILURE;
+                if kind == Ack::Pubrec && is_success {
+                    self.send(&wire::pubrel(pid));
+                }
+                Some(Event::Answer { pid, is_success })
+            }
+            Packet::Suback { pid, codes, .. } | Packet::Unsuback { pid, codes, .. } => {
+                Some(Event::Answer { pid, is_success: codes.iter().all(|code| *code < FAILURE) })
+            }
+            _ => None,
+        }
+    }
+
+    fn receive(&mut self, message: Publish) -> Option<Event> {
+        match (message.qos, message.pid) {
+            (1, Some(pid)) => self.send(&wire::puback(pid)),
+            (2, Some(pid)) => {
+                self.send(&wire::pubrec(pid));
+                self.unreleased.entry(pid).or_insert(message);
+                return None;
+            }
+            _ => {}
+        }
+        Some(Event::Message(message))
+    }
+}

@@ -1,0 +1,88 @@
+//! Devices that say `online` in a retained message, and leave `offline` as their will.
+
+use primer_harness::wire::{self, Version, Will};
+
+use super::client::{Client, Event};
+use crate::{
+    dice::Dice,
+    world::{SECOND, World},
+};
+
+const DEVICES: usize = 4;
+
+pub(crate) const ONLINE: &str = "online";
+
+pub(crate) struct Device {
+    pub(crate) id: String,
+    pub(crate) client: Client,
+    /// True if the present connection has an acknowledgement of its `online`.
+    pub(crate) is_announced: bool,
+    /// Step at which a refused `online` is repeated.
+    repeat_at: Option<u64>,
+}
+
+impl Device {
+    pub(crate) fn status_topic(&self) -> String {
+        format!("status/{}", self.id)
+    }
+
+    fn connect(&mut self, world: &World, node: usize) {
+        self.client.send(&wire::disconnect());
+        let will = Will::new(&self.status_topic(), b"offline").qos(1).retain();
+        self.client.dial(world, node, wire::connect(Version::V5, &self.id).will(will));
+        self.is_announced = false;
+        self.repeat_at = None;
+    }
+
+    fn announce(&mut self) {
+        let online = wire::publish(Version::V5, &self.status_topic(), ONLINE.as_bytes());
+        self.client.send(&online.qos(1, 1).retain().build());
+    }
+}
+
+pub(crate) struct Devices {
+    dice: Dice,
+    pub(crate) all: Vec<Device>,
+}
+
+impl Devices {
+    pub(crate) fn new(seed: u64) -> Self {
+        let device = |number| Device {
+            id: format!("sensor{number}"),
+            client: Client::default(),
+            is_announced: false,
+            repeat_at: None,
+        };
+        Self { dice: Dice::new(seed, "devices"), all: (0..DEVICES).map(device).collect() }
+    }
+
+    /// Moves a device now and then.
+    pub(crate) fn act(&mut self, world: &World) {
+        if self.dice.one_in(5 * SECOND) {
+            let node = self.dice.index(world.machines.len());
+            self.all[self.dice.index(DEVICES)].connect(world, node);
+        }
+    }
+
+    /// Keeps the devices connected.
+    pub(crate) fn receive(&mut self, world: &World) {
+        let now = world.steps;
+        for device in &mut self.all {
+            if device.client.is_idle() && self.dice.one_in(SECOND / 2) {
+                device.connect(world, self.dice.index(world.machines.len()));
+            }
+            if device.repeat_at.take_if(|at| *at <= now).is_some() {
+                device.announce();
+            }
+            while let Some(event) = device.client.poll(now) {
+                match event {
+                    Event::Connected { .. } => device.announce(),
+                    Event::Answer { is_success: true, .. } => device.is_announced = true,
+                    Event::Answer { is_success: false, .. } => device.repeat_at = Some(now + SECOND),
+                    Event::Closed => device.is_announced = false,
+                    Event::Message(_) => {}
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! State that is set and deleted at any node, and of which the last operation counts. Each entry is a *register*.
+
+use std::collections::BTreeSet;
+
+use primer_harness::wire::{self, Version};
+use serde_json::{Value, json};
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use super::{
+    client::{Client, Event},
+    persistent,
+};
+use crate::{
+    dice::Dice,
+    schedule::Workload,
+    world::{SECOND, World, request, responses},
+};
+
+/// Operations go to two entries of each kind at a time. After so many steps, one of them is left alone for good, so
+/// that the end of the run still shows what each fault has done.
+const ENTRY_STEPS: u64 = 4 * SECOND;
+
+/// Shared table in which the HTTP interface keeps its API keys.
+pub(crate) const KEYS: &str = "api_keys";
+
+/// Session whose subscriptions change.
+pub(crate) const FICKLE: &str = "fickle";
+
+/// Steps after which a client gives up an operation.
+const TIMEOUT: u64 = 3 * SECOND;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Retained,
+    Subscription,
+    Key,
+    Device,
+    Bridge,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 5] = [Self::Retained, Self::Subscription, Self::Key, Self::Device, Self::Bridge];
+
+    pub(crate) const fn workload(self) -> Workload {
+        match self {
+            Self::Retained => Workload::Retained,
+            Self::Subscription => Workload::Subscriptions,
+            Self::Key => Workload::Keys,
+            Self::Device => Workload::Devices,
+            Self::Bridge => Workload::Bridge,
+        }
+    }
+
+    /// Returns true if each operation sets a value of its own. The registers of the other kinds only exist or not.
+    const fn has_values(self) -> bool {
+        matches!(self, Self::Retained | Self::Key)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Register {
+    pub(crate) kind: Kind,
+    entry: u64,
+}
+
+/// Value of a register that only exists or not.
+pub(crate) const PRESENT: usize = 0;
+
+impl Register {
+    /// Returns the topic, the filter or the name.
+    pub(crate) fn name(self) -> String {
+        let prefix = match self.kind {
+            Kind::Retained => "valve/",
+            Kind::Subscription => "news/",
+            Kind::Key => "key",
+            Kind::Device => "pump",
+            Kind::Bridge => "spare",
+        };
+        format!("{prefix}{}", self.entry)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Operation {
+    pub(crate) register: Register,
+    /// New value; `None` for a deletion.
+    pub(crate) value: Option<usize>,
+    pub(crate) node: usize,
+    pub(crate) sent_at: u64,
+    /// Step of the answer, or at which the broker has closed the connection. `None` if the client has given up: the
+    /// operation can then take effect at any later time.
+    pub(crate) ended_at: Option<u64>,
+    pub(crate) is_acknowledged: bool,
+}
+
+/// The client for the registers of one kind. It has one operation under way at most.
+struct Operator {
+    kind: Kind,
+    dice: Dice,
+    client: Client,
+    /// Index of the operation under way.
+    pending: Option<usize>,
+    /// Result of an operation that a task of the node carries out.
+    task: Option<oneshot::Receiver<bool>>,
+}
+
+pub(crate) struct Registers {
+    operators: Vec<Operator>,
+    pub(crate) operations: Vec<Operation>,
+}
+
+impl Registers {
+    pub(crate) fn new(world: &World) -> Self {
+        let operator = |kind| {
+            let dice = Dice::new(world.seed, &format!("{kind:?}"));
+            Operator { kind, dice, client: Client::default(), pending: None, task: None }
+        };
+        let operators = Kind::ALL.into_iter().filter(|kind| world.has(kind.workload())).map(operator).collect();
+        Self { operators, operations: Vec::new() }
+    }
+
+    /// Returns the registers that an operation has touched.
+    pub(crate) fn used(&self) -> BTreeSet<Register> {
+        self.operations.iter().map(|operation| operation.register).collect()
+    }
+
+    /// Begins about one operation a second for each kind.
+    pub(crate) fn act(&mut self, world: &World) {
+        for operator in &mut self.operators {
+            if operator.pending.is_none() && operator.dice.one_in(SECOND) {
+                operator.begin(world, &mut self.operations);
+            }
+        }
+    }
+
+    pub(crate) fn receive(&mut self, now: u64) {
+        for operator in &mut self.operators {
+            let Some(operation) = operator.pending.map(|index| &mut self.operations[index]) else { continue };
+            if let Some(is_acknowledged) = operator.answer(now) {
+                operation.ended_at = Some(now);
+                operation.is_acknowledged = is_acknowledged;
+            }
+            if operation.ended_at.is_some() || now > operation.sent_at + TIMEOUT {
+                operator.client.hang_up();
+                operator.pending = None;
+                operator.task = None;
+            }
+        }
+    }
+}
+
+impl Operator {
+    fn begin(&mut self, world: &World, operations: &mut Vec<Operation>) {
+        let register = Register { kind: self.kind, entry: world.steps / ENTRY_STEPS + self.dice.below(2) };
+        let node = self.dice.index(world.machines.len());
+        let value = if self.kind.has_values() { operations.len() } else { PRESENT };
+        let value = (self.dice.below(5) < 3).then_some(value);
+        if world.machines[node].process.is_none() {
+            return;
+        }
+        self.pending = Some(operations.len());
+        operations.push(Operation {
+            register,
+            value,
+            node,
+            sent_at: world.steps,
+            ended_at: None,
+            is_acknowledged: false,
+        });
+        let name = register.name();
+        let text = value.map(|value| value.to_string());
+        let packet = match (self.kind, text) {
+            (Kind::Key, text) => return self.set_key(world, node, name, text),
+            (Kind::Retained, text) => {
+                wire::publish(Version::V5, &name, text.unwrap_or_default().as_bytes()).qos(1, 1).retain().build()
+            }
+            (Kind::Subscription, Some(_)) => wire::subscribe(Version::V5, 1, &[(&name, 1)]),
+            (Kind::Subscription, None) => wire::unsubscribe(Version::V5, 1, &[&name]),
+            (Kind::Device, Some(_)) => request("device", &[json!({"command": "addDevices", "ids": [name]})]),
+            (Kind::Device, None) => request("device", &[json!({"command": "removeDevice", "id": name})]),
+            (Kind::Bridge, Some(_)) => request("bridge", &[create_bridge(&name)]),
+            (Kind::Bridge, None) => request("bridge", &[json!({"command": "deleteBridge", "name": name})]),
+        };
+        let connect = if self.kind == Kind::Subscription { persistent(FICKLE) } else { wire::connect(Version::V5, "") };
+        self.client.dial(world, node, connect);
+        self.client.send(&packet);
+    }
+
+    fn set_key(&mut self, world: &World, at: usize, name: String, text: Option<String>) {
+        self.task = Some(world.spawn(at, |node| async move {
+            let receipt = node.shared_table(KEYS).set(&name, text.as_deref().map(str::as_bytes));
+            receipt.unwrap().durable().await
+        }));
+    }
+
+    /// Returns whether the operation has succeeded, once it has ended.
+    fn answer(&mut self, now: u64) -> Option<bool> {
+        if let Some(task) = &mut self.task {
+            return match task.try_recv() {
+                Ok(is_durable) => Some(is_durable),
+                Err(TryRecvError::Closed) => Some(false),
+                Err(TryRecvError::Empty) => None,
+            };
+        }
+        loop {
+            match self.client.poll(now)? {
+                Event::Connected { .. } => {}
+                Event::Answer { is_success, .. } => return Some(is_success),
+                Event::Message(answer) => return Some(responses(&answer.payload)[0].get("error").is_none()),
+                Event::Closed => return Some(false),
+            }
+        }
+    }
+}
+
+fn create_bridge(name: &str) -> Value {
+    let definition = json!({"address": "mqtt://remote", "client_id": name, "out": [{"topic": "unused"}]});
+    json!({"command": "createBridge", "name": name, "definition": definition})
+}

@@ -1,0 +1,178 @@
+//! Clients that have to get the numbered messages. Each subscribes once, before the first fault.
+
+use std::collections::BTreeSet;
+
+use primer_harness::wire::{self, Connect, Version};
+
+use super::{
+    client::{Client, Event},
+    numbers::{Number, number_in},
+};
+use crate::{
+    dice::Dice,
+    schedule::Workload,
+    world::{REMOTE, SECOND, World, software::NUMBERED},
+};
+
+/// Share group, whose members have to get each message between them.
+pub(crate) const GROUP: &str = "$share/g/n/#";
+
+/// The way in which a subscriber connects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Habit {
+    /// Changes its node after so many steps on average.
+    Moves(u64),
+    /// Always returns to its first node.
+    Stays,
+    /// Is away until the end, so that its messages have to outlive all faults.
+    Away,
+    /// Has a session expiry of 5 s, and never connects a second time.
+    Brief,
+    /// Is connected to the broker at the far end of the bridge.
+    Remote,
+}
+
+#[derive(Debug)]
+pub(crate) struct Role {
+    pub(crate) name: &'static str,
+    pub(crate) workload: Workload,
+    pub(crate) filter: &'static str,
+    qos: u8,
+    pub(crate) habit: Habit,
+}
+
+const ROLES: [Role; 11] = [
+    Role { name: "hopper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Moves(SECOND) },
+    Role { name: "exact", workload: Workload::Sessions, filter: NUMBERED, qos: 2, habit: Habit::Moves(5 * SECOND) },
+    Role { name: "resident", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Stays },
+    Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Away },
+    Role { name: "brief", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Brief },
+    Role { name: "member1", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(2 * SECOND) },
+    Role { name: "member2", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(5 * SECOND) },
+    Role { name: "worker", workload: Workload::Queues, filter: "$queue/jobs", qos: 1, habit: Habit::Moves(2 * SECOND) },
+    Role { name: "archivist", workload: Workload::Queues, filter: "$queue/archive", qos: 1, habit: Habit::Away },
+    Role { name: "auditor", workload: Workload::Rule, filter: "$queue/ruled", qos: 1, habit: Habit::Stays },
+    Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, habit: Habit::Remote },
+];
+
+pub(crate) fn persistent(id: &str) -> Connect {
+    wire::connect(Version::V5, id).clean(false).session_expiry(3600)
+}
+
+pub(crate) struct Subscriber {
+    pub(crate) role: &'static Role,
+    pub(crate) client: Client,
+    /// Numbers in the order of their first arrival.
+    pub(crate) arrivals: Vec<Number>,
+    pub(crate) got: BTreeSet<Number>,
+    /// Node and step at which a CONNACK has said that there is no session.
+    pub(crate) lost_session: Option<(usize, u64)>,
+    /// True once the subscriber has taken messages at more than one node.
+    pub(crate) has_moved: bool,
+    repetitions_at_qos_2: usize,
+}
+
+impl Subscriber {
+    fn subscribe(world: &mut World, role: &'static Role, node: usize) -> Self {
+        let connect = persistent(role.name);
+        let connect =
+            if role.habit == Habit::Brief { wire::connect(Version::V5, role.name).session_expiry(5) } else { connect };
+        let mut client = Client::default();
+        client.dial(world, node, connect);
+        client.send(&wire::subscribe(Version::V5, 1, &[(role.filter, role.qos)]));
+        world.until("a SUBACK", |world| {
+            matches!(client.poll(world.steps), Some(Event::Answer { is_success: true, .. })).then_some(())
+        });
+        if role.habit == Habit::Away {
+            client.hang_up();
+        }
+        Self {
+            role,
+            client,
+            arrivals: Vec::new(),
+            got: BTreeSet::new(),
+            lost_session: None,
+            has_moved: false,
+            repetitions_at_qos_2: 0,
+        }
+    }
+
+    fn reconnect(&mut self, world: &World, node: usize) {
+        self.has_moved |= node != self.client.node && self.role.habit != Habit::Away;
+        self.client.dial(world, node, persistent(self.role.name));
+    }
+
+    fn receive(&mut self, now: u64) {
+        while let Some(event) = self.client.poll(now) {
+            match event {
+                Event::Connected { session_present: false } => {
+                    self.lost_session.get_or_insert((self.client.node, now));
+                }
+                Event::Message(message) => {
+                    let number = number_in(&message.payload);
+                    if self.got.insert(number) {
+                        self.arrivals.push(number);
+                    } else if message.qos == 2 {
+                        self.repetitions_at_qos_2 += 1;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+pub(crate) struct Subscribers {
+    dice: Dice,
+    pub(crate) all: Vec<Subscriber>,
+}
+
+impl Subscribers {
+    pub(crate) fn begin(world: &mut World) -> Self {
+        let mut all = Vec::new();
+        for role in &ROLES {
+            if world.has(role.workload) {
+                let node = Dice::new(world.seed, role.name).index(world.machines.len());
+                all.push(Subscriber::subscribe(world, role, if role.habit == Habit::Remote { REMOTE } else { node }));
+            }
+        }
+        Self { dice: Dice::new(world.seed, "subscribers"), all }
+    }
+
+    pub(crate) fn act(&mut self, world: &World) {
+        for subscriber in &mut self.all {
+            let is_back = subscriber.client.is_idle() && self.dice.one_in(SECOND / 5);
+            match subscriber.role.habit {
+                Habit::Moves(stay) if is_back || self.dice.one_in(stay) => {
+                    subscriber.reconnect(world, self.dice.index(world.machines.len()));
+                }
+                Habit::Stays if is_back => subscriber.reconnect(world, subscriber.client.node),
+                _ => {}
+            }
+        }
+    }
+
+    /// Connects all that have no connection, once the cluster is whole.
+    pub(crate) fn gather(&mut self, world: &World) {
+        if !world.is_whole() {
+            return;
+        }
+        let running = world.running();
+        let may_return = |subscriber: &&mut Subscriber| !matches!(subscriber.role.habit, Habit::Brief | Habit::Remote);
+        for subscriber in self.all.iter_mut().filter(may_return).filter(|subscriber| subscriber.client.is_idle()) {
+            let last = subscriber.client.node;
+            let stays = subscriber.role.habit == Habit::Stays && running.contains(&last);
+            subscriber.reconnect(world, if stays { last } else { self.dice.pick(&running) });
+        }
+    }
+
+    pub(crate) fn receive(&mut self, now: u64) {
+        for subscriber in &mut self.all {
+            subscriber.receive(now);
+        }
+    }
+
+    pub(crate) fn repetitions_at_qos_2(&self) -> usize {
+        self.all.iter().map(|subscriber| subscriber.repetitions_at_qos_2).sum()
+    }
+}

@@ -1,0 +1,149 @@
+//! Puts the faults of a schedule into effect. The state of each machine follows from the spells that are in force, so
+//! spells may overlap in any way.
+
+use crate::{
+    schedule::{Fault, Schedule, Spell, WrongTime},
+    sim::{self, Error, Folder, What},
+    world::{Links, World},
+};
+
+/// Steps before a power cut in which the disk finishes nothing, so that commits are under way.
+const LAST_GASP: u64 = 8;
+
+/// State of a machine at one step.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Condition {
+    /// Fault that keeps the machine off.
+    off: Option<Fault>,
+    is_asleep: bool,
+    does_disk_hang: bool,
+    disk: Option<Fault>,
+    clock: Option<WrongTime>,
+}
+
+pub(crate) struct Nemesis<'s> {
+    schedule: &'s Schedule,
+    conditions: Vec<Condition>,
+    /// Image that a disk is going to go back to.
+    image: Option<Folder>,
+}
+
+impl<'s> Nemesis<'s> {
+    pub(crate) fn new(schedule: &'s Schedule) -> Self {
+        Self { schedule, conditions: vec![Condition::default(); schedule.nodes], image: None }
+    }
+
+    /// Brings the world into the state of its present step.
+    pub(crate) fn act(&mut self, world: &mut World) {
+        let now = world.steps;
+        for spell in &self.schedule.spells {
+            if now == spell.steps.start {
+                self.begin(world, spell);
+            } else if now == spell.steps.end && spell.fault != Fault::NeverReturns {
+                world.note(format!("{:?} at node{} ends", spell.fault, spell.node));
+            } else {
+                continue;
+            }
+            world.network.lock().links = self.links(now);
+        }
+        for at in world.all() {
+            let condition = self.condition(at, now);
+            let before = std::mem::replace(&mut self.conditions[at], condition);
+            if condition != before {
+                self.change(world, at, before);
+            }
+        }
+    }
+
+    fn begin(&mut self, world: &mut World, spell: &Spell) {
+        world.note(format!("{:?} at node{} begins", spell.fault, spell.node));
+        match spell.fault {
+            Fault::Reset => world.network.lock().reset(spell.node),
+            Fault::OldImage => self.image = Some(world.machines[spell.node].disk.snapshot()),
+            _ => {}
+        }
+    }
+
+    fn links(&self, now: u64) -> Links {
+        let nodes = self.schedule.nodes;
+        let pairs = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let mut links = Links::default();
+        for &Spell { fault, node, .. } in self.schedule.spells.iter().filter(|spell| spell.steps.contains(&now)) {
+            let next = (node + 1) % nodes;
+            match fault {
+                Fault::Isolation => links.cut.extend(pairs().filter(|(from, to)| (*from == node) != (*to == node))),
+                Fault::Split => {
+                    let is_left = |at: usize| at <= node.min(nodes - 2);
+                    links.cut.extend(pairs().filter(|(from, to)| is_left(*from) != is_left(*to)));
+                }
+                Fault::OneWayCut => links.cut.extend([(node, next)]),
+                Fault::LargePacketsLost => links.narrow.extend([(node, next)]),
+                Fault::ThinLinks(bytes) => links.bandwidth = Some(bytes),
+                _ => {}
+            }
+        }
+        links
+    }
+
+    fn condition(&self, at: usize, now: u64) -> Condition {
+        let mut condition = Condition::default();
+        for spell in self.schedule.spells.iter().filter(|spell| spell.hits(at)) {
+            let off = spell.steps_off();
+            if off.contains(&now) && condition.off != Some(Fault::OldImage) {
+                condition.off = Some(spell.fault);
+            }
+            condition.does_disk_hang |= !off.is_empty() && (off.start - LAST_GASP..off.start).contains(&now);
+            match spell.fault {
+                _ if !spell.steps.contains(&now) => {}
+                Fault::Sleep => condition.is_asleep = true,
+                Fault::DiskHangs => condition.does_disk_hang = true,
+                Fault::BootsWith(time) | Fault::JumpsTo(time) => condition.clock = Some(time),
+                fault if fault.refuses_writes() => condition.disk = Some(fault),
+                _ => {}
+            }
+        }
+        condition
+    }
+
+    fn change(&mut self, world: &mut World, at: usize, before: Condition) {
+        let condition = self.conditions[at];
+        if let Some(fault) = condition.off {
+            if world.machines[at].process.is_some() {
+                if fault == Fault::Kill { world.kill(at) } else { world.cut_power(at) }
+            }
+            if let Some(image) = self.image.take_if(|_| fault == Fault::OldImage) {
+                world.machines[at].load_image(image);
+            }
+            return;
+        }
+        let is_boot = world.machines[at].process.is_none();
+        if is_boot || condition.disk != before.disk {
+            set_disk(&world.machines[at].disk, condition.disk);
+        }
+        if is_boot || condition.clock != before.clock {
+            let clock = &world.machines[at].clock;
+            match condition.clock {
+                None => clock.set_ahead(0),
+                Some(WrongTime::Year1970) => clock.set_to_1970(),
+                Some(WrongTime::HourLate) => clock.set_ahead(-3_600_000),
+                Some(WrongTime::MonthAhead) => clock.set_ahead(30 * 86_400_000),
+            }
+        }
+        world.machines[at].set_disk_hangs(condition.does_disk_hang);
+        world.boot(at);
+        if let Some(process) = &mut world.machines[at].process {
+            if condition.is_asleep { process.fall_asleep() } else { process.wake_up() }
+        }
+    }
+}
+
+fn set_disk(disk: &sim::SimDisk, fault: Option<Fault>) {
+    let failing = |what, times, error| Some(sim::Fault { what, after: 0, times, error });
+    disk.set_fault(match fault {
+        Some(Fault::DiskReadOnly) => failing(What::Any, u64::MAX, Error::Eio),
+        Some(Fault::DiskFull) => failing(What::Write, u64::MAX, Error::NoSpace),
+        Some(Fault::SyncFails) => failing(What::Sync, 1, Error::Eio),
+        _ => None,
+    });
+    disk.set_free_pages(if let Some(Fault::DiskSmall(pages)) = fault { Some(pages) } else { None });
+}

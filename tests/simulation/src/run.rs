@@ -1,0 +1,105 @@
+//! One run: the load under the faults of a schedule, a time without faults, and the verdict of the checkers.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    panic::{self, AssertUnwindSafe},
+    sync::Once,
+};
+
+use primer::cluster::FEATURE_LEVEL;
+
+use crate::{
+    checks::{self, Evidence},
+    exemptions::Exemptions,
+    load::{BUSY, Load, expiry::EXPIRY_S},
+    nemesis::Nemesis,
+    schedule::{BEGIN, Schedule, Workload},
+    survey::Survey,
+    world::{Observers, PATIENCE, SECOND, World},
+};
+
+/// Descriptions of what is wrong, by the name of the checker.
+pub(crate) type Violations = BTreeMap<&'static str, String>;
+
+thread_local! {
+    /// Panics of the run on this thread; `None` outside of a run. Tokio hides the panics of tasks.
+    static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+}
+
+/// Runs a schedule. The result and all that the observers see depend on the schedule alone.
+pub(crate) fn run(schedule: &Schedule, observers: Observers) -> Violations {
+    record_panics();
+    PANICS.set(Some(Vec::new()));
+    let mut violations = panic::catch_unwind(AssertUnwindSafe(|| play(schedule, observers))).unwrap_or_default();
+    if let Some(first) = PANICS.take().into_iter().flatten().next() {
+        violations.insert("panic", first);
+    }
+    violations
+}
+
+fn record_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let usual = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            PANICS.with_borrow_mut(|panics| match panics {
+                Some(panics) => panics.push(info.to_string()),
+                None => usual(info),
+            });
+        }));
+    });
+}
+
+fn play(schedule: &Schedule, observers: Observers) -> Violations {
+    let levels = vec![FEATURE_LEVEL; schedule.nodes];
+    let world = &mut World::start_with(schedule.seed, &levels, schedule.workloads.clone(), observers);
+    let mut load = Load::begin(world);
+    assert!(world.steps < BEGIN, "the load is set up before the first fault");
+    let mut nemesis = Nemesis::new(schedule);
+    while world.steps < schedule.end() {
+        nemesis.act(world);
+        provoke(schedule, world, &mut load);
+        let is_soon = |step: u64| (world.steps..world.steps + BUSY).contains(&step);
+        let is_busy = schedule.spells.iter().any(|spell| is_soon(spell.steps.start) || is_soon(spell.steps.end));
+        load.step(world, is_busy);
+    }
+    world.note("the load ends");
+    settle(world, &mut load, &Exemptions::of(schedule))
+}
+
+/// Does what hurts most around the start of each fault.
+fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
+    for spell in &schedule.spells {
+        let start = spell.steps.start;
+        if world.has(Workload::Wills) && world.steps + SECOND / 4 == start {
+            load.wills.add_mortals(world, &mut load.numbers, spell.node);
+        }
+        if world.steps == start + 1 {
+            load.wills.end_mortals(world, &mut load.numbers);
+        }
+        if world.has(Workload::Bulk) && spell.fault.is_split() && world.steps == start + SECOND / 4 {
+            load.publish_bulk(world, spell.node);
+        }
+    }
+}
+
+/// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
+pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
+    let end = world.steps + PATIENCE;
+    let mut pause = u64::from(EXPIRY_S) * SECOND + SECOND / 2;
+    loop {
+        load.rest(world, pause);
+        let survey = Survey::take(world, &load.registers.used());
+        // The survey has let time pass, in which the clients of the load have not read.
+        load.rest(world, 1);
+        let (violations, may_heal) = match &survey {
+            Ok(survey) => checks::judge(&Evidence { load, survey, exemptions, workloads: &world.workloads }),
+            Err(silence) => ([("answers", silence.clone())].into(), true),
+        };
+        if !may_heal || world.steps >= end {
+            return violations;
+        }
+        pause = (3 * pause).min(end - world.steps);
+    }
+}

@@ -1,0 +1,314 @@
+//! The plan of a run as a value: nodes, workloads and faults. A seed gives a schedule, and smaller schedules are
+//! derived from one that fails.
+
+use std::{collections::BTreeSet, fmt, ops::Range};
+
+use crate::{
+    dice::Dice,
+    world::{SECOND, SLOW_BYTES, seconds},
+};
+
+/// Step at which the first fault may begin. The load has been set up by then.
+pub(crate) const BEGIN: u64 = 8 * SECOND;
+
+/// Steps for which a node is off when it restarts.
+const RESTART: u64 = SECOND / 4;
+
+/// Bytes in a step at 1 Mbit/s.
+const MEGABIT: usize = 1250;
+
+/// A part of the load, with the parts of the broker that it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Workload {
+    /// Persistent sessions that stay, move or are away, and a share group.
+    Sessions,
+    /// A session that subscribes, unsubscribes and moves.
+    Subscriptions,
+    Queues,
+    Log,
+    Rule,
+    Bridge,
+    /// Retained messages that are replaced and deleted.
+    Retained,
+    Wills,
+    /// Sessions and messages with a short expiry.
+    Expiry,
+    /// Connected devices, and registrations that are added and removed.
+    Devices,
+    /// API keys that are added and removed.
+    Keys,
+    /// Large retained messages during each split, so that the merge takes long.
+    Bulk,
+}
+
+pub(crate) type Workloads = BTreeSet<Workload>;
+
+impl Workload {
+    const ALL: [Self; 12] = [
+        Self::Sessions,
+        Self::Subscriptions,
+        Self::Queues,
+        Self::Log,
+        Self::Rule,
+        Self::Bridge,
+        Self::Retained,
+        Self::Wills,
+        Self::Expiry,
+        Self::Devices,
+        Self::Keys,
+        Self::Bulk,
+    ];
+}
+
+/// Wrong time of a wall clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WrongTime {
+    /// Each boot begins in 1970.
+    Year1970,
+    HourLate,
+    MonthAhead,
+}
+
+/// State of one node or of its links, for the time of a [`Spell`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    PowerCut,
+    /// A power cut of all nodes.
+    Blackout,
+    /// kill -9.
+    Kill,
+    /// A power cut after which the node stays off.
+    NeverReturns,
+    /// The process is frozen.
+    Sleep,
+    /// The node reaches no other node.
+    Isolation,
+    /// The nodes up to this one reach none of the later ones.
+    Split,
+    /// Nothing passes from the node to the next one.
+    OneWayCut,
+    /// Large packets from the node to the next one are lost.
+    LargePacketsLost,
+    /// The node's connections end at the start of the spell.
+    Reset,
+    /// All cables take so many bytes in a step.
+    ThinLinks(usize),
+    DiskHangs,
+    DiskReadOnly,
+    /// Each write fails for lack of space.
+    DiskFull,
+    /// The file system has so many free pages. What the broker frees can be used again.
+    DiskSmall(usize),
+    /// One sync fails.
+    SyncFails,
+    /// The disk goes back to its state at the start of the spell, and the node restarts at the end.
+    OldImage,
+    /// The node boots with a wrong clock, which is corrected at the end of the spell.
+    BootsWith(WrongTime),
+    /// The clock of the running node jumps, and is corrected at the end of the spell.
+    JumpsTo(WrongTime),
+}
+
+impl Fault {
+    fn any(dice: &mut Dice, nodes: usize) -> Self {
+        let wrong_time = dice.pick(&[WrongTime::Year1970, WrongTime::HourLate, WrongTime::MonthAhead]);
+        let of_one_node = [
+            Self::PowerCut,
+            Self::PowerCut,
+            Self::Kill,
+            Self::Sleep,
+            Self::DiskHangs,
+            Self::DiskReadOnly,
+            Self::DiskFull,
+            Self::DiskSmall(dice.index(8)),
+            Self::SyncFails,
+            Self::OldImage,
+            Self::BootsWith(wrong_time),
+            Self::BootsWith(wrong_time),
+            Self::JumpsTo(wrong_time),
+        ];
+        let of_clusters = [
+            Self::Blackout,
+            Self::NeverReturns,
+            Self::OldImage,
+            Self::Isolation,
+            Self::Isolation,
+            Self::Split,
+            Self::Split,
+            Self::OneWayCut,
+            Self::LargePacketsLost,
+            Self::Reset,
+            Self::thin_links(dice),
+        ];
+        if nodes == 1 { dice.pick(&of_one_node) } else { dice.pick(&[&of_one_node[..], &of_clusters].concat()) }
+    }
+
+    /// Returns links of 160 kbit/s or of 1 Mbit/s.
+    fn thin_links(dice: &mut Dice) -> Self {
+        Self::ThinLinks(dice.pick(&[SLOW_BYTES, MEGABIT]))
+    }
+
+    /// Returns true if the node loses what it has synced.
+    pub(crate) const fn loses_disk(self) -> bool {
+        matches!(self, Self::NeverReturns | Self::OldImage)
+    }
+
+    /// Returns true if writes or syncs of the node's disk fail.
+    pub(crate) const fn refuses_writes(self) -> bool {
+        matches!(self, Self::DiskReadOnly | Self::DiskFull | Self::DiskSmall(_) | Self::SyncFails)
+    }
+
+    pub(crate) const fn is_split(self) -> bool {
+        matches!(self, Self::Isolation | Self::Split)
+    }
+}
+
+/// A fault at a node, for a time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Spell {
+    pub(crate) fault: Fault,
+    pub(crate) node: usize,
+    pub(crate) steps: Range<u64>,
+}
+
+impl Spell {
+    /// Shortest spell.
+    const STEPS_MIN: u64 = SECOND / 2;
+
+    /// Returns a spell that begins during the last one, just before its end, during the recovery, or well after it.
+    fn after(last: Option<&Self>, dice: &mut Dice, nodes: usize) -> Self {
+        let start = last.map_or(BEGIN + SECOND, |last| match dice.below(4) {
+            0 => dice.within(last.steps.clone()),
+            1 => last.steps.end - dice.within(1..Self::STEPS_MIN),
+            2 => last.steps.end + dice.below(3 * SECOND / 2),
+            _ => last.steps.end + dice.within(2 * SECOND..4 * SECOND),
+        });
+        // Less than a node needs to count as silent or as lost, more than that, and more than the status may need.
+        let longest = dice.pick(&[3 * SECOND / 4, 2 * SECOND, 5 * SECOND, 5 * SECOND, 15 * SECOND]);
+        let length = dice.within(longest * 3 / 4..longest);
+        let node = match last {
+            Some(last) if dice.one_in(2) => last.node,
+            _ => dice.index(nodes),
+        };
+        let fault = match last {
+            Some(last) if dice.one_in(6) => last.fault,
+            _ => Fault::any(dice, nodes),
+        };
+        Self { fault, node, steps: start..start + length }
+    }
+
+    /// Returns the faults of a poor gateway, which last while other faults come and go.
+    fn lasting(dice: &mut Dice, node: usize, end: u64) -> Vec<Self> {
+        let clock = Fault::BootsWith(dice.pick(&[WrongTime::Year1970, WrongTime::Year1970, WrongTime::HourLate]));
+        let disk = dice.pick(&[Fault::DiskReadOnly, Fault::DiskReadOnly, Fault::DiskSmall(0)]);
+        let link = dice.pick(&[Fault::ThinLinks(MEGABIT), Fault::LargePacketsLost]);
+        let choices: [&[Fault]; 4] = [&[clock], &[disk], &[link], &[clock, disk]];
+        let faults = dice.pick(&choices);
+        faults.iter().map(|fault| Self { fault: *fault, node, steps: BEGIN + SECOND / 2..end }).collect()
+    }
+
+    pub(crate) fn hits(&self, node: usize) -> bool {
+        self.node == node || self.fault == Fault::Blackout
+    }
+
+    /// Returns the steps in which the spell keeps its node off.
+    pub(crate) const fn steps_off(&self) -> Range<u64> {
+        let Range { start, end } = self.steps;
+        match self.fault {
+            Fault::PowerCut | Fault::Blackout | Fault::Kill => start..end,
+            Fault::NeverReturns => start..u64::MAX,
+            Fault::OldImage => end - RESTART..end,
+            Fault::BootsWith(_) => start..start + RESTART,
+            _ => start..start,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Schedule {
+    pub(crate) seed: u64,
+    pub(crate) nodes: usize,
+    pub(crate) workloads: Workloads,
+    pub(crate) spells: Vec<Spell>,
+}
+
+impl Schedule {
+    /// Returns the schedule of a seed. Each schedule has only some workloads and a few faults: that finds more than
+    /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
+    pub(crate) fn of(seed: u64) -> Self {
+        let mut dice = Dice::new(seed, "schedule");
+        let nodes = dice.pick(&[1, 2, 2, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7]);
+        let has_all = dice.one_in(8);
+        let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2) || has_all).collect();
+        let mut spells: Vec<Spell> = Vec::new();
+        for _ in 0..dice.pick(&[0, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5]) {
+            let spell = Spell::after(spells.last(), &mut dice, nodes);
+            // Two copies of a message do not outlive two disks.
+            if spell.fault.loses_disk() && spells.iter().any(|earlier| earlier.fault.loses_disk()) {
+                continue;
+            }
+            let merge = spell.steps.end..spell.steps.end + 5 * SECOND;
+            let is_merge_slow = spell.fault.is_split() && dice.one_in(3);
+            let node = spell.node;
+            spells.push(spell);
+            if is_merge_slow {
+                spells.push(Spell { fault: Fault::thin_links(&mut dice), node, steps: merge });
+            }
+        }
+        let mut schedule = Self { seed, nodes, workloads, spells };
+        if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && dice.one_in(4)) {
+            let lasting = Spell::lasting(&mut dice, first.node, schedule.end() + 4 * SECOND);
+            schedule.spells.extend(lasting);
+        }
+        schedule
+    }
+
+    /// Returns the step at which the load ends.
+    pub(crate) fn end(&self) -> u64 {
+        self.spells.iter().map(|spell| spell.steps.end).max().unwrap_or(BEGIN + 4 * SECOND) + SECOND
+    }
+
+    /// Returns the schedules that are one step smaller, the most promising first.
+    pub(crate) fn smaller(&self) -> Vec<Self> {
+        let mut smaller = Vec::new();
+        let mut add = |change: &dyn Fn(&mut Self)| {
+            let mut schedule = self.clone();
+            change(&mut schedule);
+            smaller.push(schedule);
+        };
+        for workload in &self.workloads {
+            add(&|schedule| schedule.workloads.retain(|other| other != workload));
+        }
+        for index in 0..self.spells.len() {
+            add(&|schedule| drop(schedule.spells.remove(index)));
+        }
+        // A cluster stays a cluster: a single node has other promises.
+        if self.nodes > 2 {
+            add(&Self::remove_last_node);
+        }
+        for (index, Spell { steps, .. }) in self.spells.iter().enumerate() {
+            let half = (steps.end - steps.start) / 2;
+            if half >= Spell::STEPS_MIN {
+                add(&|schedule| schedule.spells[index].steps.end -= half);
+            }
+        }
+        smaller
+    }
+
+    fn remove_last_node(&mut self) {
+        self.nodes -= 1;
+        for spell in &mut self.spells {
+            spell.node = spell.node.min(self.nodes - 1);
+        }
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed {}: {} nodes, workloads {:?}", self.seed, self.nodes, self.workloads)?;
+        for Spell { fault, node, steps } in &self.spells {
+            write!(f, "\n  {} to {}: {fault:?} at node{node}", seconds(steps.start), seconds(steps.end))?;
+        }
+        Ok(())
+    }
+}

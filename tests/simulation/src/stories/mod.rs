@@ -1,0 +1,29 @@
+//! Scripted runs. Most of them tell the story of one fault that a random run or a user has found.
+
+mod calls;
+mod cards;
+mod exchanges;
+mod exclusive;
+mod groups;
+mod sickness;
+mod take_overs;
+mod upgrade;
+
+use crate::{exemptions::Exemptions, load::Load, run, sweep::number_from, world::World};
+
+/// Runs a script for each seed, with two and three nodes in turn. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N`
+/// one.
+fn simulate(usual_seeds: u64, level: u32, script: fn(&mut World)) {
+    let all = 0..number_from("PRIMER_SEEDS").unwrap_or(usual_seeds);
+    for seed in number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
+        script(&mut World::start(seed, &vec![level; 2 + seed as usize % 2]));
+    }
+}
+
+/// Checks all invariants without any exemption, and that no message at QoS 2 has come twice.
+#[track_caller]
+fn check(world: &mut World, mut load: Load) {
+    let violations = run::settle(world, &mut load, &Exemptions::default());
+    assert!(violations.is_empty(), "{violations:#?}");
+    assert_eq!(load.subscribers.repetitions_at_qos_2(), 0, "repetitions at QoS 2");
+}

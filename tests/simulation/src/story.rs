@@ -1,0 +1,98 @@
+//! What a person gets for a seed that fails: the smallest schedule that fails alike, and the story of its run.
+
+use std::{fmt, sync::Arc};
+
+use parking_lot::Mutex;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::{
+    EnvFilter,
+    fmt::{format::Writer, time::FormatTime},
+};
+
+use crate::{
+    run::run,
+    schedule::Schedule,
+    world::{Observers, Time, seconds},
+};
+
+/// Runs that the search for a smaller schedule may take.
+const SHRINK_RUNS_MAX: usize = 80;
+
+/// Returns a schedule that violates the same invariant, and from which no single part can be left out.
+pub(crate) fn shrink(schedule: Schedule, fails: impl Fn(&Schedule) -> bool) -> Schedule {
+    let mut smallest = schedule;
+    let mut next = 0;
+    let mut has_shrunk = false;
+    for _ in 0..SHRINK_RUNS_MAX {
+        match smallest.smaller().into_iter().nth(next) {
+            // The next candidate moves to the same index.
+            Some(smaller) if fails(&smaller) => {
+                smallest = smaller;
+                has_shrunk = true;
+            }
+            Some(_) => next += 1,
+            // A part that was needed in the last round may not be needed any more.
+            None if std::mem::take(&mut has_shrunk) => next = 0,
+            None => break,
+        }
+    }
+    smallest
+}
+
+/// Shrinks a schedule for one of its violations. Returns the result, with the faults and the brokers' log lines.
+pub(crate) fn of_failure(schedule: &Schedule, checker: &str) -> String {
+    let smallest = shrink(schedule.clone(), |smaller| run(smaller, Observers::default()).contains_key(checker));
+    format!("The smallest schedule that violates `{checker}`: {}", tell(&smallest))
+}
+
+/// Runs a schedule, and returns its story. `PRIMER_LOG` selects the log lines, as `RUST_LOG` does elsewhere.
+pub(crate) fn tell(schedule: &Schedule) -> String {
+    let observers = Observers::default();
+    let lines = Lines::default();
+    let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).with_env_var("PRIMER_LOG");
+    let writer = lines.clone();
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(filter.from_env_lossy().add_directive("simulation=info".parse().unwrap()))
+        .with_timer(observers.time.clone())
+        .with_writer(move || writer.clone())
+        .with_target(false)
+        .with_ansi(false)
+        .finish();
+    let violations = tracing::subscriber::with_default(subscriber, || run(schedule, observers));
+    let verdict: Vec<String> = violations.iter().map(|(checker, what)| format!("VIOLATED {checker}: {what}")).collect();
+    format!("{schedule}\n{}{}", String::from_utf8_lossy(&lines.0.lock()), verdict.join("\n"))
+}
+
+impl FormatTime for Time {
+    fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        write!(writer, "{:>9}", seconds(self.now()))
+    }
+}
+
+#[derive(Clone, Default)]
+struct Lines(Arc<Mutex<Vec<u8>>>);
+
+impl std::io::Write for Lines {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn shrinking_leaves_only_what_a_failure_needs() {
+    use crate::schedule::Workload;
+    let is_large = |schedule: &Schedule| schedule.nodes > 3 && schedule.spells.len() > 2;
+    let large = (0..).map(Schedule::of).find(|one| is_large(one) && one.workloads.contains(&Workload::Log)).unwrap();
+    let needed = large.spells[1].fault;
+    let fails = |schedule: &Schedule| {
+        schedule.workloads.contains(&Workload::Log) && schedule.spells.iter().any(|spell| spell.fault == needed)
+    };
+    let smallest = shrink(large, fails);
+    assert_eq!(smallest.nodes, 2);
+    assert_eq!(smallest.workloads, [Workload::Log].into());
+    assert_eq!(smallest.spells.iter().map(|spell| spell.fault).collect::<Vec<_>>(), [needed]);
+}

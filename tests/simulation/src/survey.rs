@@ -1,0 +1,205 @@
+//! The state of each node after the faults, as its clients and operators find it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use primer::{Node, Start};
+use primer_harness::wire::{self, Connect, Packet, Publish, Version};
+use serde_json::{Value, json};
+
+use crate::{
+    load::{
+        expiry::{LATECOMER, PERISHABLE, VISITORS},
+        numbers::{Number, number_in},
+        persistent,
+        registers::{FICKLE, KEYS, Kind, PRESENT, Register},
+    },
+    schedule::Workload,
+    world::{
+        Connection, SECOND, World, request, responses,
+        software::{LOG, NUMBERED, QUEUES, RULED},
+    },
+};
+
+/// Steps in which a node without faults has to answer.
+const TIMEOUT: u64 = 5 * SECOND;
+
+/// Steps without a packet after which a subscriber has got all that was waiting.
+const QUIET: u64 = SECOND / 5;
+
+/// Reason code of a publish without subscribers.
+const NO_SUBSCRIBERS: u8 = 0x10;
+
+/// State of one node.
+#[derive(Debug, Default)]
+pub(crate) struct NodeState {
+    /// Payloads by topic.
+    pub(crate) retained: BTreeMap<String, String>,
+    /// Values of the registers that exist.
+    pub(crate) registers: BTreeMap<Register, usize>,
+    /// Waiting messages by queue.
+    pub(crate) queued: BTreeMap<&'static str, usize>,
+    /// Records of the log, each with its offset, and the error that has ended the read.
+    pub(crate) records: Vec<(u64, Number)>,
+    pub(crate) log_error: Option<String>,
+    /// True if a publish at this node finds a subscription of a short session.
+    pub(crate) has_visitors: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// States of the nodes that run.
+    pub(crate) nodes: BTreeMap<usize, NodeState>,
+    /// Payloads that the session has got which was away while its messages expired. One of them is `fresh`.
+    pub(crate) late_messages: Vec<String>,
+}
+
+impl Survey {
+    /// Asks all nodes. Returns a sentence if one does not answer.
+    pub(crate) fn take(world: &mut World, registers: &BTreeSet<Register>) -> Result<Self, String> {
+        let mut survey = Self::default();
+        for at in world.running() {
+            let state =
+                NodeState::of(world, at, registers).map_err(|what| format!("node{at} does not answer {what}"))?;
+            survey.nodes.insert(at, state);
+        }
+        if world.has(Workload::Expiry) {
+            let at = world.running()[0];
+            survey.late_messages =
+                late_messages(world, at).map_err(|what| format!("node{at} does not answer {what}"))?;
+        }
+        Ok(survey)
+    }
+}
+
+/// Result of a question. The error names the packet without an answer.
+type Answered<T> = Result<T, &'static str>;
+
+impl NodeState {
+    fn of(world: &mut World, at: usize, registers: &BTreeSet<Register>) -> Answered<Self> {
+        let mut state = Self::default();
+        let mut reader = connect(world, at, wire::connect(Version::V5, ""))?;
+        let filters = [NUMBERED, "valve/+", "status/+", "$device/+/presence"].map(|filter| (filter, 0));
+        reader.send(&wire::subscribe(Version::V5, 1, &filters));
+        next(world, &mut reader, "a SUBSCRIBE")?;
+        let retained = messages(world, &mut reader).into_iter().filter(|message| message.retain);
+        state.retained = retained.map(|message| (message.topic.clone(), message.text())).collect();
+        drop(reader);
+        for kind in Kind::ALL {
+            let of_kind: Vec<Register> = registers.iter().copied().filter(|register| register.kind == kind).collect();
+            if !of_kind.is_empty() {
+                state.read_registers(world, at, kind, of_kind)?;
+            }
+        }
+        for name in QUEUES.into_iter().chain([RULED]) {
+            let waiting = world.with(at, |node| node.find_queue(name).map_or(0, |queue| queue.info().messages));
+            state.queued.insert(name, waiting);
+        }
+        if world.has(Workload::Log) {
+            let mut read = world.spawn(at, read_log);
+            let read = world.within(TIMEOUT, |_| read.try_recv().ok());
+            (state.records, state.log_error) = read.unwrap_or_else(|| (Vec::new(), Some("no answer".to_owned())));
+        }
+        if world.has(Workload::Expiry) {
+            state.has_visitors = publish(world, at, &[VISITORS.to_owned()], "anybody?")? != [NO_SUBSCRIBERS];
+        }
+        Ok(state)
+    }
+
+    fn read_registers(&mut self, world: &mut World, at: usize, kind: Kind, registers: Vec<Register>) -> Answered<()> {
+        let names: Vec<String> = registers.iter().map(|register| register.name()).collect();
+        let parsed = |text: &str| text.parse().unwrap();
+        let present = |is_present: bool| is_present.then_some(PRESENT);
+        let values: Vec<Option<usize>> = match kind {
+            Kind::Retained => names.iter().map(|name| self.retained.get(name).map(|text| parsed(text))).collect(),
+            Kind::Key => {
+                let get = |name: &String| world.with(at, |node| node.shared_table(KEYS).get(name));
+                names.iter().map(|name| get(name).map(|bytes| parsed(&String::from_utf8_lossy(&bytes)))).collect()
+            }
+            Kind::Subscription => {
+                let topics = subscriptions(world, at, &names)?;
+                names.iter().map(|name| present(topics.contains(name))).collect()
+            }
+            Kind::Device => {
+                let commands: Vec<_> = names.iter().map(|name| json!({"command": "getDevice", "id": name})).collect();
+                succeed(world, at, "device", &commands)?.into_iter().map(present).collect()
+            }
+            Kind::Bridge => {
+                let commands: Vec<_> = names.iter().map(|name| json!({"command": "getBridge", "name": name})).collect();
+                succeed(world, at, "bridge", &commands)?.into_iter().map(present).collect()
+            }
+        };
+        self.registers
+            .extend(registers.into_iter().zip(values).filter_map(|(register, value)| Some((register, value?))));
+        Ok(())
+    }
+}
+
+async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>) {
+    let mut records = Vec::new();
+    let read = async {
+        let mut reader = node.log(LOG)?.read(Start::Earliest).await?;
+        while let Some(record) = reader.next().await {
+            let record = record?;
+            records.push((record.offset, number_in(record.payload())));
+        }
+        Ok::<_, primer::log::LogError>(())
+    };
+    let error = read.await.err().map(|error| error.to_string());
+    (records, error)
+}
+
+/// Returns those of the topics whose messages reach the session with the changing subscriptions.
+fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> Answered<Vec<String>> {
+    let mut fickle = connect(world, at, persistent(FICKLE))?;
+    let probe = format!("probe at step {}", world.steps);
+    publish(world, at, topics, &probe)?;
+    let probes = messages(world, &mut fickle).into_iter().filter(|message| message.text() == probe);
+    Ok(probes.map(|message| message.topic).collect())
+}
+
+fn late_messages(world: &mut World, at: usize) -> Answered<Vec<String>> {
+    publish(world, at, &[PERISHABLE.to_owned()], "fresh")?;
+    let mut latecomer = connect(world, at, persistent(LATECOMER))?;
+    Ok(messages(world, &mut latecomer).iter().map(Publish::text).collect())
+}
+
+/// Returns for each command whether it has succeeded.
+fn succeed(world: &mut World, at: usize, subject: &str, commands: &[Value]) -> Answered<Vec<bool>> {
+    let mut operator = connect(world, at, wire::connect(Version::V5, ""))?;
+    operator.send(&request(subject, commands));
+    let Packet::Publish(answer) = next(world, &mut operator, "a command")? else { return Err("a command") };
+    Ok(responses(&answer.payload).iter().map(|response| response.get("error").is_none()).collect())
+}
+
+/// Publishes at QoS 1, and returns the reason codes.
+fn publish(world: &mut World, at: usize, topics: &[String], payload: &str) -> Answered<Vec<u8>> {
+    let mut publisher = connect(world, at, wire::connect(Version::V5, ""))?;
+    for (topic, pid) in topics.iter().zip(1..) {
+        publisher.send(&wire::publish(Version::V5, topic, payload.as_bytes()).qos(1, pid).build());
+    }
+    let mut answer =
+        || next(world, &mut publisher, "a PUBLISH")?.reason().filter(|code| *code < 0x80).ok_or("a PUBLISH");
+    topics.iter().map(|_| answer()).collect()
+}
+
+fn connect(world: &mut World, at: usize, connect: Connect) -> Answered<Connection> {
+    let mut connection = world.dial(at, connect).ok_or("a CONNECT")?;
+    let is_accepted = next(world, &mut connection, "a CONNECT")?.reason() == Some(0);
+    if is_accepted { Ok(connection) } else { Err("a CONNECT") }
+}
+
+fn next(world: &mut World, connection: &mut Connection, question: &'static str) -> Answered<Packet> {
+    world.within(TIMEOUT, |_| connection.next()).ok_or(question)
+}
+
+/// Takes and acknowledges messages until none comes any more.
+fn messages(world: &mut World, connection: &mut Connection) -> Vec<Publish> {
+    let mut messages = Vec::new();
+    while let Some(Packet::Publish(message)) = world.within(QUIET, |_| connection.next()) {
+        if let Some(pid) = message.pid {
+            connection.send(&wire::puback(pid));
+        }
+        messages.push(message);
+    }
+    messages
+}

@@ -1,0 +1,121 @@
+//! The runs of many seeds, the list of the seeds that are known to fail, and the proof that a seed replays.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use crate::{
+    run::{Violations, run},
+    schedule::Schedule,
+    story,
+    world::{
+        Observers,
+        trace::{Place, Trace},
+    },
+};
+
+/// Seeds of each test run. The list of known failures covers these.
+const SEEDS: u64 = 500;
+
+const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
+
+/// Returns the number in an environment variable.
+pub(crate) fn number_from(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} takes a number, and not {text:?}")))
+}
+
+/// Runs `work` for each seed, on all cores.
+fn for_seeds<T: Send>(seeds: Range<u64>, work: impl Fn(u64) -> T + Sync) -> BTreeMap<u64, T> {
+    let next = AtomicU64::new(seeds.start);
+    let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| seeds.contains(seed));
+    let worker = || std::iter::from_fn(take).map(|seed| (seed, work(seed))).collect::<Vec<_>>();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(worker)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    })
+}
+
+/// Returns the lines of the list, each a seed and a checker.
+fn known_failures() -> BTreeSet<(u64, String)> {
+    let text = std::fs::read_to_string(KNOWN_FAILURES).unwrap();
+    let entry = |line: &str| {
+        let (seed, checker) = line.split_once(' ').unwrap();
+        (seed.parse().unwrap(), checker.to_owned())
+    };
+    text.lines().filter(|line| !line.starts_with('#')).map(entry).collect()
+}
+
+/// Replaces the entries of the list, and keeps its comments.
+fn record(failures: &BTreeSet<(u64, String)>) {
+    let text = std::fs::read_to_string(KNOWN_FAILURES).unwrap();
+    let comments = text.lines().filter(|line| line.starts_with('#')).map(str::to_owned);
+    let lines: Vec<String> =
+        comments.chain(failures.iter().map(|(seed, checker)| format!("{seed} {checker}"))).collect();
+    std::fs::write(KNOWN_FAILURES, lines.join("\n") + "\n").unwrap();
+}
+
+fn replay(seed: u64) {
+    let schedule = Schedule::of(seed);
+    println!("{}\n", story::tell(&schedule));
+    let violations = run(&schedule, Observers::default());
+    for checker in violations.keys() {
+        println!("{}\n", story::of_failure(&schedule, checker));
+    }
+    assert!(violations.is_empty(), "the seed {seed} violates {:?}", violations.keys());
+}
+
+/// `cargo xtask sim` sets the variables that this test reads.
+#[test]
+fn seeds_keep_all_invariants_except_for_the_known_failures() {
+    if let Some(seed) = number_from("PRIMER_SEED") {
+        return replay(seed);
+    }
+    let first = number_from("PRIMER_FIRST_SEED").unwrap_or(0);
+    let seeds = first..first + number_from("PRIMER_SEEDS").unwrap_or(SEEDS);
+    let results: BTreeMap<u64, Violations> =
+        for_seeds(seeds.clone(), |seed| run(&Schedule::of(seed), Observers::default()));
+    let mut failures = BTreeSet::new();
+    for (seed, violations) in &results {
+        if !violations.is_empty() {
+            println!("{}", Schedule::of(*seed));
+        }
+        for (checker, what) in violations {
+            println!("  VIOLATED {checker}: {what}");
+            failures.insert((*seed, (*checker).to_owned()));
+        }
+    }
+    println!("{} of {} seeds pass", results.values().filter(|violations| violations.is_empty()).count(), results.len());
+    let (known, others): (BTreeSet<_>, _) = known_failures().into_iter().partition(|(seed, _)| seeds.contains(seed));
+    if std::env::var_os("PRIMER_RECORD").is_some() {
+        return record(&(&failures | &others));
+    }
+    let new: Vec<_> = failures.difference(&known).collect();
+    if let Some((seed, checker)) = new.first() {
+        println!("{}", story::of_failure(&Schedule::of(*seed), checker));
+    }
+    assert!(new.is_empty(), "these failures are new, and `cargo xtask sim --seed N` replays one: {new:?}");
+    let mended: Vec<_> = known.difference(&failures).collect();
+    assert!(mended.is_empty(), "these do not fail any more, and `cargo xtask sim --record` says so: {mended:?}");
+}
+
+/// Hash tables have other keys in each run, and tokio has other random numbers, so a dependence on either shows here.
+#[test]
+fn a_seed_sends_and_writes_the_same_bytes_each_time() {
+    let seeds = 0..number_from("PRIMER_SEEDS").unwrap_or(24);
+    let differences = for_seeds(seeds, |seed| {
+        let [first, second] = [(); 2].map(|()| {
+            let trace = Trace::recording();
+            run(&Schedule::of(seed), Observers { trace: trace.clone(), ..Observers::default() });
+            trace.events()
+        });
+        assert!(first.iter().any(|event| matches!(event.place, Place::Disk { .. })), "the disks are recorded");
+        let index = (0..first.len().max(second.len())).find(|index| first.get(*index) != second.get(*index))?;
+        Some(format!("seed {seed}, event {index}: first {:?}, then {:?}", first.get(index), second.get(index)))
+    });
+    let differences: Vec<String> = differences.into_values().flatten().collect();
+    assert!(differences.is_empty(), "{differences:#?}");
+}

@@ -1,0 +1,115 @@
+//! The program on a machine: a broker with bridges, devices and rules, composed as `primer serve` composes them.
+
+use std::sync::Arc;
+
+use primer::{
+    Definition, LogDefinition,
+    cluster::{self, Transport},
+    journal::Disk,
+};
+use primer_bridge::{Bridges, Dialer};
+use primer_broker::{
+    Broker, DataOptions, Options, StartError,
+    access::{Anonymous, Open},
+    bridging::Bridging,
+    cluster::{ClusterOptions, Secret},
+    options::Ports,
+};
+use primer_fleet::{Fleet, FleetOptions};
+use primer_mapping::{Host, Mapping};
+use serde_json::json;
+
+use crate::{
+    schedule::{Workload, Workloads},
+    sim::drive::small,
+};
+
+/// Filter of the numbered messages, which the queues, the log, the rule and the bridge take.
+pub(crate) const NUMBERED: &str = "n/#";
+
+/// Queues that get all numbered messages.
+pub(crate) const QUEUES: [&str; 2] = ["jobs", "archive"];
+
+/// Queue that the rule fills.
+pub(crate) const RULED: &str = "ruled";
+
+/// Log of all numbered messages.
+pub(crate) const LOG: &str = "history";
+
+/// Configuration of one node.
+pub(crate) struct Configuration<'w> {
+    pub(crate) node: cluster::ClusterOptions,
+    pub(crate) workloads: &'w Workloads,
+    pub(crate) log_copies: u32,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) dialer: Dialer,
+}
+
+/// Parts beside the broker. They end when they are dropped.
+#[derive(Default)]
+pub(crate) struct Parts {
+    bridges: Option<Bridges>,
+    fleet: Option<Fleet>,
+    mapping: Option<Mapping>,
+}
+
+/// Starts the broker of a node, with the parts that the workloads use.
+pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
+    let Configuration { node, workloads, log_copies, disk, transport, dialer } = configuration;
+    let mut options = Options {
+        data: Some(DataOptions { directory: "simulated".into(), store: small(), probe: None }),
+        ports: Ports { disk: Some(disk), transport: Some(transport) },
+        cluster: ClusterOptions {
+            secret: Some(Secret::new("a secret for the tests").unwrap()),
+            node,
+            ..ClusterOptions::default()
+        },
+        ..without_listeners()
+    };
+    // A message comes again after each fault, and must not become a dead letter.
+    let patient = Definition { deliveries_max: 1_000, ..Definition::default() };
+    let bind = vec![NUMBERED.to_owned()];
+    if workloads.contains(&Workload::Queues) {
+        let bound = Definition { bind: bind.clone(), ..patient.clone() };
+        options.queues.extend(QUEUES.map(|name| (name.to_owned(), bound.clone())));
+    }
+    if workloads.contains(&Workload::Rule) {
+        options.queues.push((RULED.to_owned(), patient));
+    }
+    if workloads.contains(&Workload::Log) {
+        options.logs.push((LOG.to_owned(), LogDefinition { bind, copies: log_copies, ..LogDefinition::default() }));
+    }
+    let mut parts = Parts::default();
+    let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
+        parts = Parts::start(bridging, workloads, dialer);
+    })?;
+    Ok((broker, parts))
+}
+
+/// Starts the broker at the far end of the bridge.
+pub(crate) fn start_remote() -> Broker {
+    Broker::start(without_listeners(), Anonymous, Open).unwrap()
+}
+
+fn without_listeners() -> Options {
+    Options { listeners: Vec::new(), sys_interval: std::time::Duration::ZERO, ..Options::default() }
+}
+
+impl Parts {
+    fn start(bridging: &Bridging, workloads: &Workloads, dialer: Dialer) -> Self {
+        let mut parts = Self::default();
+        if workloads.contains(&Workload::Bridge) {
+            let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}]});
+            let configured = vec![("uplink".to_owned(), serde_json::from_value(uplink).unwrap())];
+            parts.bridges = Some(Bridges::start_with(bridging, configured, dialer, primer::system::random()));
+        }
+        if workloads.contains(&Workload::Devices) {
+            parts.fleet = Some(Fleet::start(bridging, &FleetOptions::default(), None));
+        }
+        if workloads.contains(&Workload::Rule) {
+            parts.mapping = Some(Mapping::start(bridging.node(), Host::new(), None));
+        }
+        parts
+    }
+}

@@ -1,0 +1,128 @@
+//! The operating system of one process: its wall clock, its random numbers, and tasks in place of the store's threads.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Wake, Waker},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use parking_lot::Mutex;
+use primer::system::System;
+use primer_storage::{Loader, Step, Writer};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout_at},
+};
+
+use super::{STEP, Time};
+use crate::dice::Dice;
+
+/// True time at the start of each run: 2026-09-21.
+const START_UNIX_MS: i64 = 1_790_000_000_000;
+
+/// Longest time that a sound disk needs before it begins a commit or a read, in milliseconds.
+const LATENCY_MS_MAX: u64 = 15;
+
+/// Wall clock of a machine.
+#[derive(Debug, Clone)]
+pub(crate) struct WallClock {
+    time: Time,
+    ahead_ms: Rc<Cell<i64>>,
+}
+
+impl WallClock {
+    pub(crate) fn new(time: Time) -> Self {
+        Self { time, ahead_ms: Rc::default() }
+    }
+
+    /// Sets the clock so far ahead of the true time. A negative value makes it late.
+    pub(crate) fn set_ahead(&self, ahead_ms: i64) {
+        self.ahead_ms.set(ahead_ms);
+    }
+
+    /// Sets the clock to the first seconds of 1970, as a boot without a battery does.
+    pub(crate) fn set_to_1970(&self) {
+        self.set_ahead(10_000 - self.true_unix_ms());
+    }
+
+    fn true_unix_ms(&self) -> i64 {
+        START_UNIX_MS + (STEP * self.time.now() as u32).as_millis() as i64
+    }
+}
+
+pub(crate) struct SimulatedSystem {
+    clock: WallClock,
+    dice: RefCell<Dice>,
+    does_disk_hang: Arc<AtomicBool>,
+    writer: RefCell<Weak<Mutex<Writer>>>,
+}
+
+impl SimulatedSystem {
+    pub(crate) fn new(clock: WallClock, dice: Dice, does_disk_hang: Arc<AtomicBool>) -> Self {
+        Self { clock, dice: dice.into(), does_disk_hang, writer: RefCell::default() }
+    }
+
+    /// Lets the writer do the work that is due, while no other task runs. Nobody learns of these commits.
+    pub(crate) fn write_unheard(&self) {
+        let Some(writer) = self.writer.borrow().upgrade() else { return };
+        for _ in 0..3 {
+            let _ = writer.lock().step(tokio::time::Instant::now().into_std(), Waker::noop());
+        }
+    }
+
+    fn spawn_steps(&self, step: impl FnMut(Instant, &Waker) -> Step + Send + 'static) {
+        let dice = Dice::new(self.random(), "latency");
+        tokio::spawn(run_steps(step, dice, Arc::clone(&self.does_disk_hang)));
+    }
+}
+
+impl System for SimulatedSystem {
+    fn wall_time(&self) -> SystemTime {
+        let unix_ms = self.clock.true_unix_ms() + self.clock.ahead_ms.get();
+        UNIX_EPOCH + Duration::from_millis(unix_ms.cast_unsigned())
+    }
+
+    fn random(&self) -> u64 {
+        self.dice.borrow_mut().next()
+    }
+
+    fn run_store(&self, writer: Writer, mut loader: Loader) {
+        let writer = Arc::new(Mutex::new(writer));
+        self.writer.replace(Arc::downgrade(&writer));
+        self.spawn_steps(move |now, waker| writer.lock().step(now, waker));
+        self.spawn_steps(move |now, waker| loader.step(now, waker));
+    }
+}
+
+#[derive(Default)]
+struct Signal(Notify);
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Does the work of a thread of the store. A step takes no time, so the disk's time passes before it.
+async fn run_steps(mut step: impl FnMut(Instant, &Waker) -> Step, mut dice: Dice, does_disk_hang: Arc<AtomicBool>) {
+    let signal = Arc::new(Signal::default());
+    let waker = Waker::from(Arc::clone(&signal));
+    loop {
+        while does_disk_hang.load(Ordering::Relaxed) {
+            sleep(STEP).await;
+        }
+        match step(tokio::time::Instant::now().into_std(), &waker) {
+            Step::Again => {}
+            Step::Wait(Some(deadline)) => drop(timeout_at(deadline.into(), signal.0.notified()).await),
+            Step::Wait(None) => signal.0.notified().await,
+            Step::Stopped => return,
+        }
+        let latency_ms = if dice.one_in(4) { dice.within(1..LATENCY_MS_MAX) } else { 1 };
+        sleep(Duration::from_millis(latency_ms)).await;
+    }
+}
