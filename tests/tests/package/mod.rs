@@ -60,7 +60,12 @@ fn package(folder: &Path) -> PathBuf {
         "package",
         "--bin",
     ]);
-    command.arg(&bin).arg("--out").arg(folder).env("DPKG_DEB_COMPRESSOR_TYPE", "gzip");
+    command
+        .arg(&bin)
+        .arg("--out")
+        .arg(folder)
+        .env("DPKG_DEB_COMPRESSOR_TYPE", "gzip")
+        .env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     command.env("DEBFULLNAME", "Tests").env("DEBEMAIL", "nobody@debian.org");
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -1,7 +1,7 @@
 //! A client that reconnects before the broker has noticed the end of its earlier connection.
 
 use primer_harness::wire::{Will, connect, disconnect, publish};
-use primer_harness::{Client, Raw, Version};
+use primer_harness::{Broker, Client, Raw, Version};
 
 use crate::v311::fixture::broker;
 
@@ -31,13 +31,17 @@ fn what_was_sent_before_a_new_connection_counts() {
 /// Of several connections of one client the last one stays, whichever the broker handles first [MQTT-3.1.4-2].
 #[test]
 fn the_last_of_several_connections_stays() {
-    let broker = broker();
+    let mut broker = Broker::start();
     for round in 0..50 {
+        // All CONNECTs are there before the broker looks. On a busy machine, the first one can otherwise reach the
+        // broker after it has answered the last one, and is then rightly the newest.
+        broker.pause();
         let connect = connect(Version::V311, &format!("clones{round}")).clean(false).build();
         let mut clones: Vec<_> = (0..8).map(|_| Raw::connect(broker.addr())).collect();
         for clone in &mut clones {
             clone.send(&connect);
         }
+        broker.resume();
         let mut last = clones.pop().expect("a clone");
         assert_eq!(last.recv_packet().map(|connack| connack[3]), Some(0), "round {round}");
         for mut clone in clones {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use primer_harness::raw::Received;
 use primer_harness::wire::{self, Ack, Packet, ack_with};
@@ -31,10 +31,12 @@ pub(super) struct Consumer {
     group: &'static str,
     habit: Habit,
     random: Random,
+    /// Start of the present connection.
+    connected_at: Instant,
 }
 
 impl Consumer {
-    pub(super) const fn new(
+    pub(super) fn new(
         id: &'static str,
         version: Version,
         qos: u8,
@@ -42,7 +44,7 @@ impl Consumer {
         habit: Habit,
         random: Random,
     ) -> Self {
-        Self { id, version, qos, group, habit, random }
+        Self { id, version, qos, group, habit, random, connected_at: Instant::now() }
     }
 
     pub(super) fn run(mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) {
@@ -56,6 +58,7 @@ impl Consumer {
     /// Runs one connection until it ends.
     fn serve(&mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) -> Option<()> {
         let mut raw = connect(addr, self.version, &wire::connect(self.version, self.id))?;
+        self.connected_at = Instant::now();
         let filter = format!("$share/{}/$queue/jobs", self.group);
         raw.try_send(&wire::subscribe(self.version, 1, &[(&filter, self.qos)])).ok()?;
         let mut left = 20 + self.random.below(200);
@@ -100,7 +103,7 @@ impl Consumer {
             return raw.try_send(&ack_with(kind, pid, reason, None)).ok();
         }
         raw.try_send(&if qos == 1 { wire::puback(pid) } else { wire::pubrec(pid) }).ok()?;
-        ledger.acked(self.group, self.id, text);
+        ledger.acked(self.group, self.id, self.connected_at, text);
         Some(())
     }
 }

@@ -83,10 +83,14 @@ impl Ledger {
         });
     }
 
-    /// Records that a consumer has acknowledged a message.
-    pub(super) fn acked(&self, group: &str, consumer: &'static str, text: &str) {
+    /// Records that a consumer has acknowledged a message, on a connection that it opened at `connected_at`.
+    pub(super) fn acked(&self, group: &str, consumer: &'static str, connected_at: Instant, text: &str) {
         let key = key(text);
         self.with(|inner| {
+            // A slow consumer still answers the messages in its socket after the kill, and nobody hears that.
+            if inner.breaks.iter().any(|(at, of)| of.is_none() && *at >= connected_at) {
+                return;
+            }
             inner.groups.entry(group.to_owned()).or_default().acked.insert(key, (Instant::now(), consumer));
         });
     }

@@ -120,8 +120,8 @@ fn a_client_that_never_reads_its_answers_is_closed() {
         let broker = Broker::with_args(&["--max-outbox", "64K", "--max-packet-size", "64K"]);
         let mut other = Client::v5_with(broker.addr(), "other", |connect| connect.keep_alive(0));
         let mut deaf = Client::connect_with(broker.addr(), version, "deaf", |connect| connect);
-        // With megabytes of answers in the kernel a debug build took longer than the other client's keep alive.
-        deaf.raw().shrink_receive_buffer();
+        // The receive buffer keeps its size. Shrunk below the window that it has announced, it drops the broker's
+        // segments with their acknowledgements, and TCP itself stops the client.
         deaf.raw().shrink_send_buffer();
         send_until_closed(&mut deaf, &packet);
         other.ping();
