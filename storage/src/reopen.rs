@@ -13,7 +13,7 @@ use crate::{
     writer::Writer,
 };
 
-/// Attempts to open a segment, which may fail for a passing reason.
+/// Attempts in a row to open a segment. A card can fail single reads or writes.
 const REOPENINGS: usize = 10;
 
 /// Pauses that the writer makes at most for a reader of a segment, and the length of each.

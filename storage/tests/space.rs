@@ -1,5 +1,7 @@
 //! Behavior at the disk budget: new messages are refused, and acknowledgements free space in every situation.
 
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 mod sim;
 
 use std::{

@@ -8,8 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, face::Product};
 use primer_core::commit::Refused;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
 use crate::{

@@ -1,5 +1,5 @@
-//! What a node takes from the operating system besides its disk and its network: the wall clock, random numbers, and
-//! threads. Tokio provides the monotonic clock.
+//! Port to the operating system for the wall clock, random numbers and threads. The disk and the network have ports of
+//! their own, and tokio provides the monotonic clock.
 //!
 //! All code of a node and of its faces calls the functions of this module. A simulator that runs nodes on one thread
 //! [enters](enter) a [`System`] of its own before each step of a node. The course of the node then depends on the

@@ -1,4 +1,4 @@
-//! What no design can promise under the faults of a schedule. Each exemption names one node and a time.
+//! What the promises of a cluster leave out under the faults of a schedule. Each exemption names one node and a time.
 
 use std::ops::Range;
 
@@ -18,10 +18,14 @@ pub(crate) enum Reason {
     WillInMemory,
     /// The node has started with a wrong clock and could not ask another node, so it did not know the time.
     TimeUnknown,
+    /// The node may lack messages that other nodes have, so a client that moves there can get newer ones first.
+    Behind,
+    /// The node has closed connections, because it has stopped or because its disk has failed.
+    ConnectionsEnded,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Exemption {
+struct Exemption {
     reason: Reason,
     node: usize,
     steps: Range<u64>,
@@ -32,19 +36,32 @@ pub(crate) struct Exemptions(Vec<Exemption>);
 
 impl Exemptions {
     pub(crate) fn of(schedule: &Schedule) -> Self {
-        let mut all = Vec::new();
+        let mut all = Self::default();
         for spell in &schedule.spells {
-            let found = match spell.fault {
-                Fault::NeverReturns | Fault::OldImage => Some((Reason::OnlyCopy, only_copy(schedule, spell))),
-                Fault::BootsWith(_) | Fault::JumpsTo(_) => Some((Reason::TimeUnknown, time_unknown(schedule, spell))),
-                fault if fault.refuses_writes() => Some((Reason::WillInMemory, will_in_memory(schedule, spell))),
-                _ => None,
-            };
-            if let Some((reason, Some(steps))) = found {
-                all.push(Exemption { reason, node: spell.node, steps });
+            let node = spell.node;
+            match spell.fault {
+                Fault::NeverReturns | Fault::OldImage => all.add(Reason::OnlyCopy, node, only_copy(schedule, spell)),
+                Fault::BootsWith(_) | Fault::JumpsTo(_) => {
+                    for steps in time_unknown(schedule, spell) {
+                        all.add(Reason::TimeUnknown, node, steps);
+                    }
+                }
+                fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
+                _ => {}
+            }
+            let Some(steps) = until_recovered(spell) else { continue };
+            for node in 0..schedule.nodes {
+                all.add(Reason::Behind, node, steps.clone());
+                if spell.hits(node) && (spell.fault.refuses_writes() || !spell.steps_off().is_empty()) {
+                    all.add(Reason::ConnectionsEnded, node, steps.clone());
+                }
             }
         }
-        Self(all)
+        all
+    }
+
+    pub(crate) fn add(&mut self, reason: Reason, node: usize, steps: Range<u64>) {
+        self.0.push(Exemption { reason, node, steps });
     }
 
     /// Returns true if what the node did at this step is exempt for this reason.
@@ -53,39 +70,63 @@ impl Exemptions {
     }
 }
 
+/// Returns the time in which a spell can keep nodes from copying, with the recovery; `None` if it cannot.
+fn until_recovered(spell: &Spell) -> Option<Range<u64>> {
+    let hindered = match spell.fault {
+        Fault::JumpsTo(_) => return None,
+        Fault::Reset | Fault::NeverReturns => spell.steps.start..spell.steps.start,
+        Fault::BootsWith(_) | Fault::OldImage => spell.steps_off(),
+        _ => spell.steps.clone(),
+    };
+    Some(hindered.start..hindered.end + RECOVERY)
+}
+
 /// Returns the time before the loss of a disk in which other faults have kept the cluster from copying.
-fn only_copy(schedule: &Schedule, loss: &Spell) -> Option<Range<u64>> {
+fn only_copy(schedule: &Schedule, loss: &Spell) -> Range<u64> {
     let lost_at = loss.steps_off().start;
     let kept_until = if loss.fault == Fault::OldImage { loss.steps.start } else { 0 };
     if schedule.nodes == 1 {
-        return Some(kept_until..lost_at + 1);
+        return kept_until..lost_at + 1;
     }
-    let mut others: Vec<&Spell> = schedule.spells.iter().filter(|spell| *spell != loss).collect();
-    others.sort_by_key(|spell| std::cmp::Reverse(spell.steps.end));
+    let others = schedule.spells.iter().filter(|spell| *spell != loss);
+    let mut hindrances: Vec<Range<u64>> = others.filter_map(until_recovered).collect();
+    hindrances.sort_by_key(|steps| std::cmp::Reverse(steps.end));
     let mut since = lost_at;
-    for spell in others {
-        if spell.steps.start < since && spell.steps.end + RECOVERY > since {
-            since = spell.steps.start;
+    for steps in hindrances {
+        if steps.contains(&since) {
+            since = steps.start;
         }
     }
-    (since < lost_at).then(|| since.max(kept_until)..lost_at + 1)
+    if since < lost_at { since.max(kept_until)..lost_at + 1 } else { 0..0 }
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.
-fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Option<Range<u64>> {
-    let until_recovered = failing.steps.start..failing.steps.end + RECOVERY;
-    restarts(schedule, failing.node).any(|off| until_recovered.contains(&off.start)).then_some(until_recovered)
+fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Range<u64> {
+    let steps = failing.steps.start..failing.steps.end + RECOVERY;
+    if restarts(schedule, failing.node).any(|off| steps.contains(&off.start)) { steps } else { 0..0 }
 }
 
-/// Returns the time from a boot with a wrong clock until the node can have met the others again.
-fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Option<Range<u64>> {
-    let boot = restarts(schedule, wrong.node).map(|off| off.end).filter(|end| wrong.steps.contains(end)).min()?;
-    let is_apart = |spell: &&Spell| {
-        let are_others_away = spell.fault.is_split() || spell.fault == Fault::OneWayCut || spell.node != wrong.node;
-        are_others_away && spell.steps.start < wrong.steps.end && spell.steps.end.max(spell.steps_off().end) > boot
+/// Returns the time from each boot with a wrong clock until the node can have met another node.
+fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Vec<Range<u64>> {
+    let boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
+    let until_met = |boot: u64| {
+        let met_at = (boot..wrong.steps.end).find(|step| !is_alone(schedule, wrong.node, *step));
+        let known_at = met_at.unwrap_or(wrong.steps.end);
+        // A node dials once a second.
+        (known_at > boot).then_some(boot..known_at + SECOND)
     };
-    let apart_until = schedule.spells.iter().filter(is_apart).map(|spell| spell.steps.end).max()?;
-    Some(boot..apart_until.min(wrong.steps.end) + SECOND)
+    if schedule.nodes == 1 { Vec::new() } else { boots.filter_map(until_met).collect() }
+}
+
+fn is_alone(schedule: &Schedule, node: usize, step: u64) -> bool {
+    let cut = schedule.links(step).cut;
+    let is_away = |other: usize| {
+        let is_asleep = |spell: &Spell| spell.fault == Fault::Sleep && spell.steps.contains(&step);
+        let mut spells = schedule.spells.iter().filter(|spell| spell.hits(other));
+        spells.any(|spell| spell.steps_off().contains(&step) || is_asleep(spell))
+    };
+    let is_cut_off = |other| cut.contains(&(node, other)) || cut.contains(&(other, node));
+    (0..schedule.nodes).filter(|other| *other != node).all(|other| is_away(other) || is_cut_off(other))
 }
 
 /// Returns the times for which a node is off.

@@ -4,7 +4,7 @@
 use crate::{
     schedule::{Fault, Schedule, Spell, WrongTime},
     sim::{self, Error, Folder, What},
-    world::{Links, World},
+    world::World,
 };
 
 /// Steps before a power cut in which the disk finishes nothing, so that commits are under way.
@@ -44,7 +44,7 @@ impl<'s> Nemesis<'s> {
             } else {
                 continue;
             }
-            world.network.lock().links = self.links(now);
+            world.network.lock().links = self.schedule.links(now);
         }
         for at in world.all() {
             let condition = self.condition(at, now);
@@ -62,27 +62,6 @@ impl<'s> Nemesis<'s> {
             Fault::OldImage => self.image = Some(world.machines[spell.node].disk.snapshot()),
             _ => {}
         }
-    }
-
-    fn links(&self, now: u64) -> Links {
-        let nodes = self.schedule.nodes;
-        let pairs = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let mut links = Links::default();
-        for &Spell { fault, node, .. } in self.schedule.spells.iter().filter(|spell| spell.steps.contains(&now)) {
-            let next = (node + 1) % nodes;
-            match fault {
-                Fault::Isolation => links.cut.extend(pairs().filter(|(from, to)| (*from == node) != (*to == node))),
-                Fault::Split => {
-                    let is_left = |at: usize| at <= node.min(nodes - 2);
-                    links.cut.extend(pairs().filter(|(from, to)| is_left(*from) != is_left(*to)));
-                }
-                Fault::OneWayCut => links.cut.extend([(node, next)]),
-                Fault::LargePacketsLost => links.narrow.extend([(node, next)]),
-                Fault::ThinLinks(bytes) => links.bandwidth = Some(bytes),
-                _ => {}
-            }
-        }
-        links
     }
 
     fn condition(&self, at: usize, now: u64) -> Condition {
@@ -118,7 +97,9 @@ impl<'s> Nemesis<'s> {
         }
         let is_boot = world.machines[at].process.is_none();
         if is_boot || condition.disk != before.disk {
-            set_disk(&world.machines[at].disk, condition.disk);
+            // The disk may fail in the middle of a commit.
+            let good_operations = world.dice.below(4);
+            set_disk(&world.machines[at].disk, condition.disk, good_operations);
         }
         if is_boot || condition.clock != before.clock {
             let clock = &world.machines[at].clock;
@@ -137,8 +118,8 @@ impl<'s> Nemesis<'s> {
     }
 }
 
-fn set_disk(disk: &sim::SimDisk, fault: Option<Fault>) {
-    let failing = |what, times, error| Some(sim::Fault { what, after: 0, times, error });
+fn set_disk(disk: &sim::SimDisk, fault: Option<Fault>, after: u64) {
+    let failing = |what, times, error| Some(sim::Fault { what, after, times, error });
     disk.set_fault(match fault {
         Some(Fault::DiskReadOnly) => failing(What::Any, u64::MAX, Error::Eio),
         Some(Fault::DiskFull) => failing(What::Write, u64::MAX, Error::NoSpace),

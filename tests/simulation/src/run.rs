@@ -7,14 +7,14 @@ use std::{
     sync::Once,
 };
 
-use primer::cluster::FEATURE_LEVEL;
+use primer::cluster::{FEATURE_LEVEL, LOST_MS};
 
 use crate::{
     checks::{self, Evidence},
     exemptions::Exemptions,
-    load::{BUSY, Load, expiry::EXPIRY_S},
+    load::{BUSY, Load},
     nemesis::Nemesis,
-    schedule::{BEGIN, Schedule, Workload},
+    schedule::{BEGIN, Fault, Schedule, Workload},
     survey::Survey,
     world::{Observers, PATIENCE, SECOND, World},
 };
@@ -65,6 +65,10 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
         load.step(world, is_busy);
     }
     world.note("the load ends");
+    let is_dead = |at| schedule.spells.iter().any(|spell| spell.fault == Fault::NeverReturns && spell.node == at);
+    if let Some(at) = world.all().find(|at| world.machines[*at].process.is_none() && !is_dead(*at)) {
+        return [("answers", format!("node{at} does not start"))].into();
+    }
     settle(world, &mut load, &Exemptions::of(schedule))
 }
 
@@ -87,17 +91,19 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
 /// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
     let end = world.steps + PATIENCE;
-    let mut pause = u64::from(EXPIRY_S) * SECOND + SECOND / 2;
+    // The first look comes after all that the last fault can still cause, such as wills.
+    let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;
     loop {
         load.rest(world, pause);
-        let survey = Survey::take(world, &load.registers.used());
+        let survey = Survey::take(world, load);
         // The survey has let time pass, in which the clients of the load have not read.
         load.rest(world, 1);
-        let (violations, may_heal) = match &survey {
-            Ok(survey) => checks::judge(&Evidence { load, survey, exemptions, workloads: &world.workloads }),
-            Err(silence) => ([("answers", silence.clone())].into(), true),
-        };
-        if !may_heal || world.steps >= end {
+        let silence = survey.as_ref().err().cloned();
+        let survey = &survey.unwrap_or_default();
+        let evidence = Evidence { load, survey, exemptions, workloads: &world.workloads };
+        let mut violations = silence.map_or_else(|| checks::eventual(&evidence), |what| [("answers", what)].into());
+        if violations.is_empty() || world.steps >= end {
+            violations.extend(checks::permanent(&evidence));
             return violations;
         }
         pause = (3 * pause).min(end - world.steps);

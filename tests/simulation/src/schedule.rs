@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt, ops::Range};
 
 use crate::{
     dice::Dice,
-    world::{SECOND, SLOW_BYTES, seconds},
+    world::{Links, SECOND, SLOW_BYTES, seconds},
 };
 
 /// Step at which the first fault may begin. The load has been set up by then.
@@ -22,6 +22,10 @@ const MEGABIT: usize = 1250;
 pub(crate) enum Workload {
     /// Persistent sessions that stay, move or are away, and a share group.
     Sessions,
+    /// A session with an expiry of 5 s, whose client stays connected.
+    BriefSession,
+    /// Publishers at QoS 1 beside those at QoS 2.
+    Qos1,
     /// A session that subscribes, unsubscribes and moves.
     Subscriptions,
     Queues,
@@ -44,8 +48,10 @@ pub(crate) enum Workload {
 pub(crate) type Workloads = BTreeSet<Workload>;
 
 impl Workload {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Sessions,
+        Self::BriefSession,
+        Self::Qos1,
         Self::Subscriptions,
         Self::Queues,
         Self::Log,
@@ -268,6 +274,28 @@ impl Schedule {
         self.spells.iter().map(|spell| spell.steps.end).max().unwrap_or(BEGIN + 4 * SECOND) + SECOND
     }
 
+    /// Returns the faults of the network at a step.
+    pub(crate) fn links(&self, now: u64) -> Links {
+        let nodes = self.nodes;
+        let pairs = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let mut links = Links::default();
+        for &Spell { fault, node, .. } in self.spells.iter().filter(|spell| spell.steps.contains(&now)) {
+            let next = (node + 1) % nodes;
+            match fault {
+                Fault::Isolation => links.cut.extend(pairs().filter(|(from, to)| (*from == node) != (*to == node))),
+                Fault::Split => {
+                    let is_left = |at: usize| at <= node.min(nodes - 2);
+                    links.cut.extend(pairs().filter(|(from, to)| is_left(*from) != is_left(*to)));
+                }
+                Fault::OneWayCut => links.cut.extend([(node, next)]),
+                Fault::LargePacketsLost => links.narrow.extend([(node, next)]),
+                Fault::ThinLinks(bytes) => links.bandwidth = Some(bytes),
+                _ => {}
+            }
+        }
+        links
+    }
+
     /// Returns the schedules that are one step smaller, the most promising first.
     pub(crate) fn smaller(&self) -> Vec<Self> {
         let mut smaller = Vec::new();
@@ -280,7 +308,9 @@ impl Schedule {
             add(&|schedule| schedule.workloads.retain(|other| other != workload));
         }
         for index in 0..self.spells.len() {
-            add(&|schedule| drop(schedule.spells.remove(index)));
+            add(&|schedule| {
+                schedule.spells.remove(index);
+            });
         }
         // A cluster stays a cluster: a single node has other promises.
         if self.nodes > 2 {

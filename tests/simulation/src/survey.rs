@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 use crate::{
     load::{
-        expiry::{LATECOMER, PERISHABLE, VISITORS},
+        Load,
+        client::FAILURE,
+        expiry::{FRESH, LATECOMER, PERISHABLE, VISITORS},
         numbers::{Number, number_in},
         persistent,
         registers::{FICKLE, KEYS, Kind, PRESENT, Register},
@@ -49,13 +51,15 @@ pub(crate) struct NodeState {
 pub(crate) struct Survey {
     /// States of the nodes that run.
     pub(crate) nodes: BTreeMap<usize, NodeState>,
-    /// Payloads that the session has got which was away while its messages expired. One of them is `fresh`.
-    pub(crate) late_messages: Vec<String>,
 }
 
 impl Survey {
     /// Asks all nodes. Returns a sentence if one does not answer.
-    pub(crate) fn take(world: &mut World, registers: &BTreeSet<Register>) -> Result<Self, String> {
+    pub(crate) fn take(world: &mut World, load: &mut Load) -> Result<Self, String> {
+        if !world.is_whole() {
+            return Err("the nodes do not all hear each other".to_owned());
+        }
+        let registers = &load.registers.used();
         let mut survey = Self::default();
         for at in world.running() {
             let state =
@@ -64,18 +68,21 @@ impl Survey {
         }
         if world.has(Workload::Expiry) {
             let at = world.running()[0];
-            survey.late_messages =
-                late_messages(world, at).map_err(|what| format!("node{at} does not answer {what}"))?;
+            let late = late_messages(world, at).map_err(|what| format!("node{at} does not answer {what}"))?;
+            load.late_messages.extend(late);
         }
         Ok(survey)
     }
 }
 
-/// Result of a question. The error names the packet without an answer.
+/// Result of a question. The error completes the sentence "the node does not answer".
 type Answered<T> = Result<T, &'static str>;
 
 impl NodeState {
     fn of(world: &mut World, at: usize, registers: &BTreeSet<Register>) -> Answered<Self> {
+        if !world.process(at).is_store_well() {
+            return Err("with a store that takes messages");
+        }
         let mut state = Self::default();
         let mut reader = connect(world, at, wire::connect(Version::V5, ""))?;
         let filters = [NUMBERED, "valve/+", "status/+", "$device/+/presence"].map(|filter| (filter, 0));
@@ -158,7 +165,7 @@ fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> Answered<Ve
 }
 
 fn late_messages(world: &mut World, at: usize) -> Answered<Vec<String>> {
-    publish(world, at, &[PERISHABLE.to_owned()], "fresh")?;
+    publish(world, at, &[PERISHABLE.to_owned()], FRESH)?;
     let mut latecomer = connect(world, at, persistent(LATECOMER))?;
     Ok(messages(world, &mut latecomer).iter().map(Publish::text).collect())
 }
@@ -178,7 +185,7 @@ fn publish(world: &mut World, at: usize, topics: &[String], payload: &str) -> An
         publisher.send(&wire::publish(Version::V5, topic, payload.as_bytes()).qos(1, pid).build());
     }
     let mut answer =
-        || next(world, &mut publisher, "a PUBLISH")?.reason().filter(|code| *code < 0x80).ok_or("a PUBLISH");
+        || next(world, &mut publisher, "a PUBLISH")?.reason().filter(|code| *code < FAILURE).ok_or("a PUBLISH");
     topics.iter().map(|_| answer()).collect()
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     run::{Violations, run},
-    schedule::Schedule,
+    schedule::{Fault, Schedule, Workload},
     story,
     world::{
         Observers,
@@ -100,6 +100,23 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
     assert!(new.is_empty(), "these failures are new, and `cargo xtask sim --seed N` replays one: {new:?}");
     let mended: Vec<_> = known.difference(&failures).collect();
     assert!(mended.is_empty(), "these do not fail any more, and `cargo xtask sim --record` says so: {mended:?}");
+}
+
+/// With right clocks, and disks that keep what they have synced, no failure may become a known one.
+#[test]
+fn power_cuts_splits_and_failing_disks_lose_nothing() {
+    let results = for_seeds(0..number_from("PRIMER_SEEDS").unwrap_or(40), |seed| {
+        let mut schedule = Schedule::of(seed);
+        schedule.workloads = [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry].into();
+        let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
+        schedule.spells.retain(|spell| !is_clock(spell.fault) && !spell.fault.loses_disk());
+        let mut violations = run(&schedule, Observers::default());
+        // These lose no message, and have their entries in the list.
+        violations.retain(|checker, _| !matches!(*checker, "order" | "status"));
+        (!violations.is_empty()).then(|| format!("{schedule}\n{violations:?}"))
+    });
+    let failures: Vec<String> = results.into_values().flatten().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Hash tables have other keys in each run, and tokio has other random numbers, so a dependence on either shows here.

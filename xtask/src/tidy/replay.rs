@@ -11,9 +11,10 @@ const SIMULATED: [&str; 5] = ["primer/node/", "broker/server/", "bridge/", "devi
 const PORT: &str = "primer/node/src/system.rs";
 
 /// Calls, each with its replacement in `primer::system`.
-const BANNED: [(&str, &str); 4] = [
+const BANNED: [(&str, &str); 5] = [
     ("SystemTime::now", "wall_time"),
     ("RandomState::new", "random"),
+    ("thread::spawn", "spawn_blocking"),
     ("getrandom::", "fill_secret"),
     ("task::spawn_blocking", "spawn_blocking"),
 ];

@@ -16,8 +16,10 @@ use std::{
     },
 };
 
-use primer::face::{Carrying, Commands, Fields};
-use primer::system::spawn_blocking;
+use primer::{
+    face::{Carrying, Commands, Fields},
+    system::spawn_blocking,
+};
 use primer_mqtt::ReasonCode;
 use serde_json::{Value, json};
 

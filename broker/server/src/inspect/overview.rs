@@ -12,8 +12,11 @@ use primer::{
     journal::Figures,
 };
 use primer_core::address::{Dialect, FilterAddress};
-use tokio::time::Instant;
-use tokio::{sync::Mutex, task::yield_now, time::sleep};
+use tokio::{
+    sync::Mutex,
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
 use super::{
     alarms, flows,

@@ -132,7 +132,8 @@ impl Presences {
         let mut state = self.state.lock();
         let now_ms = self.host.node().clock().now_ms();
         let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
-        let due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
+        let mut due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
+        due.sort_unstable(); // the order of the table is random, and a seed would not replay
         for id in &due {
             self.take_back(&mut state, id);
             let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };

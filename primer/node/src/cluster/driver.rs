@@ -55,7 +55,7 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
             return;
         }
         tokio::select! {
-            biased;
+            biased; // a task does nothing more once the node has left
             () = ended => {}
             () = task => {}
         }

@@ -135,6 +135,8 @@ impl Dealing {
                 Some(fetched) = async { Some(fetching.as_mut()?.await) } => {
                     fetching = None;
                     self.offer(fetched);
+                    // Pages that are ready at once must not keep the consumers waiting.
+                    arrived.extend(std::iter::from_fn(|| pulls.try_recv().ok()));
                 }
                 _ = pulls.recv_many(&mut arrived, usize::MAX) => {}
                 () = sleep(TICK) => {}

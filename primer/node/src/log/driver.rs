@@ -195,7 +195,10 @@ impl Driver {
             "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
         );
         self.machine.begin_life(self.lives.renew(), self.lives.own.start);
-        self.logs.reach.update(|reach| std::mem::replace(&mut reach.own, self.lives.own.life) != reach.own);
+        self.logs.reach.update(|reach| {
+            reach.own = self.lives.own.life;
+            true
+        });
     }
 
     fn handle(&mut self, now_ms: u64, input: Input) {

@@ -24,8 +24,7 @@ use super::{
     outbox,
     shared_log::SharedLog,
 };
-use crate::node::Node;
-use crate::system::random;
+use crate::{node::Node, system::random};
 
 /// Time to wait for a decision, in seconds.
 const DECISION_S: u32 = 6;

@@ -17,8 +17,7 @@ use super::{
     shared_log::SharedLog,
     wire::{Answer, Frame, Query, Status, fault},
 };
-use crate::cluster::NodeId;
-use crate::system::random;
+use crate::{cluster::NodeId, system::random};
 
 /// Topic of the frames between nodes.
 pub(crate) const TOPIC: &str = "$cluster/logs";

@@ -7,7 +7,7 @@ use super::{Evidence, Verdict};
 use crate::{
     exemptions::Reason,
     load::{
-        numbers::{Number, Sent},
+        numbers::{Number, Sent, number_in},
         subscribers::{GROUP, Habit},
     },
     schedule::Workload,
@@ -21,9 +21,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         }
     }
     let published: Vec<&Sent> = owed(evidence).filter(|sent| sent.publisher.is_some()).collect();
+    if published.is_empty() {
+        return Err("no message was acknowledged, so the run has shown nothing".to_owned());
+    }
     has_arrived_everywhere(evidence, &published)?;
     for (at, state) in &evidence.survey.nodes {
-        let is_stored = |sent: &Sent| !sent.is_retained() || state.retained.contains_key(&format!("n/{}", sent.number));
+        let stored =
+            |sent: &Sent| state.retained.get(&format!("n/{}", sent.number)).map(|text| number_in(text.as_bytes()));
+        let is_stored = |sent: &Sent| !sent.is_retained() || stored(sent) == Some(sent.number);
         has_all(&format!("the retained store of node{at}"), &published, is_stored)?;
     }
     Ok(())
@@ -43,8 +48,9 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let is_with_group =
         |sent: &Sent| subscribers.iter().any(|one| one.role.filter == GROUP && one.got.contains(&sent.number));
     for subscriber in subscribers {
-        // A brief session is owed its messages only if its connection has lasted, so that it cannot have expired.
-        if subscriber.role.habit == Habit::Brief && !subscriber.client.is_connected() {
+        let was_ended = |step| evidence.exemptions.covers(Reason::ConnectionsEnded, subscriber.client.node, step);
+        // A brief session expires once its connection has ended.
+        if subscriber.role.habit == Habit::Brief && subscriber.closed_at.is_some_and(was_ended) {
             continue;
         }
         if subscriber.role.filter == GROUP {

@@ -21,11 +21,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     Ok(())
 }
 
-/// Returns true if a payload is that of a publish without an acknowledgement, which has no promise: subscribers may
-/// get a message that the disk then refuses.
+/// Returns true if a payload is that of a publish after the last acknowledged one. Subscribers may get a message that
+/// the disk then refuses.
 fn was_refused(evidence: &Evidence<'_>, register: Register, payload: Option<&String>) -> bool {
     let value = payload.map(|text| text.parse().unwrap());
     let operations = &evidence.load.registers.operations;
-    let last = operations.iter().rfind(|operation| operation.register == register && operation.value == value);
-    last.is_some_and(|operation| !operation.is_acknowledged)
+    let latest_first = operations.iter().rev().filter(|operation| operation.register == register);
+    latest_first.take_while(|operation| !operation.is_acknowledged).any(|operation| operation.value == value)
 }

@@ -45,11 +45,15 @@ const EVENTUAL: [(&str, Checker); 10] = [
 /// Invariants whose violation no later event can undo.
 const PERMANENT: [(&str, Checker); 2] = [("order", order::check), ("ghosts", ghosts::check)];
 
-/// Returns the violations, and whether more time could end one of them.
-pub(crate) fn judge(evidence: &Evidence<'_>) -> (Violations, bool) {
-    let violation = |(name, check): (&'static str, Checker)| Some((name, check(evidence).err()?));
-    let mut violations: Violations = EVENTUAL.into_iter().filter_map(violation).collect();
-    let may_heal = !violations.is_empty();
-    violations.extend(PERMANENT.into_iter().filter_map(violation));
-    (violations, may_heal)
+/// Returns the violations that more time could end.
+pub(crate) fn eventual(evidence: &Evidence<'_>) -> Violations {
+    violations(evidence, &EVENTUAL)
+}
+
+pub(crate) fn permanent(evidence: &Evidence<'_>) -> Violations {
+    violations(evidence, &PERMANENT)
+}
+
+fn violations(evidence: &Evidence<'_>, checkers: &[(&'static str, Checker)]) -> Violations {
+    checkers.iter().filter_map(|(name, check)| Some((*name, check(evidence).err()?))).collect()
 }

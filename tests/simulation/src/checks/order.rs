@@ -1,23 +1,25 @@
 //! The acknowledged messages of each publisher arrive in their order. Repetitions do not count.
 //!
-//! That is promised to a subscriber that does not change its node, to the one consumer of a queue, and in a log. A
-//! client that moves to the side of a cut without its copy gets newer messages first. A rule or a bridge
-//! publishes anew, and does so on both sides of a cut.
+//! That is promised in sessions, logs, and queues with one consumer. It is not promised to the members of a group that
+//! share the messages, nor behind a rule or a bridge, which publish anew on both sides of a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Evidence, Verdict};
 use crate::{
+    exemptions::Reason,
     load::numbers::{Number, Numbers},
+    load::subscribers::Subscriber,
     schedule::Workload,
 };
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let numbers = &evidence.load.numbers;
     for subscriber in &evidence.load.subscribers.all {
-        let is_republished = matches!(subscriber.role.workload, Workload::Rule | Workload::Bridge);
-        if !subscriber.has_moved && !is_republished {
-            in_order(numbers, subscriber.role.name, subscriber.arrivals.iter().copied())?;
+        let role = subscriber.role;
+        let is_republished = matches!(role.workload, Workload::Rule | Workload::Bridge);
+        if !is_republished && !role.filter.starts_with("$share/") {
+            in_order(numbers, role.name, before_exempt_move(evidence, subscriber).iter().copied())?;
         }
     }
     for (at, state) in &evidence.survey.nodes {
@@ -26,6 +28,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         in_order(numbers, &format!("the log at node{at}"), first_records)?;
     }
     Ok(())
+}
+
+/// Returns the arrivals until the subscriber has moved to a node that may have lacked older messages.
+fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -> &'s [Number] {
+    let exempt = subscriber.moves.iter().find(|one| evidence.exemptions.covers(Reason::Behind, one.node, one.step));
+    &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |one| one.arrivals)]
 }
 
 fn in_order(numbers: &Numbers, who: &str, arrivals: impl Iterator<Item = Number>) -> Verdict {

@@ -35,9 +35,11 @@ fn looks(watcher: &Watcher, steps: RangeInclusive<u64>) -> Option<&[Look]> {
 }
 
 fn beats_pass(watchers: &[Watcher], from: usize, to: usize) -> Verdict {
-    let Some(subscribed_at) = watchers[to].subscribed_at else { return Ok(()) };
+    let present = watchers[to].subscribed_at.map(|start| start..u64::MAX);
+    let subscriptions = || watchers[to].earlier_subscriptions.iter().chain(&present);
+    let has_listened = |beat: u64| subscriptions().any(|steps| steps.start + SECOND < beat && beat + DELAY < steps.end);
     let unheard = watchers[from].beats.iter().filter(|beat| !watchers[to].heard.contains(&(from, **beat)));
-    for &beat in unheard.filter(|beat| **beat > subscribed_at + SECOND) {
+    for &beat in unheard.filter(|beat| has_listened(**beat)) {
         let says_connected = |at: usize, other| {
             let is_connected = |look: &Look| look.listed.get(&other).is_some_and(|said| *said != Said::Away);
             looks(&watchers[at], beat - SECOND..=beat + UNDISTURBED).is_some_and(|all| all.iter().all(is_connected))

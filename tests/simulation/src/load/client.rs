@@ -10,7 +10,7 @@ use crate::world::{Connection, SECOND, World};
 const CONNECT_TIMEOUT: u64 = 5 * SECOND;
 
 /// Lowest reason code of a failure (MQTT 5.0, 2.4).
-const FAILURE: u8 = 0x80;
+pub(crate) const FAILURE: u8 = 0x80;
 
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -50,10 +50,6 @@ impl Client {
     /// Returns true if the client neither has a connection nor waits for a CONNACK.
     pub(crate) const fn is_idle(&self) -> bool {
         self.connection.is_none()
-    }
-
-    pub(crate) const fn is_connected(&self) -> bool {
-        self.is_connected
     }
 
     pub(crate) fn send(&mut self, packet: &[u8]) {

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Lifetime of the sessions and messages.
-pub(crate) const EXPIRY_S: u32 = 1;
+const EXPIRY_S: u32 = 1;
 
 /// Topic to which only the short sessions subscribe.
 pub(crate) const VISITORS: &str = "visitors";
@@ -17,6 +17,9 @@ pub(crate) const VISITORS: &str = "visitors";
 /// Topic of the short-lived messages, and the session that stays away until they have expired.
 pub(crate) const PERISHABLE: &str = "perishable";
 pub(crate) const LATECOMER: &str = "latecomer";
+
+/// Payload of the only messages for that session which do not expire.
+pub(crate) const FRESH: &str = "fresh";
 
 pub(crate) struct Visitors {
     dice: Dice,

@@ -1,6 +1,6 @@
 //! The clients of a run, and what they have sent and seen. The module `checks` judges it.
 
-mod client;
+pub(crate) mod client;
 pub(crate) mod devices;
 pub(crate) mod expiry;
 pub(crate) mod numbers;
@@ -46,6 +46,8 @@ pub(crate) struct Load {
     pub(crate) registers: Registers,
     pub(crate) devices: Option<Devices>,
     visitors: Option<Visitors>,
+    /// Payloads that all surveys have got for the session whose messages expire.
+    pub(crate) late_messages: Vec<String>,
     /// One watcher for each node.
     pub(crate) watchers: Vec<Watcher>,
     bulk: Client,
@@ -72,6 +74,7 @@ impl Load {
             registers: Registers::new(world),
             devices: world.has(Workload::Devices).then(|| Devices::new(world.seed)),
             visitors: world.has(Workload::Expiry).then(|| Visitors::begin(world)),
+            late_messages: Vec::new(),
             watchers: world.all().map(|_| Watcher::default()).collect(),
             bulk: Client::default(),
         };

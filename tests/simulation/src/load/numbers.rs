@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Publish, Version, prop};
 
 use super::client::{Client, Event};
-use crate::{dice::Dice, world::World};
+use crate::{dice::Dice, schedule::Workload, world::World};
 
 /// A number is the topic, the payload and the packet identifier of its message, and is never used twice.
 pub(crate) type Number = u16;
@@ -121,7 +121,7 @@ impl Publishers {
             }
             self.connections += 1;
             publisher.connection = self.connections;
-            publisher.qos = self.dice.pick(&[1, 2]);
+            publisher.qos = if self.dice.one_in(2) && world.has(Workload::Qos1) { 1 } else { 2 };
         }
         let sent = numbers.add(at, Some(publisher.connection), world.steps);
         let number = sent.number;

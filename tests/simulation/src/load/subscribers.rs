@@ -17,6 +17,8 @@ use crate::{
 /// Share group, whose members have to get each message between them.
 pub(crate) const GROUP: &str = "$share/g/n/#";
 
+const LOG_GROUP: &str = "$share/analysts/$log/history";
+
 /// The way in which a subscriber connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Habit {
@@ -41,22 +43,32 @@ pub(crate) struct Role {
     pub(crate) habit: Habit,
 }
 
-const ROLES: [Role; 11] = [
+const ROLES: [Role; 13] = [
     Role { name: "hopper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Moves(SECOND) },
     Role { name: "exact", workload: Workload::Sessions, filter: NUMBERED, qos: 2, habit: Habit::Moves(5 * SECOND) },
     Role { name: "resident", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Stays },
     Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Away },
-    Role { name: "brief", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Brief },
+    Role { name: "brief", workload: Workload::BriefSession, filter: NUMBERED, qos: 1, habit: Habit::Brief },
     Role { name: "member1", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(2 * SECOND) },
     Role { name: "member2", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(5 * SECOND) },
     Role { name: "worker", workload: Workload::Queues, filter: "$queue/jobs", qos: 1, habit: Habit::Moves(2 * SECOND) },
     Role { name: "archivist", workload: Workload::Queues, filter: "$queue/archive", qos: 1, habit: Habit::Away },
+    Role { name: "follower", workload: Workload::Log, filter: "$log/history", qos: 1, habit: Habit::Stays },
+    Role { name: "analyst", workload: Workload::Log, filter: LOG_GROUP, qos: 1, habit: Habit::Moves(5 * SECOND) },
     Role { name: "auditor", workload: Workload::Rule, filter: "$queue/ruled", qos: 1, habit: Habit::Stays },
     Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, habit: Habit::Remote },
 ];
 
 pub(crate) fn persistent(id: &str) -> Connect {
     wire::connect(Version::V5, id).clean(false).session_expiry(3600)
+}
+
+/// A change to another node.
+pub(crate) struct Move {
+    pub(crate) node: usize,
+    pub(crate) step: u64,
+    /// Number of the messages that had arrived before.
+    pub(crate) arrivals: usize,
 }
 
 pub(crate) struct Subscriber {
@@ -67,8 +79,9 @@ pub(crate) struct Subscriber {
     pub(crate) got: BTreeSet<Number>,
     /// Node and step at which a CONNACK has said that there is no session.
     pub(crate) lost_session: Option<(usize, u64)>,
-    /// True once the subscriber has taken messages at more than one node.
-    pub(crate) has_moved: bool,
+    pub(crate) moves: Vec<Move>,
+    /// Step at which the broker has last closed the connection.
+    pub(crate) closed_at: Option<u64>,
     repetitions_at_qos_2: usize,
 }
 
@@ -92,13 +105,17 @@ impl Subscriber {
             arrivals: Vec::new(),
             got: BTreeSet::new(),
             lost_session: None,
-            has_moved: false,
+            moves: Vec::new(),
+            closed_at: None,
             repetitions_at_qos_2: 0,
         }
     }
 
     fn reconnect(&mut self, world: &World, node: usize) {
-        self.has_moved |= node != self.client.node && self.role.habit != Habit::Away;
+        // A subscriber that was away has got nothing at its first node.
+        if node != self.client.node && self.role.habit != Habit::Away {
+            self.moves.push(Move { node, step: world.steps, arrivals: self.arrivals.len() });
+        }
         self.client.dial(world, node, persistent(self.role.name));
     }
 
@@ -116,6 +133,7 @@ impl Subscriber {
                         self.repetitions_at_qos_2 += 1;
                     }
                 }
+                Event::Closed => self.closed_at = Some(now),
                 _ => {}
             }
         }

@@ -2,7 +2,10 @@
 //!
 //! At each look, the client publishes a beat for the clients at the other nodes. A beat needs no disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use primer::Node;
 use primer_harness::wire::{self, Version};
@@ -40,6 +43,8 @@ pub(crate) struct Watcher {
     client: Client,
     /// Step of the SUBACK of the present connection.
     pub(crate) subscribed_at: Option<u64>,
+    /// Times from the SUBACK to the end of each earlier connection.
+    pub(crate) earlier_subscriptions: Vec<Range<u64>>,
     /// Last payload of each retained register on the present connection.
     pub(crate) last_values: BTreeMap<String, String>,
     /// Beats of this client that were acknowledged, each as the step of its publish.
@@ -67,7 +72,7 @@ impl Watcher {
                     }
                 }
                 Event::Closed => {
-                    self.subscribed_at = None;
+                    self.earlier_subscriptions.extend(self.subscribed_at.take().map(|start| start..now));
                     self.last_values.clear();
                 }
                 Event::Connected { .. } | Event::Answer { .. } => {}
@@ -89,7 +94,7 @@ impl Watcher {
     }
 }
 
-/// Returns what `primer cluster status` shows at a node.
+/// Returns the view of a node from which `primer cluster status` makes its list, and the alarms theirs.
 fn status(world: &World, node: &Node) -> BTreeMap<usize, Said> {
     let mut listed = BTreeMap::new();
     for peer in node.cluster().unwrap().peers() {

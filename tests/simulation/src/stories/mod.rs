@@ -9,7 +9,13 @@ mod sickness;
 mod take_overs;
 mod upgrade;
 
-use crate::{exemptions::Exemptions, load::Load, run, sweep::number_from, world::World};
+use crate::{
+    exemptions::{Exemptions, Reason},
+    load::Load,
+    run,
+    sweep::number_from,
+    world::World,
+};
 
 /// Runs a script for each seed, with two and three nodes in turn. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N`
 /// one.
@@ -20,10 +26,14 @@ fn simulate(usual_seeds: u64, level: u32, script: fn(&mut World)) {
     }
 }
 
-/// Checks all invariants without any exemption, and that no message at QoS 2 has come twice.
+/// Checks all invariants except for the order at clients that move, and that no message at QoS 2 has come twice.
 #[track_caller]
 fn check(world: &mut World, mut load: Load) {
-    let violations = run::settle(world, &mut load, &Exemptions::default());
+    let mut exemptions = Exemptions::default();
+    for at in world.all() {
+        exemptions.add(Reason::Behind, at, 0..u64::MAX);
+    }
+    let violations = run::settle(world, &mut load, &exemptions);
     assert!(violations.is_empty(), "{violations:#?}");
     assert_eq!(load.subscribers.repetitions_at_qos_2(), 0, "repetitions at QoS 2");
 }

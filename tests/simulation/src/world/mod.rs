@@ -339,7 +339,7 @@ impl World {
     #[track_caller]
     pub(crate) fn command(&mut self, at: usize, subject: &str, command: &Value) -> Value {
         let mut operator = self.connect(at, wire::connect(Version::V5, ""), &[]);
-        operator.send(&request(subject, &[command.clone()]));
+        operator.send(&request(subject, std::slice::from_ref(command)));
         let Packet::Publish(answer) = self.until("a response", |_| operator.next()) else { panic!("no response") };
         responses(&answer.payload).remove(0)
     }

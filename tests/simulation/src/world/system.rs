@@ -70,6 +70,7 @@ impl SimulatedSystem {
     /// Lets the writer do the work that is due, while no other task runs. Nobody learns of these commits.
     pub(crate) fn write_unheard(&self) {
         let Some(writer) = self.writer.borrow().upgrade() else { return };
+        // Enough for a commit, and for the sync or the checkpoint that may follow it.
         for _ in 0..3 {
             let _ = writer.lock().step(tokio::time::Instant::now().into_std(), Waker::noop());
         }

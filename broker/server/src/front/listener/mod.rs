@@ -41,7 +41,7 @@ pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<L
     let hub = &front.hub;
     while !hub.is_stopping() {
         let accepted = tokio::select! {
-            biased;
+            biased; // a flood of connections must not put off the stop
             () = hub.stop.notified() => return,
             accepted = accept(&listening) => accepted,
         };
