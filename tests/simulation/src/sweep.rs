@@ -1,13 +1,11 @@
 //! The runs of many seeds, the list of the seeds that are known to fail, and the proof that a seed replays.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
 
 use crate::{
-    run::{Violations, run},
+    run::run,
     schedule::{Fault, Schedule, Workload},
     story,
     world::{
@@ -16,7 +14,7 @@ use crate::{
     },
 };
 
-/// Seeds of each test run. The list of known failures covers these.
+/// Seeds of each test run, beside the higher ones in the list of known failures.
 const SEEDS: u64 = 500;
 
 const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
@@ -28,9 +26,9 @@ pub(crate) fn number_from(variable: &str) -> Option<u64> {
 }
 
 /// Runs `work` for each seed, on all cores.
-fn for_seeds<T: Send>(seeds: Range<u64>, work: impl Fn(u64) -> T + Sync) -> BTreeMap<u64, T> {
-    let next = AtomicU64::new(seeds.start);
-    let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| seeds.contains(seed));
+fn for_seeds<T: Send>(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64) -> T + Sync) -> BTreeMap<u64, T> {
+    let seeds = Mutex::new(seeds);
+    let take = || seeds.lock().next();
     let worker = || std::iter::from_fn(take).map(|seed| (seed, work(seed))).collect::<Vec<_>>();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -68,16 +66,20 @@ fn replay(seed: u64) {
     assert!(violations.is_empty(), "the seed {seed} violates {:?}", violations.keys());
 }
 
-/// `cargo xtask sim` sets the variables that this test reads.
+/// Returns the seeds that `cargo xtask sim` has asked for, or the usual ones.
+fn chosen_seeds() -> BTreeSet<u64> {
+    match (number_from("PRIMER_FIRST_SEED"), number_from("PRIMER_SEEDS")) {
+        (None, None) => (0..SEEDS).chain(known_failures().into_iter().map(|(seed, _)| seed)).collect(),
+        (first, count) => (first.unwrap_or(0)..).take(count.unwrap_or(SEEDS) as usize).collect(),
+    }
+}
+
 #[test]
 fn seeds_keep_all_invariants_except_for_the_known_failures() {
     if let Some(seed) = number_from("PRIMER_SEED") {
         return replay(seed);
     }
-    let first = number_from("PRIMER_FIRST_SEED").unwrap_or(0);
-    let seeds = first..first + number_from("PRIMER_SEEDS").unwrap_or(SEEDS);
-    let results: BTreeMap<u64, Violations> =
-        for_seeds(seeds.clone(), |seed| run(&Schedule::of(seed), Observers::default()));
+    let results = for_seeds(chosen_seeds().into_iter(), |seed| run(&Schedule::of(seed), Observers::default()));
     let mut failures = BTreeSet::new();
     for (seed, violations) in &results {
         if !violations.is_empty() {
@@ -89,7 +91,8 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
         }
     }
     println!("{} of {} seeds pass", results.values().filter(|violations| violations.is_empty()).count(), results.len());
-    let (known, others): (BTreeSet<_>, _) = known_failures().into_iter().partition(|(seed, _)| seeds.contains(seed));
+    let (known, others): (BTreeSet<_>, _) =
+        known_failures().into_iter().partition(|(seed, _)| results.contains_key(seed));
     if std::env::var_os("PRIMER_RECORD").is_some() {
         return record(&(&failures | &others));
     }
