@@ -184,9 +184,9 @@ pub(crate) const SUSPECT_PAUSE_MS: u64 = 2_000;
 /// The pause doubles with each further delivery without an answer, up to about an hour.
 pub(crate) const SUSPECT_PAUSE_DOUBLINGS_MAX: u32 = 11;
 
-/// Time between the first two messages of a consumer at QoS 0, in milliseconds. A client that wants one message has
-/// left by then.
-pub(crate) const FIRST_QOS0_PAUSE_MS: u64 = 250;
+/// Time between the first two messages of a consumer at QoS 0, and after a first message that is a suspect, in
+/// milliseconds. A client that wants one message has left by then.
+pub(crate) const FIRST_MESSAGE_PAUSE_MS: u64 = 250;
 
 /// Maximum number of copies that one publish causes for the overlapping subscriptions of Node-RED. A session with more
 /// matches gets one copy, so that no client multiplies the work of a publisher.

@@ -205,8 +205,9 @@ impl Shared {
 
     /// Returns the number of failed clients, and the error of the first.
     pub(crate) fn failed(&self) -> (u64, &str) {
-        let why = self.first_failure.get().map(String::as_str).unwrap_or_default();
-        (self.failed.load(Ordering::Acquire), why)
+        // The count first: a failure that is counted has its error, also if it happens right now.
+        let failed = self.failed.load(Ordering::Acquire);
+        (failed, self.first_failure.get().map(String::as_str).unwrap_or_default())
     }
 
     pub(crate) fn totals(&self, worker: usize) -> &Totals {

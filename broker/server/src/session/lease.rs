@@ -17,7 +17,7 @@ use primer_core::{
 use primer_mqtt::{ReasonCode, codec::packet::PacketId};
 
 use crate::limits::{
-    EXPLICIT_LEASES_MAX, FIRST_QOS0_PAUSE_MS, RENEWAL_INTERVAL_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS,
+    EXPLICIT_LEASES_MAX, FIRST_MESSAGE_PAUSE_MS, RENEWAL_INTERVAL_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS,
     TOO_LARGE_PAUSE_MS,
 };
 
@@ -118,7 +118,8 @@ impl OpenLeases {
     ///
     /// A group gives a suspect to a consumer that holds nothing else, but knows nothing of the client's other
     /// subscriptions. And at QoS 0 the first message is finished at once, so that a client that has come for one
-    /// message would take the whole queue along.
+    /// message would take the whole queue along. Such a client must not get a second suspect either, which would be
+    /// blamed when the client hangs up.
     pub(crate) fn pause_after(&mut self, now_ms: u64, lease: &Lease, is_qos0: bool, has_others: bool) -> Option<u64> {
         let (lease_of_group, is_answered) = match &lease.kind {
             LeaseKind::Implicit(lease) => (lease, !is_qos0),
@@ -130,8 +131,8 @@ impl OpenLeases {
             let doublings = (lease_of_group.attempts().unanswered - 1).min(SUSPECT_PAUSE_DOUBLINGS_MAX);
             let pause_ms = SUSPECT_PAUSE_MS << doublings;
             Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
-        } else if !is_answered && self.last_answered.is_none() {
-            Pause { until_ms: now_ms + FIRST_QOS0_PAUSE_MS, ended_by: None }
+        } else if self.last_answered.is_none() && (!is_answered || lease_of_group.is_isolated()) {
+            Pause { until_ms: now_ms + FIRST_MESSAGE_PAUSE_MS, ended_by: None }
         } else {
             return None;
         };

@@ -179,8 +179,11 @@ const SAID_BYTES_MAX: usize = 4096;
 fn free_port() -> io::Result<u16> {
     const FIRST: u32 = 20_000;
     const COUNT: u32 = 12_000;
+    // Benchmarks that start together have neighbouring process identifiers, and must not take each other's next port.
+    const PORTS_PER_PROCESS: u32 = 61;
     static STARTED: AtomicU32 = AtomicU32::new(0);
-    let start = std::process::id().wrapping_add(STARTED.fetch_add(1, Ordering::Relaxed));
+    let own_ports = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
+    let start = own_ports.wrapping_add(STARTED.fetch_add(1, Ordering::Relaxed));
     let ports = (0..COUNT).filter_map(|n| u16::try_from(FIRST + start.wrapping_add(n) % COUNT).ok());
     let mut free = ports.filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
     free.next().ok_or_else(|| io::ErrorKind::AddrInUse.into())

@@ -80,8 +80,8 @@ impl Consumer {
             left -= 1;
             if left == 0 {
                 if self.habit == Habit::Dies {
+                    ledger.note_break(Some(self.id)); // first, because another consumer gets the messages at once
                     raw.abort();
-                    ledger.note_break(Some(self.id));
                     return Some(());
                 }
                 left = 200;
