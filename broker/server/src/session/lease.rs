@@ -118,20 +118,23 @@ impl OpenLeases {
     ///
     /// A group gives a suspect to a consumer that holds nothing else, but knows nothing of the client's other
     /// subscriptions. And at QoS 0 the first message is finished at once, so that a client that has come for one
-    /// message would take the whole queue along. Such a client must not get a second suspect either, which would be
-    /// blamed when the client hangs up.
+    /// message would take the whole queue along.
     pub(crate) fn pause_after(&mut self, now_ms: u64, lease: &Lease, is_qos0: bool, has_others: bool) -> Option<u64> {
         let (lease_of_group, is_answered) = match &lease.kind {
             LeaseKind::Implicit(lease) => (lease, !is_qos0),
             LeaseKind::Explicit(lease) => (lease.as_ref()?, true),
             LeaseKind::Position(..) => return None,
         };
+        let is_first = self.last_answered.is_none();
+        // A client that leaves now takes the next message along at QoS 0. After a suspect, the next one may be a
+        // suspect too, and would be blamed.
+        let is_next_at_risk = !is_answered || lease_of_group.is_isolated();
         let pause = if is_answered && has_others && lease_of_group.is_isolated() {
             // A long job needs a long pause to finish alone.
             let doublings = (lease_of_group.attempts().unanswered - 1).min(SUSPECT_PAUSE_DOUBLINGS_MAX);
             let pause_ms = SUSPECT_PAUSE_MS << doublings;
             Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
-        } else if self.last_answered.is_none() && (!is_answered || lease_of_group.is_isolated()) {
+        } else if is_first && is_next_at_risk {
             Pause { until_ms: now_ms + FIRST_MESSAGE_PAUSE_MS, ended_by: None }
         } else {
             return None;

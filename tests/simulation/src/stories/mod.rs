@@ -8,6 +8,7 @@ mod groups;
 mod sickness;
 mod take_overs;
 mod upgrade;
+mod workers;
 
 use crate::{
     exemptions::{Exemptions, Reason},
