@@ -136,7 +136,8 @@ impl Dealing {
                     fetching = None;
                     self.offer(fetched);
                     // Pages that are ready at once must not keep the consumers waiting.
-                    arrived.extend(std::iter::from_fn(|| pulls.try_recv().ok()));
+                    let waiting = pulls.len();
+                    arrived.extend(std::iter::from_fn(|| pulls.try_recv().ok()).take(waiting));
                 }
                 _ = pulls.recv_many(&mut arrived, usize::MAX) => {}
                 () = sleep(TICK) => {}
