@@ -7,12 +7,13 @@
 use std::sync::Arc;
 
 use primer_core::queue::{Left, Position, name};
+use tokio::task::JoinHandle;
 
 use super::{Browse, BrowseFrom, Queue, Seen, effects::PushInDraft, item::Wishes};
 use crate::{
     cluster::Confirmation,
     drops::reason_of,
-    journal::{Draft, Move, Whereabouts},
+    journal::{CommitId, Draft, Move, Whereabouts},
 };
 
 /// Result of [`Queue::move_to`].
@@ -37,39 +38,57 @@ pub struct Moved {
     pub unreadable: usize,
 }
 
+/// Message that has left its queue at this node, and that other nodes still keep there.
+#[derive(Debug)]
+struct Departure {
+    position: Position,
+    /// Commit of the move; `None` for a node in memory.
+    commit: Option<CommitId>,
+    /// Confirmation of the copies in the new queue.
+    copied: Option<Arc<Confirmation>>,
+}
+
 impl Queue {
     /// Moves up to `messages_max` messages that no consumer holds, oldest first, to the queue `target`. With `None`,
     /// each dead letter returns to its original queue. Priority and key stay the same, and the count of deliveries
-    /// starts again.
+    /// starts again. In a cluster, the call ends when the moved messages have their copies in the other queue.
     pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Moved {
         let mut moved = Moved::default();
         let end = self.shared_queue.state.lock().machine.next_position();
         let mut from = Some(BrowseFrom::Oldest);
         let mut left = messages_max;
+        let mut endings = Vec::new();
         while let Some(at) = from
             && left > 0
         {
             let page = self.browse(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
             moved.unreadable += page.unreadable;
+            from = page.next;
+            let mut departures = Vec::new();
             for seen in &page.messages {
                 if seen.envelope.position() >= end {
-                    return moved; // this message returned or arrived during the move
+                    from = None; // this message returned or arrived during the move
+                    break;
                 }
-                match self.move_one(target, seen) {
+                match self.move_one(target, seen, &mut departures) {
                     Some(true) => moved.moved += 1,
                     Some(false) => moved.refused += 1,
                     None => continue,
                 }
                 left -= 1;
             }
-            from = page.next;
+            endings.extend(self.end_at_other_nodes(departures));
             tokio::task::yield_now().await; // the queue may contain millions of messages
+        }
+        for ending in endings {
+            // The task fails only if the runtime ends.
+            let _ = ending.await;
         }
         moved
     }
 
     /// Moves one message. Returns `None` if a consumer holds the message, or if the message has no destination.
-    fn move_one(&self, target: Option<&Self>, seen: &Seen) -> Option<bool> {
+    fn move_one(&self, target: Option<&Self>, seen: &Seen, departures: &mut Vec<Departure>) -> Option<bool> {
         let inner = &self.node.inner;
         let item = seen.envelope.item();
         let origin = || inner.registry.get_or_make(inner, &item.dead()?.queue).ok();
@@ -105,27 +124,45 @@ impl Queue {
             }
         }
         let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(inner, 1);
-        self.commit_move(seen.envelope.position(), draft, copied);
+        let position = seen.envelope.position();
+        let commit = inner.journal().map(|journal| journal.store().submit(draft));
+        if let Some(commit) = commit {
+            inner.dead_letters.moved(commit, &self.shared_queue, position);
+        }
+        departures.push(Departure { position, commit, copied });
         Some(is_taken.is_ok())
     }
 
-    /// Submits a move. Other nodes keep the message in the old queue until the move is durable and copied.
-    fn commit_move(&self, position: Position, draft: Draft, copied: Option<Arc<Confirmation>>) {
+    /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
+    /// because the caller may give up. Returns `None` without a cluster.
+    fn end_at_other_nodes(&self, departures: Vec<Departure>) -> Option<JoinHandle<()>> {
         let inner = Arc::clone(&self.node.inner);
-        let queue = self.shared_queue.key.0;
-        let Some(commit) = inner.journal().map(|journal| journal.store().submit(draft)) else {
-            return inner.replicator.end_moved(queue, position.0, copied);
-        };
-        inner.dead_letters.moved(commit, &self.shared_queue, position);
-        if inner.replicator.is_on() {
-            tokio::spawn(async move {
-                if let Some(journal) = inner.journal()
-                    && journal.store().ended(commit).await
-                {
-                    inner.replicator.end_moved(queue, position.0, copied);
-                }
-            });
+        let queue = Arc::clone(&self.shared_queue);
+        if !inner.replicator.is_on() || departures.is_empty() {
+            return None;
         }
+        Some(tokio::spawn(async move {
+            let mut safe = Vec::new();
+            for Departure { position, commit, copied } in departures {
+                if let Some((journal, commit)) = inner.journal().zip(commit)
+                    && !journal.store().ended(commit).await
+                {
+                    continue;
+                }
+                if let Some(copied) = copied {
+                    // With too few copies, the message is still durable here.
+                    let _ = copied.wait().await;
+                }
+                safe.push(position);
+            }
+            queue.with(&inner, |state, now_ms| {
+                if let Some(replicated) = &mut state.replicated {
+                    safe.iter().for_each(|position| replicated.end_move(position.0));
+                }
+                // Without the summary in the store, other nodes would send the messages back after a restart.
+                state.keep_summary(now_ms, true);
+            });
+        }))
     }
 
     /// Removes a message from the machine. The store learns of the removal from the draft.

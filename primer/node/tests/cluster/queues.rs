@@ -46,6 +46,19 @@ async fn verdicts_reach_the_home_and_dead_letters_move_back() {
     until("the letter is gone", || home.node().dead_letters("jobs").unwrap().info().messages == 0).await;
 }
 
+/// A move was once answered before the other node had heard of it. After a kill -9 in that moment, the other node sent
+/// the messages back, and they stayed in both queues.
+#[tokio::test]
+async fn a_move_ends_only_when_the_other_node_has_let_the_messages_go() {
+    let [home, away] = pair(Definition::default()).await;
+    let later = away.node().create_queue("later", Definition::default()).unwrap();
+    away.push_all(&["1".into(), "2".into(), "3".into()]).await;
+    assert_eq!(home.info().messages, 3);
+    assert_eq!(away.move_to(Some(&later), 2).await.moved, 2);
+    away.known_everywhere().unwrap().wait().await.unwrap();
+    assert_eq!(home.info().messages, 1);
+}
+
 #[tokio::test]
 async fn a_key_has_one_message_in_flight_in_the_whole_cluster() {
     let [home, away] = pair(Definition { by_key: true, key: KeyOf::Topic, ..Definition::default() }).await;

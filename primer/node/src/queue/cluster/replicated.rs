@@ -155,7 +155,7 @@ impl Replicated {
         self.moving.extend(self.replica.remove(position).map(|dot| ((position, None), dot)));
     }
 
-    pub(super) fn end_move(&mut self, position: u64) {
+    pub(crate) fn end_move(&mut self, position: u64) {
         for ((_, group), dot) in self.moving.extract_if((position, None)..(position + 1, None), |_, _| true) {
             self.replica.finish(dot, group.as_deref());
         }
