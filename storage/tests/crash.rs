@@ -1,8 +1,6 @@
 //! Crashes at every point of a recorded workload: all durable drafts are there, and no other data.
 
-mod sim;
-
-use sim::{
+use crate::sim::{
     Crashes, Op, Random, SimDisk,
     drive::{Driver, Profile, check_crash, small},
     seed,

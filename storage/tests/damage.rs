@@ -1,14 +1,12 @@
 //! Damaged files: the store opens, salvages the sound rows, and reports the damage.
 
-mod sim;
-
 use std::collections::BTreeMap;
 
-use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::Destinations};
-use sim::{
+use crate::sim::{
     Folder, Random, SimDisk,
     drive::{Driver, Found, open, small, wait},
 };
+use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::Destinations};
 
 const MESSAGES: u64 = 120;
 

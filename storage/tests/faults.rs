@@ -1,18 +1,16 @@
 //! Disk faults while the store runs: durable data stays, refusals are reported, and the store recovers.
 
-mod sim;
-
 use std::{
     sync::mpsc,
     time::{Duration, Instant},
 };
 
-use primer_storage::{Draft, Move, OpenError, QueueId, Store, Want, limits::RETRY_PAUSE};
-use sim::{
+use crate::sim::{
     Crashes, Error, Fault, Random, SimDisk, What,
     drive::{Driver, Profile, identify, open, small},
     seed,
 };
+use primer_storage::{Draft, Move, OpenError, QueueId, Store, Want, limits::RETRY_PAUSE};
 
 const PROFILE: Profile = Profile { messages: 5, bytes: 500, long_in: 12, long_bytes: 150_000, backlog: 6 };
 

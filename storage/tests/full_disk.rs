@@ -1,20 +1,18 @@
 //! A disk that is full before the budget is spent. The store has to start on it, keep all durable messages, and accept
 //! new ones after the old ones are acknowledged, without help from an operator.
 
-mod sim;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use primer_storage::{
-    Change, Draft, Options, QueueId, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
-};
-use sim::{
+use crate::sim::{
     Random, SimDisk,
     drive::{content, identify, small},
+};
+use primer_storage::{
+    Change, Draft, Options, QueueId, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
 };
 
 /// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.
@@ -51,7 +49,7 @@ impl Owner {
     /// Waits without a busy loop, which would take the cores from the other schedules.
     fn wait(&self, commit: primer_storage::CommitId) -> bool {
         self.until("a commit ends", || self.store.next() > commit);
-        sim::drive::wait(&self.store, commit)
+        crate::sim::drive::wait(&self.store, commit)
     }
 
     fn until(&self, what: &str, is_so: impl Fn() -> bool) {
@@ -183,7 +181,7 @@ fn run(seed: u64) {
 /// changes, or to the cleaning of a large segment. Or the active segment held the backlog, and was never left.
 #[test]
 fn acknowledgements_make_room_whatever_came_before() {
-    let first = sim::seed(0);
+    let first = crate::sim::seed(0);
     let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(36);
     std::thread::scope(|scope| {
         for lane in 0..AT_ONCE {

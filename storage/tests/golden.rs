@@ -3,15 +3,13 @@
 //! `golden/vN` contains the files of a store of format N, each as its length and its pages that are not zero. These
 //! files never change. A new format gets a new folder, which this test writes if `PRIMER_WRITE_GOLDEN=1` is set.
 
-mod sim;
-
 use std::{fs, path::PathBuf};
 
-use primer_storage::{Change, Draft, QueueId, offline::Reading};
-use sim::{
+use crate::sim::{
     Error, Fault, Folder, SimDisk, What,
     drive::{Driver, Found, open, small, wait},
 };
+use primer_storage::{Change, Draft, QueueId, offline::Reading};
 
 const PAGE: usize = 4096;
 

@@ -1,19 +1,17 @@
 //! The journal under crashes, damage and faults of the disk. The store runs without threads and in simulated time, so
 //! that a seed replays each test.
 
-mod sim;
-
 use std::{collections::BTreeSet, sync::Arc, task::Waker, time::Instant};
 
+use crate::sim::{
+    Crashes, Error, Fault, Folder, Op, Random, SimDisk, What,
+    drive::{Driver, Found, Profile, check_crash, identify, open, small},
+    seed,
+};
 use primer_storage::{
     Opened, QueueId, Refusal, Step, Store, Want,
     limits::JOURNAL_BYTES,
     offline::{View, check},
-};
-use sim::{
-    Crashes, Error, Fault, Folder, Op, Random, SimDisk, What,
-    drive::{Driver, Found, Profile, check_crash, identify, open, small},
-    seed,
 };
 
 const PAGE: u64 = 4096;

@@ -2,18 +2,16 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod sim;
-
 use std::{
     sync::mpsc::sync_channel,
     time::{Duration, Instant},
 };
 
-use primer_storage::{LoadedMessage, Options, QueueId, Want};
-use sim::{
+use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, open, small},
 };
+use primer_storage::{LoadedMessage, Options, QueueId, Want};
 
 fn options() -> Options {
     Options { evicts: false, ..small() }

@@ -1,12 +1,10 @@
 //! What the store writes and syncs, and when. The store runs without threads and in simulated time.
 
-mod sim;
-
-use primer_storage::{Change, Options, Patience, Promptness, QueueId, Store, Ticket, Wear};
-use sim::{
+use crate::sim::{
     Op, SimDisk,
     drive::{Driver, open, small},
 };
+use primer_storage::{Change, Options, Patience, Promptness, QueueId, Store, Ticket, Wear};
 
 /// A recorded store with one queue, which has nothing left to do.
 struct Quiet {

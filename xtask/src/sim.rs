@@ -8,10 +8,14 @@ use crate::workspace::Workspace;
 const NUMBERS: [(&str, &str); 3] =
     [("--seed", "PRIMER_SEED"), ("--seeds", "PRIMER_SEEDS"), ("--from", "PRIMER_FIRST_SEED")];
 
+/// Number of seeds without `--seeds`, as in CI.
+const SEEDS: &str = "500";
+
 pub(crate) fn run(workspace: &Workspace, mut options: &[&str]) -> Result<()> {
     // With `--workspace` the dependencies have the features of the other tests, and are not built again.
     let test = ["test", "--quiet", "--workspace", "--test", "simulation", "--", "--nocapture", "sweep::seeds_keep"];
     let mut command = workspace.cargo(&test);
+    command.env("PRIMER_SEEDS", SEEDS);
     loop {
         options = match options {
             [] => break,

@@ -6,7 +6,7 @@ use primer_mapping::FailureReason;
 use proptest::{collection, prelude::*, test_runner::Config};
 use serde_json::{Map, Value, json};
 
-use crate::{
+use super::{
     files,
     player::{self, Player},
 };

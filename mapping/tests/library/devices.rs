@@ -1,6 +1,6 @@
 //! Tests of the rules for common firmware: tasmota and zigbee2mqtt. The payloads come from real devices.
 
-use crate::player::{ODD, Player};
+use super::player::{ODD, Player};
 
 #[test]
 fn tasmota_telemetry_is_one_message_a_quantity() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use primer_mapping::{Content, Failure, Host, How, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict};
 
-use crate::text_of;
+use super::text_of;
 
 /// 2026-11-28T20:15:00Z.
 pub(crate) const BEGIN_MS: u64 = 1_795_896_900_000;

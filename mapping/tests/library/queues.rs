@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer_mapping::Msg;
 
-use crate::player::{self, Player};
+use super::player::{self, Player};
 
 #[test]
 fn dedupe_lets_the_same_identifier_through_once() {

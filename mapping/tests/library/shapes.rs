@@ -2,7 +2,7 @@
 
 use primer_mapping::FailureReason;
 
-use crate::player::{self, ODD, Player};
+use super::player::{self, ODD, Player};
 
 #[test]
 fn flatten_json_makes_one_flat_object() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use primer_mapping::Target;
 
-use crate::player::{self, BEGIN_MS, Player};
+use super::player::{self, BEGIN_MS, Player};
 
 /// NBIRTH message: timestamp, a metric `bdSeq` of 0, seq 0.
 const BIRTH: &[u8] = b"\x08\x80\xb0\xa5\xb6\xa2\x34\x12\x0b\x0a\x05bdSeq\x20\x04\x58\x00\x18\x00";

@@ -1,6 +1,6 @@
 //! Tests of the rules for measured values: threshold-alarm, dead-band, units, downsample.
 
-use crate::player::{ODD, Player};
+use super::player::{ODD, Player};
 
 /// Time of the messages from a player.
 const TIME: &str = "2026-11-28T20:15:00Z";

@@ -7,17 +7,14 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[path = "../../../storage/tests/sim/mod.rs"]
-mod sim;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
+use crate::sim::{Crashes, Folder, Op, Random, SimDisk, seed};
 use primer::{Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, journal};
-use sim::{Crashes, Folder, Op, Random, SimDisk, seed};
 
 const LONG: Duration = Duration::from_secs(10);
 

@@ -2,11 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[path = "../../../storage/tests/sim/mod.rs"]
-mod sim;
-
 use std::{sync::Arc, time::Duration};
 
+use crate::sim::{Error, Fault, SimDisk, What};
 use primer::{
     Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
     face::{Offered, Offering},
@@ -17,7 +15,6 @@ use primer_core::{
     message::{NEVER_MS, Parts},
     properties::{Property, put},
 };
-use sim::{Error, Fault, SimDisk, What};
 
 const LONG: Duration = Duration::from_secs(10);
 

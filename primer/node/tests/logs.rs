@@ -2,13 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[path = "../../../storage/tests/sim/mod.rs"]
-mod sim;
-
 use std::{sync::Arc, time::Duration};
 
+use crate::sim::{Crashes, Error, Fault, SimDisk, What};
 use primer::{Keeping, Log, LogDefinition, Message, Node, Start, journal::Disk, log::LogError};
-use sim::{Crashes, Error, Fault, SimDisk, What};
 
 async fn open(disk: &SimDisk, sync: Keeping) -> (Node, Log) {
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
@@ -45,7 +42,7 @@ async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
     let mut crashes = Crashes::default();
     for (step, op) in disk.log().iter().enumerate() {
         crashes.pass(op);
-        let (node, log) = open(&SimDisk::of(crashes.cut(sim::seed(step as u64 % 7))), Keeping::Group).await;
+        let (node, log) = open(&SimDisk::of(crashes.cut(crate::sim::seed(step as u64 % 7))), Keeping::Group).await;
         let acknowledged = acknowledged_at.partition_point(|at| *at <= step + 1) as u64;
         assert_eq!(log.append(message(acknowledged)).await, Ok(acknowledged), "step {step}");
         assert_eq!(count(&log).await, acknowledged + 1, "step {step}");

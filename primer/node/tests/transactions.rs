@@ -3,18 +3,15 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-#[path = "../../../storage/tests/sim/mod.rs"]
-mod sim;
-
 use std::{sync::Arc, time::Duration};
 
+use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
 use primer::{
     Consumer, Definition, Message, Node, Queue, Transaction,
     error::{PublishError, Refused},
     face::Product,
     journal,
 };
-use sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
 
 const LONG: Duration = Duration::from_secs(10);
 

@@ -91,8 +91,9 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.modified().ok()
 }
 
-/// Builds only the program's package, not the workspace, so that the program has the features of a release. Cargo's
-/// lock on the target directory serialises parallel test processes.
+/// Builds the program with the features of `cargo test --workspace`, which naming one of the tests brings about. With
+/// the features of a release, nearly all crates would be built a second time. Cargo's lock on the target directory
+/// serialises parallel test processes.
 fn build(profile_dir: &Path) -> Result<()> {
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
@@ -108,13 +109,13 @@ fn build(profile_dir: &Path) -> Result<()> {
     }
     let output = command
         .current_dir(workspace())
-        .args(["build", "--package", "primer-daemon", "--bin", "primer", "--profile", profile, "--target-dir"])
+        .args(["build", "--workspace", "--bin", "primer", "--test", "program", "--profile", profile, "--target-dir"])
         .arg(target_dir)
         .stdin(Stdio::null())
         .output()
         .context("cargo does not start")?;
     if !output.status.success() {
-        bail!("cargo build --package primer-daemon:\n{}", String::from_utf8_lossy(&output.stderr));
+        bail!("cargo cannot build the program:\n{}", String::from_utf8_lossy(&output.stderr));
     }
     Ok(())
 }

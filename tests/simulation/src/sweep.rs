@@ -14,8 +14,11 @@ use crate::{
     },
 };
 
-/// Seeds of each test run, beside the higher ones in the list of known failures.
-const SEEDS: u64 = 500;
+/// Number of seeds in each run of all tests. `cargo xtask sim` asks for more.
+const SEEDS: u64 = 50;
+
+/// Number of seeds from which a run that begins at 0 also takes the higher seeds in the list of known failures.
+const FULL_SWEEP: u64 = 500;
 
 const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
 
@@ -68,10 +71,13 @@ fn replay(seed: u64) {
 
 /// Returns the seeds that `cargo xtask sim` has asked for, or the usual ones.
 fn chosen_seeds() -> BTreeSet<u64> {
-    match (number_from("PRIMER_FIRST_SEED"), number_from("PRIMER_SEEDS")) {
-        (None, None) => (0..SEEDS).chain(known_failures().into_iter().map(|(seed, _)| seed)).collect(),
-        (first, count) => (first.unwrap_or(0)..).take(count.unwrap_or(SEEDS) as usize).collect(),
+    let first = number_from("PRIMER_FIRST_SEED").unwrap_or(0);
+    let count = number_from("PRIMER_SEEDS").unwrap_or(SEEDS);
+    let mut seeds: BTreeSet<u64> = (first..first + count).collect();
+    if first == 0 && count >= FULL_SWEEP {
+        seeds.extend(known_failures().into_iter().map(|(seed, _)| seed));
     }
+    seeds
 }
 
 #[test]

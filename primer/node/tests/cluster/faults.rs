@@ -8,11 +8,8 @@ use parking_lot::Mutex;
 use primer::{Consumer, Definition, Message, Node};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{
-    Listeners, join,
-    sim::{Error, Fault, Random, SimDisk, What, seed},
-    until,
-};
+use super::{Listeners, join, until};
+use crate::sim::{Error, Fault, Random, SimDisk, What, seed};
 
 const QUEUES: [&str; 3] = ["in", "out", "$dead/in"];
 
@@ -120,7 +117,7 @@ async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
     let (listeners, disk) = (Listeners::default(), SimDisk::new());
     let (node, (other, _)) = (
         Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap(),
-        crate::start(&listeners, 2..=2).await.remove(0),
+        super::start(&listeners, 2..=2).await.remove(0),
     );
     join(&node, &listeners, 1);
     let [from, to] = ["from", "to"].map(|name| node.queue(name).unwrap());

@@ -9,11 +9,8 @@ use primer::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    Listeners, PATIENCE, join,
-    sim::{Crashes, Error, Fault, Op, Random, SimDisk, What, seed},
-    until, whole,
-};
+use super::{Listeners, PATIENCE, join, until, whole};
+use crate::sim::{Crashes, Error, Fault, Op, Random, SimDisk, What, seed};
 
 type Rows = BTreeMap<String, Vec<u8>>;
 

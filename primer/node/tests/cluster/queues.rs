@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer::{Consumer, Definition, Delivery, Full, KeyOf, Message, Queue};
 use tokio::time::timeout;
 
-use crate::{Listeners, PATIENCE, start, until};
+use super::{Listeners, PATIENCE, start, until};
 
 /// Returns one queue at its home, and at the other node.
 async fn pair(definition: Definition) -> [Queue; 2] {

@@ -5,8 +5,6 @@
 mod faults;
 mod keyed;
 mod queues;
-#[path = "../../../../storage/tests/sim/mod.rs"]
-mod sim;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
