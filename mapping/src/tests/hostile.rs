@@ -32,7 +32,6 @@ fn each_limit_ends_the_call_with_its_reason() {
         ("let a = [1]; a.pad(100000000, 1);", FailureReason::Size),
         ("let b = blob(100000000, 1);", FailureReason::Size),
         ("let a = [1]; loop { a = [a, a]; }", FailureReason::Size),
-        ("let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; }", FailureReason::Operations),
         // Rhai does not measure a map or an array after an assignment to one of its elements.
         (
             "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[n.to_string()] = s + n; }",
@@ -57,6 +56,16 @@ fn each_limit_ends_the_call_with_its_reason() {
         assert!(is_same, "{script}: {failure}");
         assert!(begun.elapsed() < Duration::from_secs(60), "{script} took {:?}", begun.elapsed());
     }
+}
+
+/// Each step measures the whole map, so the operations of stage `group` would take half a minute of the processor.
+#[test]
+fn a_map_that_grows_by_assignment_ends_by_the_operations() {
+    let limits = Limits { operations: Limits::INGRESS.operations, wall: Duration::from_secs(60), ..Limits::GROUP };
+    let script = r#"rule("r", "a", |msg| { let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; } });"#;
+    let rules = Ruleset::load(&Host::new().limits(Stage::Group, limits), &[("a", script)]).expect("loads");
+    let failure = call(&rules.rules()[0], &message("a", "x")).result.expect_err("fails");
+    assert_eq!(failure.reason, FailureReason::Operations, "{failure}");
 }
 
 #[test]

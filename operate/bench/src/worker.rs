@@ -133,6 +133,11 @@ impl Worker {
 
     fn follow_phase(&mut self, now_ns: u64) {
         let phase = self.shared.phase();
+        if self.phase == Phase::Drain && phase == Phase::End {
+            // On a busy machine the stage can end first. What is still due has to count as unsent.
+            self.give_up_ns = now_ns;
+            self.drain(now_ns);
+        }
         if phase != self.phase {
             self.phase = phase;
             match phase {
