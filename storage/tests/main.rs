@@ -1,4 +1,6 @@
-//! Tests of the store through its public interface. They are one test program, because cargo builds and runs each program by itself.
+//! Tests of the store through its public interface.
+//!
+//! They are one test program, because cargo builds and runs each program by itself.
 
 mod crash;
 mod damage;

@@ -101,7 +101,7 @@ impl Found {
         let mut draft = Draft::default();
         self.restore_retained(hub, journal, &mut draft);
         if let Some((_, known)) = state.queues().find(|(_, queue)| &*queue.name == RETAINED) {
-            retained::restore_deletions(hub, journal, known);
+            retained::restore_deletions(hub, known);
         }
         self.restore_delayed(hub, journal);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();

@@ -7,6 +7,15 @@ use crate::{
     routes::Audience,
 };
 
+/// Times of a frame's sender, in milliseconds. Both are 0 in most heartbeats, and in frames of older versions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Times {
+    /// Cluster time.
+    pub cluster_ms: u64,
+    /// Time since 1970 by the wall clock.
+    pub wall_ms: u64,
+}
+
 /// Frame between two nodes. `V` is the type of the rows' values, `C` of the messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame<V, C> {
@@ -18,6 +27,8 @@ pub enum Frame<V, C> {
         known: Known,
         /// True if this is the answer to a hello.
         is_answer: bool,
+        /// Times of the sender.
+        times: Times,
     },
     /// All further frames of the sender come on this path. Frames on other paths are ignored until a switch with a
     /// higher number.
@@ -31,6 +42,8 @@ pub enum Frame<V, C> {
         heard: u64,
         /// Nodes that the sender knows and does not reach directly.
         misses: Vec<NodeId>,
+        /// Times of the sender.
+        times: Times,
     },
     /// Frame for a node that its sender does not reach directly.
     Relay {

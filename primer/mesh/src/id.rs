@@ -19,7 +19,7 @@ impl fmt::Display for NodeId {
 pub struct Origin {
     /// The node.
     pub node: NodeId,
-    /// Term, higher than every earlier term of the node.
+    /// Term, which the node has never had before. It is higher than the earlier terms that the node remembers.
     pub term: u64,
 }
 
@@ -35,18 +35,42 @@ pub struct Mark {
 /// Time of a write. Of two values for one key, the value with the higher stamp is valid on every node.
 ///
 /// Stamps are totally ordered, so nodes that keep the highest one agree in whatever order the writes arrive. A new
-/// stamp is above every stamp that its node has seen, whatever the clocks say. Only between writes that do not know of
-/// each other do the wall clocks decide: a clock that is ahead can then make the earlier write win, at all nodes alike.
+/// stamp is above the stamp of the value that it replaces. Between writes that do not know of each other, the cluster
+/// time decides ([`Feed::time_ms`](crate::feed::Feed::time_ms)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Milliseconds since 1970 by the clock of the writer, but always higher than the stamp of the replaced value.
+    /// Cluster time of the write, in milliseconds. It is near the time since 1970 unless a wall clock was once wrong.
     pub unix_ms: u64,
-    /// Writer, which decides between equal times.
+    /// Writer, which decides between equal times. The bits 16 to 31 also count its writes within one millisecond.
     pub node: NodeId,
 }
 
+/// Bits of a stamp's node that count the writes to one key within a millisecond.
+const COUNTER: u64 = 0xFFFF_0000;
+
 impl Stamp {
-    /// Encodes the stamp: u64 milliseconds since 1970, u64 node (little-endian).
+    /// Returns true if `node` has made the write.
+    #[must_use]
+    pub const fn is_by(self, node: NodeId) -> bool {
+        (self.node.0 ^ node.0) & !COUNTER == 0
+    }
+
+    /// Returns this stamp if it is above `last`, and otherwise a stamp of the same writer just above `last`.
+    ///
+    /// A writer that follows itself counts within the millisecond. The stamps of a key with 50,000 writes a second
+    /// would otherwise run ahead of the time, and beat later writes on the other side of a cut.
+    #[must_use]
+    pub fn after(self, last: Self) -> Self {
+        if self > last {
+            self
+        } else if last.is_by(self.node) && last.node.0 & COUNTER != COUNTER {
+            Self { unix_ms: last.unix_ms, node: NodeId(last.node.0 + (1 << COUNTER.trailing_zeros())) }
+        } else {
+            Self { unix_ms: last.unix_ms.saturating_add(1), node: self.node }
+        }
+    }
+
+    /// Encodes the stamp: u64 milliseconds, u64 node (little-endian).
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];

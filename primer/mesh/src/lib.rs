@@ -13,5 +13,6 @@ pub mod mesh;
 pub mod queue;
 pub mod replica;
 pub mod routes;
+pub mod wall_clock;
 pub mod window;
 pub mod wire;

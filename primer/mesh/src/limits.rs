@@ -1,7 +1,6 @@
 //! Limits of a cluster, each with its reason.
 
-/// Time for which a deletion is remembered, in milliseconds: 7 days. A node that was away for longer compares whole
-/// lists instead, which costs more traffic once.
+/// Time for which a deletion is remembered, in milliseconds: 7 days, and longer while a member is away.
 pub const DELETIONS_KEPT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// Maximum number of remembered deletions. Clients that use a new reply topic for each connection would otherwise fill
@@ -43,6 +42,29 @@ pub const QUIET_MS: u64 = 800;
 
 /// Silence after which a node is lost, in milliseconds. A stall of 2 seconds is common on mobile networks.
 pub const LOST_MS: u64 = 3_000;
+
+/// Interval of the heartbeats that carry the times of a node, in milliseconds. In each heartbeat, they would raise the
+/// traffic of an idle cluster by a third.
+pub const TIMES_MS: u64 = 1_000;
+
+/// Time for which all members have to answer before old deletions are forgotten, in milliseconds. A node that returns
+/// gets the deletions in that time.
+pub const WHOLE_MS: u64 = 60_000;
+
+/// Lead of another node's cluster time that is ignored, in milliseconds. Two nodes that round their times would
+/// otherwise push each other forward with each heartbeat.
+pub const TIME_TOLERANCE_MS: u64 = 2;
+
+/// Highest time of another node that the cluster time follows, in milliseconds: the year 2096. The cluster time never
+/// goes back, and actors have 42 bits for it, so one damaged frame must not use it up.
+pub const TIME_MS_MAX: u64 = 4_000_000_000_000;
+
+/// Lead of a stamp from which the cluster time follows the stamp, in milliseconds. A smaller lead comes from writes to
+/// one key in quick succession, and following it would make the side with more writes win a merge.
+pub const STAMP_LEAD_MS: u64 = 1_000;
+
+/// Difference from which two wall clocks disagree, in milliseconds. A heartbeat on a slow link is seconds old.
+pub const CLOCKS_APART_MS: u64 = 60_000;
 
 /// Interval at which a lost node is dialled, in milliseconds.
 pub const REDIAL_MS: u64 = 1_000;

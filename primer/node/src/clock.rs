@@ -4,6 +4,9 @@
 //! from the wall clock when the store was new, and advanced by the monotonic clock from then on, also across restarts.
 //! A change of the wall clock therefore ends nothing early and keeps nothing forever, even on a machine without a clock
 //! battery, which starts in 1970.
+//!
+//! The *cluster time* orders the writes of all nodes. It runs like steady time, and also moves forward to the cluster
+//! time of another node (docs/decisions/0057).
 
 use std::{
     sync::{
@@ -13,7 +16,9 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use parking_lot::Mutex;
 use primer_core::message::NEVER_MS;
+use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 
 /// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
 const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
@@ -27,24 +32,44 @@ const DRIFT_MS_MAX: u64 = 1000;
 pub struct Clock {
     /// An instant of tokio, whose time a simulation can control.
     started: tokio::time::Instant,
-    /// Steady time at the start of the node.
-    steady_ms: Arc<AtomicU64>,
+    shared: Arc<SharedTimes>,
 }
 
-/// A moment by both clocks, in milliseconds since 1970. The next process continues from the stamp in the store.
+#[derive(Debug)]
+struct SharedTimes {
+    /// Steady time at the start of the node.
+    steady_ms: AtomicU64,
+    /// Cluster time at the start of the node.
+    cluster_ms: AtomicU64,
+    /// Last stamp of the previous process.
+    previous: Mutex<Option<Stamp>>,
+    /// Time of day in the cluster, with the time of this clock at which it was read; `None` without a cluster.
+    wall_time: Mutex<Option<(WallTime, u64)>>,
+}
+
+/// A moment by all clocks, in milliseconds since 1970. The next process continues from the stamp in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     /// Steady time.
     pub steady_ms: u64,
     /// Time of the wall clock.
     pub wall_ms: u64,
+    /// Cluster time.
+    pub cluster_ms: u64,
 }
 
 impl Clock {
     /// Creates a clock that starts now.
     #[must_use]
     pub fn start() -> Self {
-        Self { started: tokio::time::Instant::now(), steady_ms: Arc::new(AtomicU64::new(wall_ms())) }
+        let wall_ms = wall_ms();
+        let shared = SharedTimes {
+            steady_ms: wall_ms.into(),
+            cluster_ms: wall_ms.into(),
+            previous: Mutex::default(),
+            wall_time: Mutex::default(),
+        };
+        Self { started: tokio::time::Instant::now(), shared: Arc::new(shared) }
     }
 
     /// Returns the milliseconds since the start.
@@ -69,26 +94,83 @@ impl Clock {
     /// Converts a time of this clock to steady time, as stored; `None` for never.
     #[must_use]
     pub fn to_steady_ms(&self, at_ms: u64) -> Option<u64> {
-        (at_ms != NEVER_MS).then(|| self.steady_ms.load(Ordering::Relaxed).saturating_add(at_ms))
+        (at_ms != NEVER_MS).then(|| self.shared.steady_ms.load(Ordering::Relaxed).saturating_add(at_ms))
     }
 
     /// Converts steady time to a time of this clock. Times before the start become 0.
     #[must_use]
     pub fn from_steady_ms(&self, steady_ms: Option<u64>) -> u64 {
-        steady_ms.map_or(NEVER_MS, |steady_ms| steady_ms.saturating_sub(self.steady_ms.load(Ordering::Relaxed)))
+        steady_ms.map_or(NEVER_MS, |steady_ms| steady_ms.saturating_sub(self.shared.steady_ms.load(Ordering::Relaxed)))
     }
 
-    /// Continues the steady time of an earlier process. Call this before converting any time.
+    /// Returns the cluster time, in milliseconds. It orders writes, and need not be the time since 1970.
+    #[must_use]
+    pub fn cluster_ms(&self) -> u64 {
+        self.shared.cluster_ms.load(Ordering::Relaxed).saturating_add(self.now_ms())
+    }
+
+    /// Converts a cluster time to milliseconds since 1970 by the wall clock, for display.
+    #[must_use]
+    pub fn cluster_to_unix_ms(&self, cluster_ms: u64) -> u64 {
+        wall_ms().saturating_sub(self.cluster_ms().saturating_sub(cluster_ms))
+    }
+
+    /// Returns the time of day on which the cluster agrees. Without a cluster, that is the wall clock.
+    pub(crate) fn wall_time(&self) -> WallTime {
+        let own_ms = wall_ms();
+        let Some((told, at_ms)) = *self.shared.wall_time.lock() else { return WallTime::Agreed(own_ms) };
+        let now = |told_ms: u64| {
+            let common_ms = told_ms.saturating_add(self.now_ms().saturating_sub(at_ms));
+            if common_ms.abs_diff(own_ms) < CLOCKS_APART_MS { own_ms } else { common_ms }
+        };
+        match told {
+            WallTime::Agreed(told_ms) => WallTime::Agreed(now(told_ms)),
+            WallTime::InDoubt(told_ms) => WallTime::InDoubt(now(told_ms)),
+        }
+    }
+
+    /// Records the time of day in the cluster; `None` when the node leaves.
+    pub(crate) fn set_wall_time(&self, time: Option<WallTime>) {
+        *self.shared.wall_time.lock() = time.map(|time| (time, self.now_ms()));
+    }
+
+    /// Moves the cluster time forward, so that it was `start_ms` at the start of the node.
+    pub(crate) fn advance_cluster_time(&self, start_ms: u64) {
+        self.shared.cluster_ms.fetch_max(start_ms, Ordering::Relaxed);
+    }
+
+    /// Returns the cluster time that a start at this moment would assume. It is later than the present one if the wall
+    /// clock was behind at the start, and has been set since.
+    pub(crate) fn cluster_ms_by_wall_clock(&self) -> u64 {
+        self.shared.previous.lock().map_or(0, |last| last.cluster_ms.saturating_add(off_ms(last, wall_ms())))
+    }
+
+    /// Continues the times of an earlier process. Call this before converting any time.
     pub(crate) fn go_on_from(&self, last: Stamp) {
-        let at_start = after(last, wall_ms()).saturating_sub(self.now_ms());
-        self.steady_ms.store(at_start, Ordering::Relaxed);
+        let off_ms = off_ms(last, wall_ms());
+        let at_start = |last_ms: u64| last_ms.saturating_add(off_ms).saturating_sub(self.now_ms());
+        self.shared.steady_ms.store(at_start(last.steady_ms), Ordering::Relaxed);
+        self.shared.cluster_ms.store(at_start(last.cluster_ms), Ordering::Relaxed);
+        *self.shared.previous.lock() = Some(last);
     }
 
-    /// Returns the current moment by both clocks.
+    /// Returns the current moment by all clocks.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
-        Stamp { steady_ms, wall_ms: wall_ms() }
+        Stamp { steady_ms, wall_ms: wall_ms(), cluster_ms: self.cluster_ms() }
+    }
+
+    /// Returns the number for a start of the node, which no earlier start has had.
+    ///
+    /// The number is above `last`, the one that the store remembers, and right wall clocks order the starts of all
+    /// nodes. A read-only or restored disk remembers the same number at each start, and the wall clock may show 1970
+    /// each time, so only the random part tells such starts apart.
+    pub(crate) fn start_number(&self, last: u64) -> u64 {
+        const NUMBERS_PER_MS: u64 = 1 << 20;
+        let random = crate::system::random();
+        let by_clock = self.unix_ms().saturating_mul(NUMBERS_PER_MS).saturating_add(random % NUMBERS_PER_MS);
+        if by_clock > last { by_clock } else { last.saturating_add(1 + (random >> 32)) }
     }
 }
 
@@ -96,23 +178,25 @@ fn wall_ms() -> u64 {
     unix_ms_of(crate::system::wall_time())
 }
 
-/// Returns the current steady time. The pause between two processes counts only if the wall clock is plausible.
-fn after(last: Stamp, wall_ms: u64) -> u64 {
-    let off_ms = wall_ms.checked_sub(last.wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX);
-    last.steady_ms.saturating_add(off_ms.unwrap_or(0))
+/// Returns the pause between two processes. It counts only if the wall clock is plausible.
+fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
+    wall_ms.checked_sub(last.wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
 }
 
 impl Stamp {
     /// Encodes the stamp for the store.
     pub(crate) fn to_bytes(self) -> Box<[u8]> {
-        [self.steady_ms.to_le_bytes(), self.wall_ms.to_le_bytes()].concat().into()
+        [self.steady_ms, self.wall_ms, self.cluster_ms].map(u64::to_le_bytes).concat().into()
     }
 
     /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (steady_ms, rest) = bytes.split_first_chunk()?;
-        let wall_ms = rest.first_chunk()?;
-        Some(Self { steady_ms: u64::from_le_bytes(*steady_ms), wall_ms: u64::from_le_bytes(*wall_ms) })
+        let (wall_ms, rest) = rest.split_first_chunk()?;
+        // Older versions took their stamps from the wall clock.
+        let cluster_ms = rest.first_chunk().unwrap_or(wall_ms);
+        let [steady_ms, wall_ms, cluster_ms] = [*steady_ms, *wall_ms, *cluster_ms].map(u64::from_le_bytes);
+        Some(Self { steady_ms, wall_ms, cluster_ms })
     }
 
     /// Converts steady time to the wall clock of this stamp, for display and for other machines.
@@ -121,10 +205,11 @@ impl Stamp {
         steady_ms.saturating_add(self.wall_ms).saturating_sub(self.steady_ms)
     }
 
-    /// Returns true if the wall clock was set between two stamps of one process.
+    /// Returns true if the wall clock or the cluster time has jumped between two stamps of one process.
     pub(crate) const fn is_set_since(self, last: Self) -> bool {
         let ran_ms = self.steady_ms.abs_diff(last.steady_ms);
         last.wall_ms.saturating_add(ran_ms).abs_diff(self.wall_ms) > DRIFT_MS_MAX
+            || last.cluster_ms.saturating_add(ran_ms).abs_diff(self.cluster_ms) > DRIFT_MS_MAX
     }
 }
 
@@ -152,19 +237,29 @@ mod tests {
     const HOUR_MS: u64 = 3600 * 1000;
     const TODAY_MS: u64 = 1_790_000_000_000;
 
+    const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
+        Stamp { steady_ms, wall_ms, cluster_ms: steady_ms + 9 }
+    }
+
+    #[test]
+    fn the_stamp_of_an_older_version_has_the_wall_clock_as_its_cluster_time() {
+        let old = Stamp::from_bytes(&stamp(1000, TODAY_MS).to_bytes()[..16]);
+        assert_eq!(old, Some(Stamp { steady_ms: 1000, wall_ms: TODAY_MS, cluster_ms: TODAY_MS }));
+    }
+
     #[test]
     fn time_without_a_process_counts_where_the_wall_clock_can_be_believed() {
-        let last = Stamp { steady_ms: 1000, wall_ms: TODAY_MS };
-        assert_eq!(after(last, TODAY_MS + HOUR_MS), 1000 + HOUR_MS);
-        assert_eq!(after(last, TODAY_MS - HOUR_MS), 1000, "an hour late");
-        assert_eq!(after(last, 5), 1000, "1970");
-        assert_eq!(after(Stamp { steady_ms: 1000, wall_ms: 5 }, TODAY_MS), 1000, "set since 1970");
+        let last = stamp(1000, TODAY_MS);
+        assert_eq!(off_ms(last, TODAY_MS + HOUR_MS), HOUR_MS);
+        assert_eq!(off_ms(last, TODAY_MS - HOUR_MS), 0, "an hour late");
+        assert_eq!(off_ms(last, 5), 0, "1970");
+        assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "set since 1970");
     }
 
     #[test]
     fn a_deadline_is_the_same_after_the_clock_goes_on_from_an_earlier_one() {
         let clock = Clock::start();
-        clock.go_on_from(Stamp { steady_ms: 77 * HOUR_MS, wall_ms: 5 });
+        clock.go_on_from(stamp(77 * HOUR_MS, 5));
         let due_ms = clock.from_steady_ms(Some(78 * HOUR_MS));
         assert!((HOUR_MS - 1000..=HOUR_MS + 1000).contains(&(due_ms - clock.now_ms())), "{due_ms}");
         assert_eq!(clock.to_steady_ms(due_ms), Some(78 * HOUR_MS));
@@ -174,8 +269,8 @@ mod tests {
 
     #[test]
     fn a_step_of_the_wall_clock_is_seen_and_its_drift_is_not() {
-        let last = Stamp { steady_ms: HOUR_MS, wall_ms: 5 };
-        let later = |wall_ms| Stamp { steady_ms: 2 * HOUR_MS, wall_ms };
+        let last = stamp(HOUR_MS, 5);
+        let later = |wall_ms| stamp(2 * HOUR_MS, wall_ms);
         assert!(!later(HOUR_MS + 500).is_set_since(last));
         assert!(later(TODAY_MS).is_set_since(last) && later(0).is_set_since(last));
         let stamp = later(TODAY_MS);

@@ -16,6 +16,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
 use primer_core::address::REPLY;
 
 use crate::{
@@ -29,6 +30,7 @@ use crate::{
     inner::Inner,
     keyed::content::ROWS as KEYED_ROWS,
     log,
+    members::Members,
     node::Node,
     queue::cluster::replicator,
     table,
@@ -51,10 +53,11 @@ impl Node {
     /// Prepares the node for a cluster. For faces, which have subscriptions to restore before
     /// [`run_cluster`](Self::run_cluster).
     pub fn prepare_to_join(&self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
-        let host = Box::new(Joined(Arc::downgrade(&self.inner)));
+        let host = Box::new(Joined { node: Arc::downgrade(&self.inner), members: Mutex::default() });
         let redundancy = options.redundancy;
         let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
         self.inner.join(cluster.clone());
+        cluster.begin();
         self.replicate_queues(&cluster, redundancy);
         // No acknowledgement depends on the confirmation.
         let _ = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
@@ -74,12 +77,8 @@ impl Node {
         self.run_replication(cluster);
         let node = self.clone();
         cluster.run(async move {
-            if !node.sync().await {
-                tracing::warn!(
-                    "The disk did not store the start time of this node. Check the disk: if the clock is behind at the \
-                     next start, the other nodes ignore this node"
-                );
-            }
+            // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
+            let _ = node.sync().await;
         });
     }
 
@@ -108,18 +107,17 @@ impl Node {
     /// nothing without a cluster.
     pub fn share(&self, table: &'static str, key: &str, value: Option<&[u8]>) {
         if let Some(cluster) = self.cluster() {
-            cluster.put(table, key, value, cluster.next_stamp());
+            cluster.put_now(table, key, value);
             // A change by another node may have arrived since this node has made its own.
             self.change(cluster, table, key);
         }
     }
 
-    /// Returns a term that is higher than the terms of all earlier processes with this store, and stores the term.
-    /// Other nodes ignore a node with a lower term.
+    /// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
     fn next_term(&self) -> u64 {
         let table = self.table(TABLE);
         let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
-        let term = self.inner.clock.unix_ms().max(last.saturating_add(1));
+        let term = self.inner.clock.start_number(last);
         // The row becomes durable before the first connection.
         let _ = table.set("term", Some(&term.to_le_bytes()));
         term
@@ -189,11 +187,14 @@ fn read_note(value: &[u8]) -> Option<(Stamp, bool)> {
 
 /// Node as its cluster reaches it. Does not keep the node in memory.
 #[derive(Debug)]
-struct Joined(Weak<Inner>);
+struct Joined {
+    node: Weak<Inner>,
+    members: Mutex<Members>,
+}
 
 impl Host for Joined {
     fn deliver(&self, cluster: &Cluster, mut messages: Vec<Arrived>) {
-        let Some(inner) = self.0.upgrade() else { return };
+        let Some(inner) = self.node.upgrade() else { return };
         let is_for = |one: &Arrived, prefix| {
             one.audience == Audience::default() && one.forwarded.message.topic().starts_with(prefix)
         };
@@ -225,25 +226,37 @@ impl Host for Joined {
     }
 
     fn change_sessions(&self, keys: &[Box<str>]) {
-        if let Some(inner) = self.0.upgrade() {
+        if let Some(inner) = self.node.upgrade() {
             inner.face().into_iter().for_each(|face| face.change_sessions(keys));
         }
     }
 
     fn change_nodes(&self) {
-        if let Some(inner) = self.0.upgrade() {
+        if let Some(inner) = self.node.upgrade() {
             inner.replicator.change_nodes();
             inner.face().into_iter().for_each(|face| face.change_nodes());
         }
     }
 
+    fn keep_members(&self, cluster: &Cluster) {
+        if let Some(inner) = self.node.upgrade() {
+            self.members.lock().turn(&Node { inner }, cluster);
+        }
+    }
+
+    fn forget_members(&self) {
+        if let Some(inner) = self.node.upgrade() {
+            Members::forget_all(&Node { inner });
+        }
+    }
+
     fn departure(&self, node: NodeId) -> Option<Departure> {
-        let value = self.0.upgrade()?.tables.value(replicator::REMOVED, &node.to_string())?;
+        let value = self.node.upgrade()?.tables.value(replicator::REMOVED, &node.to_string())?;
         [Departure::Replaced, Departure::Removed].into_iter().find(|one| *value == [*one as u8])
     }
 
     fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
-        let Some(table) = self.0.upgrade().map(|inner| Node { inner }.shared_table(replicator::REMOVED)) else {
+        let Some(table) = self.node.upgrade().map(|inner| Node { inner }.shared_table(replicator::REMOVED)) else {
             return;
         };
         if let Err(error) = table.set(&node.to_string(), departure.map(|one| vec![one as u8]).as_deref()) {
@@ -252,19 +265,19 @@ impl Host for Joined {
     }
 
     fn count_dropped(&self, messages: u64) {
-        if let Some(inner) = self.0.upgrade() {
+        if let Some(inner) = self.node.upgrade() {
             inner.drops.add(Reason::NodeBehind, messages);
         }
     }
 
     fn retain(&self, topics: &[Box<str>]) {
-        if let Some(inner) = self.0.upgrade() {
+        if let Some(inner) = self.node.upgrade() {
             inner.face().into_iter().for_each(|face| face.retain(topics));
         }
     }
 
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
-        if let Some(inner) = self.0.upgrade() {
+        if let Some(inner) = self.node.upgrade() {
             Node { inner }.change(cluster, table, key);
         }
     }

@@ -25,6 +25,7 @@ mod lease;
 pub mod limits;
 pub mod log;
 mod log_port;
+mod members;
 mod message;
 mod node;
 mod plane;

@@ -3,14 +3,17 @@
 //!
 //! The store represents a table as a queue without messages. The queue's name is `t` and the name of the table, and its
 //! entries are those of the table. In a cluster, each entry of a shared table has a second entry with the time of its
-//! change, whose key begins with [`TABLE_STAMP`].
+//! change, whose key begins with [`TABLE_STAMP`]. That entry alone stands for a deletion.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 
 use crate::{
-    cluster::Stamp,
+    cluster::{Cluster, Stamp},
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::Node,
@@ -25,6 +28,13 @@ pub const TABLE_KEY_BYTES_MAX: usize = 1_024;
 pub const TABLE_VALUE_BYTES_MAX: usize = 1 << 19;
 /// Maximum number of bytes of all keys and values of a table.
 pub const TABLE_BYTES_MAX: usize = 8 << 20;
+
+/// Maximum number of bytes of the deletions that a shared table remembers: about 5,000 short keys. Each table has this
+/// room to itself, so that the churn of a rule's state does not push out the deletion of an API key.
+const TABLE_DELETION_BYTES_MAX: usize = 256 << 10;
+
+/// Number of bytes that a deletion in a shared table takes beside its key.
+const DELETION_BYTES: usize = 32;
 
 /// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
 pub(crate) const ROWS: &str = "tables";
@@ -58,7 +68,11 @@ struct Content {
     entries: BTreeMap<Box<str>, Box<[u8]>>,
     bytes: usize,
     is_shared: bool,
+    /// Times of the last changes of entries and of deleted keys.
     stamps: BTreeMap<Box<str>, Stamp>,
+    /// Deleted keys, oldest first.
+    deletions: BTreeSet<(Stamp, Box<str>)>,
+    deletion_bytes: usize,
     /// Number of changes that other nodes have made.
     foreign_changes: u64,
 }
@@ -152,14 +166,18 @@ impl Tables {
         for (id, known) in state.queues() {
             let Some(name) = read_table_name(&known.name) else { continue };
             let mut content = Content::default();
+            let mut stamps = Vec::new();
             for (key, value) in &known.entries {
                 if let Ok(key) = std::str::from_utf8(key) {
                     content.set(key, Some(value));
                 } else if let Some((&TABLE_STAMP, key)) = key.split_first()
                     && let (Ok(key), Some((stamp, _))) = (std::str::from_utf8(key), Stamp::read(value))
                 {
-                    content.stamps.insert(key.into(), stamp);
+                    stamps.push((key, stamp));
                 }
+            }
+            for (key, stamp) in stamps {
+                content.set_stamp(key, Some(stamp));
             }
             let shared = Shared { name: name.into(), id: Some(id), content: Mutex::new(content) };
             tables.insert(name.into(), Arc::new(shared));
@@ -177,6 +195,26 @@ impl Content {
             None => self.entries.remove(key),
         };
         self.bytes -= before.map_or(0, |before| key.len() + before.len());
+    }
+
+    /// Sets the stamp of an entry, or of its deletion if the key has no entry.
+    fn set_stamp(&mut self, key: &str, stamp: Option<Stamp>) {
+        if let Some(before) = self.stamps.remove(key)
+            && self.deletions.remove(&(before, key.into()))
+        {
+            self.deletion_bytes -= key.len() + DELETION_BYTES;
+        }
+        let Some(stamp) = stamp else { return };
+        self.stamps.insert(key.into(), stamp);
+        if !self.entries.contains_key(key) {
+            self.deletions.insert((stamp, key.into()));
+            self.deletion_bytes += key.len() + DELETION_BYTES;
+        }
+    }
+
+    /// Returns the oldest deleted key while the deletions exceed their room.
+    fn surplus_deletion(&self) -> Option<Box<str>> {
+        self.deletions.first().filter(|_| self.deletion_bytes > TABLE_DELETION_BYTES_MAX).map(|(_, key)| key.clone())
     }
 }
 
@@ -209,12 +247,20 @@ impl Table {
     pub fn set(&self, key: &str, value: Option<&[u8]>) -> Result<PutReceipt, TableError> {
         self.check(key, value)?;
         self.take_in(key, value);
-        let commit = self.node.inner.journal().and_then(|journal| {
-            let mut draft = Draft::default();
-            draft.change(self.change(key, value)?);
-            Some(journal.store().submit(draft))
-        });
-        self.share(key, value);
+        let cluster = self.cluster();
+        if let Some(cluster) = cluster {
+            cluster.put_now(ROWS, &self.row_key(key), value);
+        }
+        // One commit has the entry and its stamp. With an old stamp, the change would lose after a restart.
+        let mut content = self.shared.content.lock();
+        let mut draft = Draft::default();
+        if let Some(cluster) = cluster {
+            self.follow_row(cluster, &mut content, key, &mut draft);
+        }
+        // The present value, because another change may have come in between.
+        let present = content.entries.get(key).map(|value| &**value);
+        self.change(key, present).into_iter().for_each(|change| draft.change(change));
+        let commit = self.node.inner.journal().map(|journal| journal.store().submit(draft));
         Ok(PutReceipt { node: self.node.clone(), commit })
     }
 }
@@ -306,60 +352,94 @@ impl Table {
 
     /// Tells the other nodes about a local change of a shared table.
     pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
-        if let Some(cluster) = self.node.cluster().filter(|_| self.shared.content.lock().is_shared) {
-            cluster.put(ROWS, &self.row_key(key), value, cluster.next_stamp());
+        if let Some(cluster) = self.cluster() {
+            cluster.put_now(ROWS, &self.row_key(key), value);
             self.take_row(key);
         }
     }
 
-    /// Takes over the cluster's value of an entry, and stores its stamp.
-    ///
-    /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
-    /// lock makes late and repeated calls harmless. A deletion leaves no stamp in the store, and lasts only in the
-    /// feeds of running nodes. If all of these restart, a node that has missed the deletion brings the entry back.
+    /// Takes over the cluster's value of an entry, or its deletion, and stores it with its stamp.
     pub(crate) fn take_row(&self, key: &str) {
+        let Some(cluster) = self.node.cluster() else { return };
         let mut content = self.shared.content.lock();
-        let Some((value, stamp)) = self.node.cluster().and_then(|cluster| cluster.value(ROWS, &self.row_key(key)))
-        else {
-            return;
-        };
         let mut draft = Draft::default();
-        let stamp = value.as_ref().map(|_| stamp);
-        if content.entries.get(key) != value.as_ref() {
-            content.set(key, value.as_deref());
-            content.foreign_changes += 1;
-            self.change(key, value.as_deref()).into_iter().for_each(|change| draft.change(change));
-        }
-        let before = match stamp {
-            Some(stamp) => content.stamps.insert(key.into(), stamp),
-            None => content.stamps.remove(key),
-        };
-        if let Some((queue, journal)) =
-            self.shared.id.zip(self.node.journal()).filter(|_| before != stamp || !draft.is_empty())
-        {
-            let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
-            draft.change(match stamp {
-                Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
-                None => Change::Remove { queue, key },
-            });
+        self.follow_row(cluster, &mut content, key, &mut draft);
+        if let Some(journal) = self.node.journal().filter(|_| !draft.is_empty()) {
             draft.sync_soon();
             journal.store().note(draft);
         }
     }
 
-    /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
-    /// latest. An entry from before the cluster loses against every change in the cluster.
+    /// Removes all entries and stamps at this node alone, which has left its cluster.
+    pub(crate) fn clear_locally(&self) {
+        let mut content = self.shared.content.lock();
+        let mut draft = Draft::default();
+        let keys: BTreeSet<Box<str>> = content.entries.keys().chain(content.stamps.keys()).cloned().collect();
+        for key in keys {
+            self.replace(&mut content, &key, None, &mut draft);
+            self.restamp(&mut content, &key, None, &mut draft);
+        }
+        if let Some(journal) = self.node.journal() {
+            journal.store().note(draft);
+        }
+    }
+
+    /// Returns the cluster with which the table is shared.
+    fn cluster(&self) -> Option<&Cluster> {
+        self.node.cluster().filter(|_| self.shared.content.lock().is_shared)
+    }
+
+    /// Makes an entry equal to its row in the cluster, and adds the changes to `draft`.
+    ///
+    /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
+    /// lock makes late and repeated calls harmless.
+    fn follow_row(&self, cluster: &Cluster, content: &mut Content, key: &str, draft: &mut Draft) {
+        let (value, stamp) = cluster.value(ROWS, &self.row_key(key)).unzip();
+        if stamp.is_none() && !content.stamps.contains_key(key) {
+            return; // the entry has never been in the cluster
+        }
+        // Without a row, the other nodes have deleted the entry, and have forgotten the deletion.
+        let value = value.flatten();
+        if content.entries.get(key) != value.as_ref() {
+            self.replace(content, key, value.as_deref(), draft);
+            content.foreign_changes += 1;
+        }
+        self.restamp(content, key, stamp, draft);
+        while let Some(oldest) = content.surplus_deletion() {
+            self.restamp(content, &oldest, None, draft);
+        }
+    }
+
+    fn replace(&self, content: &mut Content, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
+        content.set(key, value);
+        self.change(key, value).into_iter().for_each(|change| draft.change(change));
+    }
+
+    fn restamp(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, draft: &mut Draft) {
+        let is_stored = content.stamps.get(key).copied() == stamp;
+        content.set_stamp(key, stamp);
+        let Some(queue) = self.shared.id.filter(|_| !is_stored) else { return };
+        let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
+        draft.change(match stamp {
+            Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
+            None => Change::Remove { queue, key },
+        });
+    }
+
+    /// Gives the entries and the deletions to the cluster with their stored stamps, so that a restart does not make an
+    /// old value the latest. An entry from before the cluster loses against every change in the cluster.
     fn announce(&self) {
         let Some(cluster) = self.node.cluster() else { return };
         let content = self.shared.content.lock();
         let stamp = |key| content.stamps.get(key).copied().or(content.is_shared.then(|| cluster.first_stamp()));
-        let rows: Vec<_> = content
-            .entries
-            .iter()
-            .filter_map(|(key, value)| Some((stamp(key)?, self.row_key(key), value.clone())))
-            .collect();
+        let entries = content.entries.iter().filter_map(|(key, value)| Some((stamp(key)?, key, Some(value.clone()))));
+        let deletions = content.deletions.iter().map(|(stamp, key)| (*stamp, key, None));
+        let rows: Vec<_> =
+            entries.chain(deletions).map(|(stamp, key, value)| (stamp, self.row_key(key), value)).collect();
         drop(content);
-        rows.into_iter().for_each(|(stamp, key, value)| cluster.put(ROWS, &key, Some(&value), stamp));
+        for (stamp, key, value) in rows {
+            cluster.put(ROWS, &key, value.as_deref(), stamp);
+        }
     }
 
     fn row_key(&self, key: &str) -> String {

@@ -97,7 +97,8 @@ fn only_copy(schedule: &Schedule, loss: &Spell) -> Range<u64> {
             since = steps.start;
         }
     }
-    if since < lost_at { since.max(kept_until)..lost_at + 1 } else { 0..0 }
+    // The connections of the node's clients end one step after the node, and their wills count from then on.
+    if since < lost_at { since.max(kept_until)..lost_at + 2 } else { 0..0 }
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.

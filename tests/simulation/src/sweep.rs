@@ -66,7 +66,11 @@ fn replay(seed: u64) {
     for checker in violations.keys() {
         println!("{}\n", story::of_failure(&schedule, checker));
     }
-    assert!(violations.is_empty(), "the seed {seed} violates {:?}", violations.keys());
+    let known = known_failures();
+    let is_known = violations.keys().all(|checker| known.contains(&(seed, (*checker).to_owned())));
+    let remark = if is_known { "as known-failures.txt says" } else { "which known-failures.txt does not list" };
+    assert!(violations.is_empty(), "the seed {seed} violates {:?}, {remark}", violations.keys());
+    println!("The seed {seed} keeps all invariants.");
 }
 
 /// Returns the seeds that `cargo xtask sim` has asked for, or the usual ones.

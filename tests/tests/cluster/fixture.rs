@@ -300,6 +300,11 @@ impl Sites {
     }
 
     pub(crate) fn start_with(count: usize, launch: &Launch) -> Self {
+        Self::start_each(&vec![launch.clone(); count])
+    }
+
+    pub(crate) fn start_each(launches: &[Launch]) -> Self {
+        let count = launches.len();
         let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
         let relays: Vec<Vec<Relay>> = (0..count).map(|_| ports.iter().copied().map(Relay::to).collect()).collect();
         let start = |at: usize| {
@@ -308,7 +313,7 @@ impl Sites {
             // Nobody listens at the advertised address, which leaves the seeds.
             let args =
                 own.iter().map(String::as_str).chain(["--join", &join, "--advertise", "127.0.0.1:1", "--data", "data"]);
-            launch.clone().args(&args.collect::<Vec<_>>()).start()
+            launches[at].clone().args(&args.collect::<Vec<_>>()).start()
         };
         let sites = Self { nodes: (0..count).map(start).collect(), relays };
         sites.heal();

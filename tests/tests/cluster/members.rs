@@ -1,10 +1,13 @@
 //! Nodes that are removed, that come and go, or whose clocks are wrong.
 
-use primer_harness::{Launch, ScratchDir, TIMEOUT, peers, port::free_port};
+use primer_harness::{Broker, Launch, ScratchDir, TIMEOUT, peers, port::free_port};
 
-use crate::cluster::fixture::{
-    Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
-    publish_numbers, status_of, worker,
+use crate::cluster::{
+    fixture::{
+        Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
+        publish_numbers, status_of, worker,
+    },
+    wills::device,
 };
 
 #[test]
@@ -25,6 +28,41 @@ fn a_removed_node_is_refused_and_says_how_to_come_back() {
     json(&cluster.nodes[0], &["cluster", "forget", "--undo", &id]);
     cluster.nodes[1].start_again();
     await_ready(&cluster.nodes[0]);
+}
+
+/// Members were known only from the rows of running nodes, and so were the wills of clients without a session.
+#[test]
+fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and_can_be_forgotten() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let _sensor = device(&cluster.nodes[1], "sensor", 0);
+    // The commit of this publish takes the earlier changes along.
+    cluster.client(0, "").publish_retained("anything", "x", 1);
+    cluster.nodes[0].pause();
+    cluster.nodes[1].kill9();
+    cluster.nodes[0].restart();
+    assert_eq!(status_of(&cluster.nodes[0], 1)["state"], "lost");
+    eventually("the will has come", || worker(&cluster.nodes[0], "state/sensor").recv().text() == "offline");
+    json(&cluster.nodes[0], &["cluster", "forget", "node1"]);
+    cluster.nodes[0].restart();
+    assert!(status_of(&cluster.nodes[0], 1).is_null());
+}
+
+/// A deletion lasted only in the memory of running nodes, so a node that had missed it brought the entry back.
+#[test]
+fn a_bridge_that_is_deleted_while_a_node_is_off_stays_deleted_over_a_restart() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let has_bridge = |node: &Broker, name| primer(node, &["bridge", "show", name]).status.success();
+    let create = |node: &Broker, name| json(node, &["bridge", "create", name, "mqtt://127.0.0.1:1", "--out", "a/#"]);
+    create(&cluster.nodes[1], "old");
+    eventually("both nodes have the bridge", || has_bridge(&cluster.nodes[0], "old"));
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].wait(TIMEOUT).expect("the node stops");
+    json(&cluster.nodes[0], &["bridge", "rm", "old"]);
+    create(&cluster.nodes[0], "new");
+    cluster.nodes[0].restart();
+    cluster.nodes[1].start_again();
+    eventually("the nodes have merged", || has_bridge(&cluster.nodes[1], "new"));
+    eventually("the bridge is gone", || cluster.nodes.iter().all(|node| !has_bridge(node, "old")));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod bridges;
 mod clients;
+mod clocks;
 mod commands;
 mod definitions;
 mod devices;

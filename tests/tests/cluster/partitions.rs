@@ -61,6 +61,24 @@ fn a_client_that_changes_sides_keeps_the_subscriptions_and_messages_of_both() {
     }
 }
 
+/// The second SUBSCRIBE changed nothing on its side and was not recorded, so the earlier UNSUBSCRIBE won the merge.
+#[test]
+fn a_client_that_unsubscribes_on_one_side_and_subscribes_again_on_the_other_stays_subscribed() {
+    let pair = pair(DATA);
+    let mut first = resume(&pair.nodes[0], "van");
+    first.subscribe("orders", 1);
+    pair.relays.iter().for_each(Relay::cut);
+    first.unsubscribe("orders");
+    let mut second = resume(&pair.nodes[1], "van");
+    second.subscribe("orders", 1);
+    pair.relays.iter().for_each(Relay::heal);
+    assert_eq!(first.expect_closed(), Some(0x8E));
+    for node in &pair.nodes {
+        publish_numbers(node, "orders", 0..1);
+        expect_numbers(&mut second, 0..1);
+    }
+}
+
 #[test]
 fn a_session_that_the_other_side_has_let_expire_goes_on() {
     let pair = pair(DATA);

@@ -111,7 +111,7 @@ fn hear(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) -> Taken {
     match message.topic() {
         client_ids::TOPIC => client_ids::handle(hub, cluster, arrived),
         notice::TOPIC => taken.elsewhere.extend(reports::handle(hub, message.payload())),
-        questions::READY | questions::CLOCK | questions::LEASE => taken.elsewhere.push(questions::answer(hub, message)),
+        questions::READY | questions::LEASE => taken.elsewhere.push(questions::answer(hub, message)),
         _ => {} // of a later version
     }
     taken

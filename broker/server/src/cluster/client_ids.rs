@@ -30,7 +30,7 @@ pub(super) fn tell(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
 /// Disconnects the client with this identifier if it has connected earlier than the client at another node.
 ///
 /// Both nodes compare the same two stamps, so only the earlier connection ends. Observing the stamp makes the next
-/// CONNECT at this node a later one, even if the clock is behind. The wall clocks order only connections whose nodes
+/// CONNECT at this node a later one, even within one millisecond. The cluster time orders connections whose nodes
 /// had not heard of each other's claim.
 pub(super) fn handle(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) {
     let Some((stamp, address, client_id)) = read(arrived.forwarded.message.payload()) else {

@@ -17,7 +17,7 @@
 use std::sync::{Arc, Weak};
 
 use primer::{
-    cluster::{Cluster, NodeId, Peer, Presence, SILENT_MS},
+    cluster::{Cluster, NodeId, Peer, Presence, SILENT_MS, Skew},
     face::{Carrying, Commands, Fields},
 };
 use serde_json::{Value, json};
@@ -148,7 +148,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "is_full": peer.member.is_full,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),
             "feature_level": peer.member.level,
-            "clock": hub.replication.clocks.lock().get(&peer.id),
+            "clock": link.and_then(|link| link.skew).map(Skew::name),
             "through": link.and_then(|link| link.through).and_then(name),
             "heard_ms_ago": link.map(|link| link.heard_ms_ago),
             "waiting_bytes": link.map(|link| link.waiting_bytes),

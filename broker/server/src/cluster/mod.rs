@@ -93,9 +93,6 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     if cluster.is_some() || hub.plane.node.find_queue(name::DELAYED).is_some() {
         tokio::spawn(delayed::run(Arc::clone(hub)));
     }
-    if let Some(cluster) = cluster {
-        tokio::spawn(questions::watch_clocks(Arc::clone(hub), cluster.clone()));
-    }
 }
 
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {

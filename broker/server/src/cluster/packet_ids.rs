@@ -3,53 +3,21 @@
 //! A client drops a PUBLISH whose identifier it still holds. A node knows its own open identifiers from its disk, but
 //! not those of a node that is out of reach. No two members therefore assign the same identifier.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
-use primer::{Table, cluster::Cluster};
+use primer::cluster::{Cluster, Peer};
 
 use crate::hub::Hub;
 
-/// Shared table with the name of each member by its identifier. A node that starts in a cut knows the others only from
-/// this table.
-const MEMBERS: &str = "$cluster-members";
-
-/// Keeps the table of the members, and the range of the local node, up to date.
-#[derive(Debug)]
-pub(super) struct PacketIdRanges {
-    table: Table,
-    /// Identifiers of the members that the mesh knew at the last turn.
-    known: Vec<String>,
-}
-
-impl PacketIdRanges {
-    pub(super) fn new(hub: &Hub) -> Self {
-        Self { table: hub.plane.node.shared_table(MEMBERS), known: Vec::new() }
+/// Brings the range of the local node up to date.
+pub(super) fn update(hub: &Hub, cluster: &Cluster) {
+    let peers = cluster.peers();
+    if cluster.has_ended() {
+        return; // the local node has forgotten the others, which are still members
     }
-
-    pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster) {
-        let peers = cluster.peers();
-        let own = cluster.node().to_string();
-        if cluster.has_ended() {
-            return; // the local node has forgotten the others, which are still members
-        }
-        let before = std::mem::replace(&mut self.known, peers.iter().map(|peer| peer.id.to_string()).collect());
-        for gone in before.iter().filter(|id| !self.known.contains(id)) {
-            // If this fails, another member deletes the entry.
-            let _ = self.table.set(gone, None);
-        }
-        if self.table.get(&own).as_deref() != Some(cluster.name().as_bytes()) {
-            // After a failure, the next turn tries again.
-            let _ = self.table.set(&own, Some(cluster.name().as_bytes()));
-        }
-        let mut names: BTreeMap<String, Vec<u8>> = self.table.entries("").into_iter().collect();
-        for (id, peer) in self.known.iter().zip(&peers) {
-            names.entry(id.clone()).or_insert_with(|| peer.member.name.clone().into_bytes());
-        }
-        // By name, so that the replacement of a box moves no range for good.
-        let rank = names.iter().filter(|(id, name)| (&name[..], *id) < (cluster.name().as_bytes(), &own)).count();
-        let is_whole = peers.iter().filter(|peer| peer.is_steady()).count() == names.len();
-        *hub.replication.packet_ids.write() = range(rank, names.len(), is_whole);
-    }
+    // By name, so that the replacement of a box moves no range for good.
+    let rank = peers.iter().filter(|peer| (&*peer.member.name, peer.id) < (cluster.name(), cluster.node())).count();
+    *hub.replication.packet_ids.write() = range(rank, peers.len(), peers.iter().all(Peer::is_steady));
 }
 
 /// Returns one of the two ranges of a member. A lost follower may repeat the publishes that were open when it was last

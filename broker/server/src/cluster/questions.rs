@@ -1,7 +1,7 @@
-//! Questions to another node whose answer is one number: may the node be stopped, is its clock right, and does it take
-//! a worker's answer to one of its pulls?
+//! Questions to another node whose answer is one number: may the node be stopped, and does it take a worker's
+//! answer to one of its pulls?
 
-use std::{cmp::Ordering, sync::Arc, task::Waker, time::Duration};
+use std::{sync::Arc, task::Waker};
 
 use primer::cluster::{Cluster, Confirmation, Forwarded, NodeId};
 use primer_core::{
@@ -18,14 +18,8 @@ use crate::{
 
 /// Topic of the question for objections against a stop. Answer: 1 for none, or 2 plus the index of an objection.
 pub(super) const READY: &str = "$cluster/ready";
-/// Topic of the sender's wall time. Answer: 1 if the receiver's clock is right, 2 if ahead, 3 if behind.
-pub(super) const CLOCK: &str = "$cluster/clock";
 /// Topic of a [`PullAnswer`] in JSON. Answer: 1 if it was carried out, 2 if there is no such lease.
 pub(super) const LEASE: &str = "$cluster/lease";
-/// Difference of two clocks that raises the alarm, in milliseconds.
-const CLOCKS_APART_MS: u64 = 60_000;
-/// Number of seconds between two comparisons of the clocks, unless a node comes or goes.
-const CLOCK_INTERVAL_S: u64 = 30;
 
 /// Returns the answer of a node; `None` if the node is silent, or too old for the question.
 async fn ask(cluster: &Cluster, node: NodeId, topic: &str, payload: &[u8]) -> Option<u8> {
@@ -47,18 +41,12 @@ pub(super) fn answer(hub: &Arc<Hub>, question: &Message) -> Arc<Confirmation> {
     let answer = Confirmation::of(1);
     let answered = Arc::clone(&answer);
     tokio::spawn(async move {
-        let number = match question.payload().first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) {
-            _ if question.topic() == LEASE => {
-                let answer = serde_json::from_slice(question.payload()).ok();
-                let is_done = answer.is_some_and(|answer| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok());
-                if is_done { 1 } else { 2 }
-            }
-            Some(theirs) => match hub.plane.clock.unix_ms() {
-                own if own.abs_diff(theirs) < CLOCKS_APART_MS => 1,
-                own if own > theirs => 2,
-                _ => 3,
-            },
-            None => leaving::objection(&hub).await.map_or(1, |index| 2 + index as u8),
+        let number = if question.topic() == LEASE {
+            let answer = serde_json::from_slice(question.payload()).ok();
+            let is_done = answer.is_some_and(|answer| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok());
+            if is_done { 1 } else { 2 }
+        } else {
+            leaving::objection(&hub).await.map_or(1, |index| 2 + index as u8)
         };
         answer.confirm(Err(Refused::ByNode(number)));
     });
@@ -85,35 +73,4 @@ pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
         ask(cluster, node, READY, &[]).await.map_or(Some(usize::MAX), |number| usize::from(number).checked_sub(2))?
     };
     Some(OBJECTIONS.get(index).unwrap_or(&"the node does not answer, or has another version: ask the node itself"))
-}
-
-/// Compares the local clock with those of the other nodes until the cluster ends.
-pub(super) async fn watch_clocks(hub: Arc<Hub>, cluster: Cluster) {
-    let mut view = 0;
-    for second in (0..u64::MAX).take_while(|_| !cluster.has_ended()) {
-        if std::mem::replace(&mut view, hub.replication.view_number()) != view || second % CLOCK_INTERVAL_S == 0 {
-            for node in hub.replication.view().others().collect::<Vec<_>>() {
-                compare_clock(&hub, &cluster, node).await;
-            }
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
-async fn compare_clock(hub: &Hub, cluster: &Cluster, node: NodeId) {
-    let Some(answer) = ask(cluster, node, CLOCK, &hub.plane.clock.unix_ms().to_le_bytes()).await else { return };
-    let name = cluster.name_of(node);
-    let mut clocks = hub.replication.clocks.lock();
-    let side = match answer.cmp(&2) {
-        Ordering::Less => None,
-        Ordering::Equal => Some("ahead"),
-        Ordering::Greater => Some("behind"),
-    };
-    match side {
-        Some(side) if clocks.insert(node, side) != Some(side) => {
-            tracing::warn!("The clock of {name} is more than a minute {side}: set the time on both machines");
-        }
-        None if clocks.remove(&node).is_some() => tracing::info!("The clock of {name} agrees with this one again"),
-        _ => {}
-    }
 }

@@ -38,8 +38,6 @@ pub(crate) struct Replication {
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
     /// Conflicts for the next report.
     pub(super) conflicts: Mutex<Vec<serde_json::Value>>,
-    /// Nodes whose clocks are far from the local clock: `ahead` or `behind`.
-    pub(super) clocks: Mutex<BTreeMap<NodeId, &'static str>>,
     /// True if at the last look all holders had their messages.
     pub(super) is_in_step: AtomicBool,
     pub(super) packet_ids: RwLock<RangeInclusive<u16>>,
@@ -107,7 +105,6 @@ impl Replication {
             retained_wills: Mutex::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
-            clocks: Mutex::default(),
             is_in_step: AtomicBool::new(true),
             packet_ids: RwLock::new(1..=u16::MAX),
             view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
@@ -138,7 +135,7 @@ impl Replication {
 
     /// Updates the view.
     pub(crate) fn look(&self, cluster: &Cluster, now_ms: u64) {
-        let stamp_ms = cluster.next_stamp().unix_ms;
+        let stamp_ms = cluster.stamp().unix_ms;
         let mut times = self.times.lock();
 
         let nodes = cluster.peers().into_iter().filter(Peer::is_steady).map(Candidate::from);
@@ -181,7 +178,7 @@ impl Replication {
 
     /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
     pub(crate) fn new_actor(&self, cluster: &Cluster) -> u64 {
-        cluster.next_stamp().unix_ms << 22 | primer::system::random() >> 42
+        cluster.stamp().unix_ms << 22 | primer::system::random() >> 42
     }
 
     /// Returns the confirmation that enough nodes answer, and that all holders have their messages.

@@ -1,12 +1,13 @@
 //! Retained messages, which are the same at all nodes of a cluster.
 //!
 //! The last publish counts, wherever it was made. Its time is in the store, so that a message that was replaced or
-//! deleted while a node was off does not come back with that node. Deletions are remembered for 7 days.
+//! deleted while a node was off does not come back with that node. Deletions are remembered for 7 days, and
+//! for as long as a member is away.
 
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, Forwarded, Stamp},
+    cluster::{Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, Forwarded},
     face::Journal,
     journal::{Change, Draft, QueueState},
 };
@@ -43,10 +44,10 @@ pub(crate) fn retain(
 ) -> (Delivered, Option<Arc<Confirmation>>) {
     let mut notes = hub.retained_notes.lock();
     let topic = publication.topic;
-    let stamp = cluster.next_stamp();
+    let stamp = cluster.next_retained_stamp(topic);
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
-    if publication.payload.is_empty() && !is_known() {
-        // Clients delete many topics that have no message. Nobody has to remember that.
+    if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
+        // Clients delete many topics that have no message. That counts only if a node that is away may have one.
         return (retaining::keep(hub, batch, publication, Keeping { is_vital: false, stamp: None }), None);
     }
     let kept =
@@ -93,7 +94,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         && before
             .stamp
             .as_deref()
-            .is_some_and(|own| own.node != stamp.node && hub.replication.is_of_partition(batch.now_ms, *own))
+            .is_some_and(|own| !own.is_by(stamp.node) && hub.replication.is_of_partition(batch.now_ms, *own))
         && hub.replication.is_of_partition(batch.now_ms, stamp)
         && !hub.replication.has_will(topic)
     {
@@ -115,8 +116,8 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
 
 /// Forgets old deletions, and takes over messages that the store of this node has refused earlier.
 pub(crate) fn tidy(hub: &Hub) {
-    let Some(journal) = hub.plane.journal().filter(|_| hub.plane.node.cluster().is_some()) else { return };
-    let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).unwrap_or(0);
+    let Some((journal, cluster)) = hub.plane.journal().zip(hub.plane.node.cluster()) else { return };
+    let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).filter(|_| cluster.is_whole()).unwrap_or(0);
     let mut draft = Draft::default();
     let mut again = Vec::new();
     {
@@ -130,7 +131,7 @@ pub(crate) fn tidy(hub: &Hub) {
     take_over(hub, &again);
 }
 
-/// Forgets deletions that are old, or too many.
+/// Forgets deletions that are due at `now_ms`, or too many.
 fn forget_deletions(journal: &Journal, notes: &mut Notes, draft: &mut Draft, now_ms: u64) {
     let is_full = notes.deletions.len() > DELETIONS_MAX;
     while let Some(topic) = notes.deletions.pop_due(if is_full { u64::MAX } else { now_ms }) {
@@ -164,7 +165,7 @@ fn keep(
         let key = schema::deletion_key(topic);
         let value = schema::deletion(stamp, now_ms);
         batch.draft.change(Change::Put { queue, key, value });
-        forget_deletions(journal, notes, &mut batch.draft, now_ms);
+        forget_deletions(journal, notes, &mut batch.draft, 0);
     } else if notes.deletions.cancel(&topic.into()) {
         batch.draft.change(Change::Remove { queue, key: schema::deletion_key(topic) });
     }
@@ -190,20 +191,17 @@ pub(super) fn announce(hub: &Hub) {
 }
 
 /// Restores the deletions from the store.
-pub(crate) fn restore_deletions(hub: &Hub, journal: &Journal, known: &QueueState) {
+pub(crate) fn restore_deletions(hub: &Hub, known: &QueueState) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).unwrap_or(0);
     let mut notes = hub.retained_notes.lock();
     for (key, value) in &known.entries {
         let Some((topic, (stamp, at_ms))) = schema::deleted_topic(key).zip(schema::read_deletion(value)) else {
             continue;
         };
         notes.deletions.insert(at_ms + DELETIONS_KEPT_MS, topic.into());
-        if now_ms < at_ms + DELETIONS_KEPT_MS {
-            let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
-            // No acknowledgement depends on the confirmation.
-            let _ = cluster.retain(&forwarded, stamp);
-        }
+        let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
+        // No acknowledgement depends on the confirmation.
+        let _ = cluster.retain(&forwarded, stamp);
     }
 }
 
@@ -212,29 +210,29 @@ pub(crate) fn restore_deletions(hub: &Hub, journal: &Journal, known: &QueueState
 pub(crate) fn put_back(hub: &Hub, topic: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let mut notes = hub.retained_notes.lock();
-    if cluster.retained(topic).is_some_and(|(_, stamp)| stamp.node != cluster.node()) {
+    if cluster.retained(topic).is_some_and(|(_, stamp)| !stamp.is_by(cluster.node())) {
         notes.refused.insert(topic.into());
         return;
     }
     let present = hub.plane.retained.get(topic);
     let (message, qos) = present.map_or_else(|| (deletion_of(topic), 0), |present| (present.message, present.qos));
     // No acknowledgement depends on the confirmation.
-    let _ = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_stamp());
+    let _ = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_retained_stamp(topic));
 }
 
 /// Deletes the expired message of a topic at all nodes, if the message was published at this node.
 ///
-/// The deletion is stamped 1 ms after the message, and not with the present time, so that a later publish stays even if
-/// this node has not heard of it. Only a publish in that very millisecond ties, and the higher node then wins.
+/// The deletion is stamped just after the message, and not with the present time, so that a later publish stays even if
+/// this node has not heard of it.
 pub(crate) fn expire(hub: &Hub, now_ms: u64, topic: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let _order_guard = hub.retained_notes.lock();
     if let Some((Some(present), stamp)) = cluster.retained(topic)
         && present.message.is_expired(now_ms)
-        && stamp.node == cluster.node()
+        && stamp.is_by(cluster.node())
     {
         let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
         // No acknowledgement depends on the confirmation.
-        let _ = cluster.retain(&forwarded, Stamp { unix_ms: stamp.unix_ms + 1, ..stamp });
+        let _ = cluster.retain(&forwarded, stamp.after(stamp));
     }
 }

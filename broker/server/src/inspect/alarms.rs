@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer::{
+    cluster::{Cluster, Peer},
     face::{Fields, name::DEAD},
     log::LogInfo,
 };
@@ -46,16 +47,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
             "empty the longest queues and sessions, or raise --memory-limit",
         ));
     }
-    for peer in
-        hub.plane.node.cluster().into_iter().flat_map(|cluster| cluster.peers()).filter(|peer| !peer.is_steady())
-    {
-        all.push(Finding::new(
-            Warning,
-            "node",
-            format!("the node {} does not answer", peer.member.name),
-            "see `primer cluster status`",
-        ));
-    }
+    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
     all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
     all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
@@ -71,6 +63,17 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
+}
+
+fn of_node(peer: &Peer) -> Option<Finding> {
+    let name = &peer.member.name;
+    if !peer.is_steady() {
+        let text = format!("the node {name} does not answer");
+        return Some(Finding::new(Warning, "node", text, "see `primer cluster status`"));
+    }
+    let side = peer.link.as_ref()?.skew?.name();
+    let text = format!("the clock of the node {name} is more than a minute {side}");
+    Some(Finding::new(Warning, "clock", text, "set the time on both machines"))
 }
 
 fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {

@@ -96,7 +96,9 @@ pub(crate) fn try_to_keep(
     let position = kept.as_ref().map(|kept| kept.position);
     let qos = publication.qos;
     let publisher = publication.publisher.filter(|id| id.len() <= SHOWN_BYTES_MAX);
-    let unix_s = (stamp.map_or_else(|| hub.plane.clock.unix_ms(), |stamp| stamp.unix_ms) / 1_000) as u32;
+    let clock = &hub.plane.clock;
+    let unix_s =
+        (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
         message,

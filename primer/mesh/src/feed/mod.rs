@@ -29,8 +29,14 @@ use primer_core::deadlines::Deadlines;
 
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
-    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX},
+    limits::{
+        DELETIONS_KEPT_MS, DELETIONS_MAX, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX, STAMP_LEAD_MS, TIME_MS_MAX,
+        TIME_TOLERANCE_MS,
+    },
 };
+
+/// Highest time of a value from before the cluster.
+const FIRST_MS: u64 = 1;
 
 /// Numbers up to which all rows were seen, by origin.
 pub type Seen = BTreeMap<Origin, u64>;
@@ -139,32 +145,34 @@ pub struct Feed<V> {
     known: Known,
     /// Highest time of a forgotten deletion.
     forgotten_ms: u64,
-    /// Highest time of any row.
-    newest_ms: u64,
+    /// Lead of the cluster time over the time of the host.
+    lead_ms: u64,
+    /// Time that each new stamp exceeds.
+    observed_ms: u64,
     /// Deletions, and when to forget them.
     deletions: Deadlines<Mark>,
 }
 
 impl<V: RowValue> Feed<V> {
-    /// Creates an empty feed. The term of `origin` must be higher than every earlier term of the node.
+    /// Creates an empty feed. The node must never have used the term of `origin`.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
         let rows = BTreeMap::new();
         let by_mark = BTreeMap::new();
         let known = Known::default();
         let deletions = Deadlines::new();
-        Self { origin, rows, by_mark, known, forgotten_ms: 0, newest_ms: 0, deletions }
+        Self { origin, rows, by_mark, known, forgotten_ms: 0, lead_ms: 0, observed_ms: FIRST_MS, deletions }
     }
 
     /// Writes a value. Returns the batch for the other nodes.
     pub fn write(&mut self, now_ms: u64, key: &[u8], value: V) -> Batch<V> {
-        self.add(now_ms, self.next_stamp(now_ms), key, Some(value))
+        self.add(now_ms, self.next_stamp(now_ms, key), key, Some(value))
     }
 
     /// Deletes a key. Returns the batch for the other nodes; `None` if the key has no value.
     pub fn delete(&mut self, now_ms: u64, key: &[u8]) -> Option<Batch<V>> {
         self.get(key)?;
-        Some(self.add(now_ms, self.next_stamp(now_ms), key, None))
+        Some(self.add(now_ms, self.next_stamp(now_ms, key), key, None))
     }
 
     /// Writes or deletes a value with a given stamp, which comes from a store or from [`next_stamp`](Self::next_stamp).
@@ -176,21 +184,47 @@ impl<V: RowValue> Feed<V> {
         Some(self.add(now_ms, stamp, key, value))
     }
 
-    /// Makes all later times of this feed later than `stamp`.
-    pub fn observe(&mut self, stamp: Stamp) {
-        self.newest_ms = self.newest_ms.max(stamp.unix_ms);
-    }
-
-    /// Returns the time for a new value. No row that the feed has seen is later.
+    /// Returns the cluster time, in milliseconds: the monotonic time of the host, plus a lead that only grows.
+    ///
+    /// The cluster time follows no wall clock and no number of writes. Two nodes that have met therefore keep the same
+    /// time while a cut separates them, and the later of two writes wins the merge.
     #[must_use]
-    pub fn next_stamp(&self, now_ms: u64) -> Stamp {
-        Stamp { unix_ms: self.next_ms(now_ms), node: self.origin.node }
+    pub const fn time_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_add(self.lead_ms)
     }
 
-    /// Returns the time for a new row: later than every row that the node has seen, whatever the clocks say (a hybrid
-    /// logical clock; Kulkarni et al., 2014).
-    fn next_ms(&self, now_ms: u64) -> u64 {
-        now_ms.max(self.newest_ms.saturating_add(1))
+    /// Moves the cluster time forward to that of another node.
+    pub fn advance(&mut self, now_ms: u64, time_ms: u64) {
+        if time_ms > self.time_ms(now_ms).saturating_add(TIME_TOLERANCE_MS) && time_ms <= TIME_MS_MAX {
+            self.lead_ms = time_ms - now_ms;
+        }
+    }
+
+    /// Makes all later stamps of this feed later than `stamp`, whatever their keys.
+    pub fn observe(&mut self, now_ms: u64, stamp: Stamp) {
+        self.observed_ms = self.observed_ms.max(stamp.unix_ms.min(TIME_MS_MAX));
+        self.follow(now_ms, stamp);
+    }
+
+    /// Returns the stamp of this moment.
+    #[must_use]
+    pub fn stamp(&self, now_ms: u64) -> Stamp {
+        let floor_ms = self.observed_ms.max(self.forgotten_ms).saturating_add(1);
+        Stamp { unix_ms: self.time_ms(now_ms).max(floor_ms), node: self.origin.node }
+    }
+
+    /// Returns the stamp for a new value of a key, which replaces the present row.
+    #[must_use]
+    pub fn next_stamp(&self, now_ms: u64, key: &[u8]) -> Stamp {
+        let stamp = self.stamp(now_ms);
+        self.rows.get(key).map_or(stamp, |present| stamp.after(present.stamp))
+    }
+
+    /// Catches up with a stamp that is far ahead. Such a stamp is from a store, or from a node of an older version.
+    fn follow(&mut self, now_ms: u64, stamp: Stamp) {
+        if stamp.unix_ms > self.time_ms(now_ms).saturating_add(STAMP_LEAD_MS) {
+            self.advance(now_ms, stamp.unix_ms);
+        }
     }
 
     fn add(&mut self, now_ms: u64, stamp: Stamp, key: &[u8], value: Option<V>) -> Batch<V> {
@@ -270,7 +304,6 @@ impl<V: RowValue> Feed<V> {
         raise(&mut self.known.seen, seen);
         raise(&mut self.known.forgotten, forgotten);
         self.forgotten_ms = forgotten_ms.max(self.forgotten_ms);
-        self.newest_ms = self.newest_ms.max(self.forgotten_ms);
         Merged { has_gap: has_more, ..merged }
     }
 
@@ -401,7 +434,7 @@ impl<V: RowValue> Feed<V> {
             self.by_mark.remove(&replaced.mark);
             self.deletions.cancel(&replaced.mark);
         }
-        self.newest_ms = row.stamp.unix_ms.max(self.newest_ms);
+        self.follow(now_ms, row.stamp);
         if row.value.is_none() {
             self.deletions.insert(now_ms.saturating_add(DELETIONS_KEPT_MS), row.mark);
         }

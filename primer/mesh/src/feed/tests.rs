@@ -44,6 +44,21 @@ fn the_later_write_is_valid_whatever_the_clocks_say() {
     assert_eq!((feeds[0].get(b"lamp"), feeds[1].get(b"lamp")), (Some(&2), Some(&2)));
 }
 
+/// Each write once moved the time of its node forward by a millisecond, so that the side with more writes won.
+#[test]
+fn the_later_write_of_a_cut_wins_against_any_number_of_earlier_ones() {
+    let mut feeds = feeds(2);
+    let late_ms = 3_600_000; // lead of the first node's own time
+    feeds[1].advance(0, late_ms);
+    for value in 0..50_000 {
+        feeds[0].write(late_ms + u64::from(value / 100), b"valve", value);
+    }
+    feeds[1].write(510, b"valve", 7);
+    exchange(&mut feeds, 0, 1, 510);
+    exchange(&mut feeds, 1, 0, late_ms + 510);
+    assert_eq!((feeds[0].get(b"valve"), feeds[1].get(b"valve")), (Some(&7), Some(&7)));
+}
+
 #[test]
 fn batches_are_applied_in_order_and_a_gap_is_noticed() {
     let mut feeds = feeds(2);

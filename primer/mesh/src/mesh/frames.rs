@@ -4,9 +4,9 @@ use super::{Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, P
 use crate::{
     feed::{Batch, Difference, Known, Merged, Row, RowValue},
     forwards::{Arrival, Forward},
-    frame::Frame,
+    frame::{Frame, Times},
     id::{NodeId, Origin},
-    limits::{BUSY_BYTES_MIN, LOST_MS},
+    limits::{BUSY_BYTES_MIN, LOST_MS, SILENT_MS},
     mesh::peer::Life,
 };
 
@@ -16,7 +16,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     pub fn handle_opened(&mut self, now_ms: u64, connection: ConnectionId, is_dialled: bool, seed: Option<usize>) {
         self.connections.insert(connection, Connection { origin: None, seed, opened_ms: now_ms });
         if is_dialled {
-            let hello = self.hello(false);
+            let hello = self.hello(now_ms, false);
             self.outputs.push(Output::Send(connection, hello));
         }
     }
@@ -63,41 +63,58 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(open) = self.connections.get_mut(&connection) else {
             return;
         };
-        if let Frame::Hello { origin, known, is_answer } = frame {
+        if let Frame::Hello { origin, known, is_answer, times } = frame {
             open.origin = Some(origin);
             if let Some(seed) = open.seed.and_then(|seed| self.seeds.get_mut(seed)) {
                 *seed = Some(origin.node);
             }
             if origin == self.origin {
                 // The address is the node's own. The end that has dialled needs to know, and closes the connection.
-                let answer =
-                    if is_answer { Output::Close(connection) } else { Output::Send(connection, self.hello(true)) };
+                let answer = if is_answer {
+                    Output::Close(connection)
+                } else {
+                    Output::Send(connection, self.hello(now_ms, true))
+                };
                 self.outputs.push(answer);
             } else if origin.node == self.origin.node {
                 self.tell(Event::Copied);
                 self.outputs.push(Output::Close(connection));
             } else {
-                self.on_hello(now_ms, path, origin, known, is_answer);
+                self.on_hello(now_ms, path, origin, known, is_answer, times);
             }
         } else if let Some(origin) = open.origin {
             self.on_frame(now_ms, path, origin, frame);
         }
     }
 
-    pub(super) fn hello(&self, is_answer: bool) -> Frame<Value<V>, C> {
-        Frame::Hello { origin: self.origin, known: self.feed.known().clone(), is_answer }
+    pub(super) fn hello(&self, now_ms: u64, is_answer: bool) -> Frame<Value<V>, C> {
+        Frame::Hello { origin: self.origin, known: self.feed.known().clone(), is_answer, times: self.times(now_ms) }
     }
 
-    fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool) {
+    /// Returns true if a hello is a late frame of an earlier process.
+    ///
+    /// A lower term alone does not prove that, because a node with a read-only or restored disk does not remember its
+    /// last term. Such a node shows that it is the later one by speaking up after the known process has fallen silent.
+    fn is_late(&self, now_ms: u64, path: Path, origin: Origin) -> bool {
+        let Some(peer) = self.peers.get(&origin.node).filter(|peer| origin.term < peer.life.term) else { return false };
+        let has_outlived = match path {
+            Path::Direct(id) => self.connections.get(&id).is_some_and(|one| one.opened_ms > peer.heard_ms + SILENT_MS),
+            // Nothing tells how long a frame has waited at the node in between.
+            Path::Relay(_) => now_ms >= peer.heard_ms + LOST_MS,
+        };
+        !has_outlived
+    }
+
+    fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool, times: Times) {
         let node = origin.node;
         self.add_peer(now_ms, node);
+        if self.is_late(now_ms, path, origin) {
+            return;
+        }
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        if origin.term < peer.life.term {
-            return; // a late frame of an earlier process
-        }
-        let is_new_term = origin.term > peer.life.term;
+        let is_new_term = origin.term != peer.life.term;
         if is_new_term {
             peer.life = Life { term: origin.term, ..Life::default() };
         }
@@ -105,9 +122,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let needs_it = is_new_term || peer.needs(now_ms, path);
         peer.life.is_congested |= needs_it && peer.sending.is_some() && now_ms < peer.life.busy_until_ms;
         peer.hear(now_ms);
-        peer.answered_ms = now_ms;
+        // A hello that is no answer does not show that the peer hears this node. It counts once, so that both ends of a
+        // new connection are steady together. A peer whose answers are lost dials again and again.
+        if is_answer || !std::mem::replace(&mut peer.life.is_unproven, true) {
+            peer.answered_ms = now_ms;
+        }
+        self.on_times(now_ms, node, times);
         if !is_answer {
-            let hello = self.hello(true);
+            let hello = self.hello(now_ms, true);
             self.send_on(path, node, hello);
         }
         if needs_it {
@@ -172,13 +194,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         peer.hear(now_ms);
         match frame {
             Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
-            Frame::Beat { heard, misses } => {
+            Frame::Beat { heard, misses, times } => {
                 peer.life.misses = misses.into_iter().collect();
                 peer.life.recent_bytes = 0;
                 if heard != peer.life.heard_there {
                     peer.life.heard_there = heard;
                     peer.answered_ms = now_ms;
+                    peer.life.is_unproven = false;
                 }
+                self.on_times(now_ms, node, times);
                 self.look_at_presence(now_ms, node);
             }
             Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, from, to, *frame),
@@ -253,8 +277,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return; // a late frame for an earlier process
         }
         match frame {
-            Frame::Hello { origin, known, is_answer } if origin == from => {
-                self.on_hello(now_ms, Path::Relay(through), origin, known, is_answer);
+            Frame::Hello { origin, known, is_answer, times } if origin == from => {
+                self.on_hello(now_ms, Path::Relay(through), origin, known, is_answer, times);
             }
             Frame::Relay { .. } | Frame::Hello { .. } => {} // one node between two others is enough
             frame => self.on_frame(now_ms, Path::Relay(through), from, frame),

@@ -1,7 +1,7 @@
 //! Members of the cluster: what a node knows about the others, and how a node leaves.
 
 use super::{Connection, Event, Former, LIVE_ROUTE, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of};
-use crate::{feed::RowValue, id::NodeId, mesh::peer::Life, routes::RoutingTable};
+use crate::{feed::RowValue, id::NodeId, mesh::peer::Life, routes::RoutingTable, wall_clock::Skew};
 
 /// Another node, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub struct PeerInfo {
     pub answered_ms_ago: u64,
     /// Bytes of the messages that the node has not answered.
     pub waiting_bytes: usize,
+    /// Side on which the wall clock of the node is far from the local one; `None` also for a lost node.
+    pub skew: Option<Skew>,
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -49,6 +51,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             heard_ms_ago: now_ms.saturating_sub(peer.heard_ms),
             answered_ms_ago: now_ms.saturating_sub(peer.answered_ms),
             waiting_bytes: peer.outgoing.bytes(),
+            skew: peer
+                .life
+                .wall_clock
+                .filter(|_| peer.presence != Presence::Lost)
+                .and_then(|clock| clock.skew(self.wall_clock)),
         };
         self.peers.iter().filter(|(_, peer)| !peer.life.has_left).map(info).collect()
     }
@@ -59,6 +66,23 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             .iter()
             .filter(|(_, peer)| peer.life.is_unsteady && peer.presence == Presence::Steady)
             .map(|(node, _)| *node)
+    }
+
+    /// Adds a member that the host knows from its store, unless the rows say more about it. The member is lost until
+    /// it answers.
+    pub fn remember(&mut self, now_ms: u64, node: NodeId, member: V) {
+        if self.feed.row(&key_of(MEMBER, node, "")).is_none() {
+            self.remembered.insert(node, member);
+            self.add_peer(now_ms, node);
+        }
+    }
+
+    /// Removes a lost member that only the host's store has named.
+    pub fn drop_remembered(&mut self, node: NodeId) {
+        let is_lost = self.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Lost);
+        if is_lost && self.remembered.contains_key(&node) {
+            self.remove_peer(node);
+        }
     }
 
     /// Deletes all that the cluster knows about a lost node: its address, its subscribers, and the messages for them.
@@ -105,6 +129,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     pub(super) fn remove_peer(&mut self, node: NodeId) {
         self.redirect_all(node);
+        self.remembered.remove(&node);
         let Some(peer) = self.peers.remove(&node) else {
             return;
         };

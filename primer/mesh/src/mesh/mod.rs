@@ -2,11 +2,12 @@
 //!
 //! A driver passes in events ([`handle_opened`](Mesh::handle_opened), [`handle_frame`](Mesh::handle_frame),
 //! [`handle_closed`](Mesh::handle_closed), [`handle_turn`](Mesh::handle_turn)) and carries out the [`Output`]s. Times
-//! are milliseconds since 1970, taken from the wall clock at the start of the node and advanced by the monotonic clock.
+//! are milliseconds of a monotonic clock, which the driver starts at the last cluster time that the node has stored.
 //!
 //! A message goes directly to every node with a matching route. [`Mesh::subscribe`] returns the number of a row. Once
 //! all steady nodes know this row ([`Event::Known`]), no message that is published anywhere is missed.
 
+mod clocks;
 mod frames;
 mod groups;
 mod interests;
@@ -31,6 +32,7 @@ use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{EXCHANGE_MS, LOST_MS},
     routes::{Audience, Interest, OwnRoutes, RoutingTable},
+    wall_clock::WallClock,
 };
 
 /// Value of a row.
@@ -164,6 +166,8 @@ pub struct Mesh<V, C> {
     live_routes: RoutingTable,
     absent_members: OwnRoutes,
     peers: BTreeMap<NodeId, Peer<C>>,
+    /// Names and addresses from the host's store, for nodes whose member rows no running node has.
+    remembered: BTreeMap<NodeId, V>,
     /// Nodes that have left.
     former: BTreeMap<NodeId, Former>,
     /// Messages for share groups that have come back to this node.
@@ -173,11 +177,17 @@ pub struct Mesh<V, C> {
     /// Nodes at the configured addresses, once known.
     seeds: Vec<Option<NodeId>>,
     started_ms: u64,
+    wall_clock: WallClock,
+    /// Wall clock on which most members have last agreed.
+    agreed_wall_clock: Option<WallClock>,
+    /// True once another node has told its cluster time.
+    has_heard_time: bool,
     /// Number of the last switch to another path.
     switches: u64,
     /// Number of messages that were sent to a share group at another node.
     turn: usize,
     next_turn_ms: u64,
+    next_times_ms: u64,
     next_exchange_ms: u64,
     next_seed_ms: u64,
     exchanged_with: Option<NodeId>,
@@ -194,7 +204,7 @@ struct Connection {
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Creates the state of a node. The term must be higher than all earlier terms of the node. `member` is what other
+    /// Creates the state of a node. The node must never have used the term. `member` is what other
     /// nodes need to know about this one; `seeds` is the number of configured addresses.
     pub fn new(now_ms: u64, origin: Origin, member: V, seeds: usize) -> Self {
         let mut mesh = Self {
@@ -207,14 +217,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             live_routes: RoutingTable::default(),
             absent_members: OwnRoutes::default(),
             peers: BTreeMap::new(),
+            remembered: BTreeMap::new(),
             former: BTreeMap::new(),
             own: Outgoing::default(),
             connections: BTreeMap::new(),
             seeds: vec![None; seeds],
             started_ms: now_ms,
+            wall_clock: WallClock::new(now_ms, now_ms),
+            agreed_wall_clock: None,
+            has_heard_time: false,
             switches: 0,
             turn: 0,
             next_turn_ms: now_ms,
+            next_times_ms: now_ms,
             next_exchange_ms: now_ms + EXCHANGE_MS,
             next_seed_ms: now_ms,
             exchanged_with: None,
@@ -268,8 +283,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Returns the time for a new value of the host, which the host can store before [`write_at`](Self::write_at).
     #[must_use]
-    pub fn next_stamp(&self, now_ms: u64) -> Stamp {
-        self.feed.next_stamp(now_ms)
+    pub fn next_stamp(&self, now_ms: u64, key: &[u8]) -> Stamp {
+        self.feed.next_stamp(now_ms, &host_key(key))
     }
 
     /// Writes or deletes a value with a given stamp. Returns the number of the row; `None` if the key has a row with
@@ -310,9 +325,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Returns the addresses and other data of a node.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&V> {
-        match self.feed.get(&key_of(MEMBER, node, ""))? {
-            Value::Member(value) => Some(value),
-            Value::Route | Value::Host(_) => None,
+        match self.feed.get(&key_of(MEMBER, node, "")) {
+            Some(Value::Member(value)) => Some(value),
+            _ => self.remembered.get(&node),
         }
     }
 
@@ -403,8 +418,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Makes all later times of this node later than `stamp`.
-    pub fn observe(&mut self, stamp: Stamp) {
-        self.feed.observe(stamp);
+    pub fn observe(&mut self, now_ms: u64, stamp: Stamp) {
+        self.feed.observe(now_ms, stamp);
     }
 
     /// Sends a numbered message to a node, which can be this one.

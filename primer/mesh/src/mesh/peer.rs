@@ -7,6 +7,7 @@ use crate::{
     forwards::{Incoming, Outgoing},
     id::NodeId,
     limits::{CONGESTED_SILENT_MS, LOST_MS, QUIET_MS, SILENT_MS},
+    wall_clock::WallClock,
 };
 
 /// Identifier of a connection, chosen by the driver.
@@ -84,6 +85,11 @@ pub(super) struct Life {
     pub(super) heard: u64,
     /// The same number at the peer, when it last said so.
     pub(super) heard_there: u64,
+    /// True if a hello of the peer has counted as an answer, and no heartbeat has shown since that the peer hears this
+    /// node.
+    pub(super) is_unproven: bool,
+    /// Wall clock of the peer; `None` for an older version.
+    pub(super) wall_clock: Option<WallClock>,
     /// Bytes from the peer since its last heartbeat.
     pub(super) recent_bytes: usize,
     /// Time at which the peer has last fallen silent.

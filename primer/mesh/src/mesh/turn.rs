@@ -3,9 +3,9 @@
 use super::{ConnectionId, Event, Mesh, Output, Path, Peer, Presence};
 use crate::{
     feed::{Batch, RowValue},
-    frame::Frame,
+    frame::{Frame, Times},
     id::{NodeId, Origin},
-    limits::{BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TURN_MS, UNSTEADY_MS},
+    limits::{BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TIMES_MS, TURN_MS, UNSTEADY_MS},
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -15,6 +15,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         self.next_turn_ms = now_ms + TURN_MS;
+        let mut times = Times::default();
+        if now_ms >= self.next_times_ms {
+            self.next_times_ms = now_ms + TIMES_MS;
+            times = self.times(now_ms);
+        }
         let missed = self.peers.iter().filter(|(_, peer)| !peer.is_direct(now_ms));
         let misses: Vec<NodeId> = missed.map(|(node, _)| *node).collect();
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
@@ -29,7 +34,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
             let heard = peer.life.heard;
             let misses = misses.clone();
-            self.send(node, Frame::Beat { heard, misses });
+            self.send(node, Frame::Beat { heard, misses, times });
             self.dial_if_silent(now_ms, node);
         }
         self.dial_seeds(now_ms);
@@ -37,7 +42,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if now_ms >= self.next_exchange_ms {
             self.next_exchange_ms = now_ms + EXCHANGE_MS;
             self.compare_with_next();
-            self.feed.forget_deletions(now_ms);
+            // A member that is away would bring back what it has not seen deleted.
+            if self.is_whole(now_ms) {
+                self.feed.forget_deletions(now_ms);
+            }
         }
     }
 
@@ -124,7 +132,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             |(_, middle): &(&NodeId, &Peer<C>)| middle.is_direct(now_ms) && !middle.life.misses.contains(&node);
         let middle = self.peers.iter().find(is_between).map(|(node, _)| *node);
         if let Some(middle) = middle {
-            let hello = self.hello(false);
+            let hello = self.hello(now_ms, false);
             self.send_on(Path::Relay(middle), node, hello);
         }
     }

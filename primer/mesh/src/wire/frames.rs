@@ -14,7 +14,7 @@ use super::{
 use crate::{
     feed::{Batch, Difference, Known, List, Row, Seen},
     forwards::Forward,
-    frame::Frame,
+    frame::{Frame, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::HELLO_BYTES_MIN,
     mesh::Value,
@@ -36,18 +36,21 @@ const REMOVED: u8 = 11;
 /// Appends a frame: its kind, the length of the head as a varint, the head, and the content.
 pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
     match frame {
-        Frame::Hello { origin, known, is_answer } => {
+        Frame::Hello { origin, known, is_answer, times } => {
             let known = Some(known_head(known));
             let Origin { node, term } = *origin;
-            let mut head = HelloHead { node: node.0, term, known, is_answer: *is_answer, padding: Vec::new() };
+            let Times { cluster_ms, wall_ms } = *times;
+            let is_answer = *is_answer;
+            let mut head = HelloHead { node: node.0, term, known, is_answer, cluster_ms, wall_ms, padding: Vec::new() };
             head.padding = vec![0; HELLO_BYTES_MIN.saturating_sub(head.encoded_len())];
             put(HELLO, &head, out);
         }
         Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
-        Frame::Beat { heard, misses } => {
+        Frame::Beat { heard, misses, times } => {
+            let Times { cluster_ms, wall_ms } = *times;
             let misses = misses.iter().map(|node| node.0).collect();
-            put(BEAT, &BeatHead { heard: *heard, misses }, out);
+            put(BEAT, &BeatHead { heard: *heard, misses, cluster_ms, wall_ms }, out);
         }
         Frame::Relay { from, to, frame } => {
             let head = RelayHead { from: from.node.0, from_term: from.term, to: to.node.0, to_term: to.term };
@@ -86,15 +89,17 @@ pub(super) fn decode<V: Content, C: Content>(
     let damaged = WireError::Damaged(*kind);
     let frame = match *kind {
         HELLO => {
-            let HelloHead { node, term, known, is_answer, .. } = take(*kind, &mut rest)?;
+            let HelloHead { node, term, known, is_answer, cluster_ms, wall_ms, .. } = take(*kind, &mut rest)?;
             let origin = Origin { node: NodeId(node), term };
-            Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer }
+            let times = Times { cluster_ms, wall_ms };
+            Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer, times }
         }
         REMOVED => Frame::Removed,
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
-            let BeatHead { heard, misses } = take(*kind, &mut rest)?;
-            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect() }
+            let BeatHead { heard, misses, cluster_ms, wall_ms } = take(*kind, &mut rest)?;
+            let times = Times { cluster_ms, wall_ms };
+            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times }
         }
         RELAY => {
             let head: RelayHead = take(*kind, &mut rest)?;

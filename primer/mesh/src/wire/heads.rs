@@ -33,6 +33,10 @@ pub(super) struct HelloHead {
     pub(super) known: Option<KnownHead>,
     #[prost(bool, tag = "4")]
     pub(super) is_answer: bool,
+    #[prost(uint64, tag = "5")]
+    pub(super) cluster_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub(super) wall_ms: u64,
     /// Zeros that make the frame as long as a large packet, so that a path that loses large packets is never used.
     #[prost(bytes = "vec", tag = "15")]
     pub(super) padding: Vec<u8>,
@@ -51,6 +55,10 @@ pub(super) struct BeatHead {
     pub(super) heard: u64,
     #[prost(fixed64, repeated, tag = "2")]
     pub(super) misses: Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    pub(super) cluster_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) wall_ms: u64,
 }
 
 /// The inner frame follows as the content.

@@ -6,7 +6,7 @@ use super::{frames::Order, *};
 use crate::{
     feed::{Batch, Difference, Known, List, Row, Seen},
     forwards::Forward,
-    frame::Frame,
+    frame::{Frame, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::{CHUNK_BYTES_MAX, HELLO_BYTES_MIN},
     mesh::Value,
@@ -98,16 +98,18 @@ fn audiences() -> impl Strategy<Value = Audience> {
 
 fn frames() -> impl Strategy<Value = Wire> {
     let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| Known { seen, forgotten });
+    let times = || any::<[u64; 2]>().prop_map(|[cluster_ms, wall_ms]| Times { cluster_ms, wall_ms });
     let numbers = (1..=u64::MAX, any::<u64>(), any::<u64>());
     let simple = prop_oneof![
-        (origins(), knowns(), any::<bool>()).prop_map(|(origin, known, is_answer)| Frame::Hello {
+        (origins(), knowns(), any::<bool>(), times()).prop_map(|(origin, known, is_answer, times)| Frame::Hello {
             origin,
             known,
-            is_answer
+            is_answer,
+            times
         }),
         any::<u64>().prop_map(Frame::Switch),
-        (any::<u64>(), prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4))
-            .prop_map(|(heard, misses)| Frame::Beat { heard, misses }),
+        (any::<u64>(), prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4), times())
+            .prop_map(|(heard, misses, times)| Frame::Beat { heard, misses, times }),
         batches().prop_map(Frame::Rows),
         differences().prop_map(Frame::Difference),
         knowns().prop_map(Frame::Compare),
@@ -189,7 +191,10 @@ proptest! {
 #[test]
 fn a_heartbeat_passes_a_large_message() {
     let text = Text { due_ms: NOW_MS, text: vec![7; 5 * CHUNK_BYTES_MAX] };
-    let (large, beat) = (Wire::Live(Audience::subscribers(), text), Wire::Beat { heard: 2, misses: vec![NodeId(9)] });
+    let (large, beat) = (
+        Wire::Live(Audience::subscribers(), text),
+        Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default() },
+    );
     let (mut encoder, mut decoder, mut arrived) = (Encoder::default(), Decoder::default(), Vec::new());
     encoder.push(NOW_MS, &large);
     let mut order = Vec::new();
@@ -210,7 +215,10 @@ fn a_heartbeat_passes_a_large_message() {
 /// The receiver ignores what comes before the switch to a connection.
 #[test]
 fn nothing_but_a_heartbeat_passes_a_switch() {
-    let [beat, answer] = [Wire::Beat { heard: 2, misses: vec![] }, Wire::Answer { first: 1, last: 1, answer: Ok(()) }];
+    let [beat, answer] = [
+        Wire::Beat { heard: 2, misses: vec![], times: Times::default() },
+        Wire::Answer { first: 1, last: 1, answer: Ok(()) },
+    ];
     let mut encoder = Encoder::default();
     let mut order = |frames: &[Wire]| {
         frames.iter().for_each(|frame| encoder.push(NOW_MS, frame));
@@ -230,7 +238,8 @@ fn nothing_but_a_heartbeat_passes_a_switch() {
 #[test]
 fn a_hello_is_as_long_as_a_large_packet() {
     let known = Known::default();
-    let hello = Wire::Hello { origin: Origin { node: NodeId(1), term: 1 }, known, is_answer: false };
+    let hello =
+        Wire::Hello { origin: Origin { node: NodeId(1), term: 1 }, known, is_answer: false, times: Times::default() };
     let len = bytes_of(&[hello], 1).len();
     assert!((HELLO_BYTES_MIN..HELLO_BYTES_MIN + 30).contains(&len), "{len}");
 }

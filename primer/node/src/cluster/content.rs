@@ -249,6 +249,6 @@ mod tests {
         restarted.write(6, b"text", Value::Host(Common::Text([1].into())));
         restarted.apply(0, old.difference(restarted.known()));
         let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.unix_ms);
-        assert_eq!((time(b"session"), time(b"text")), (Some(5), Some(102)));
+        assert_eq!((time(b"session"), time(b"text")), (Some(5), Some(101)));
     }
 }

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    PeerStream, Shared,
+    Cluster, PeerStream, Shared,
     content::{Common, Forwarded},
     host::Departure,
     link::LinkTask,
@@ -62,8 +62,20 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
     });
 }
 
+/// Tells the state machine what the store and the wall clock know, and the node's clock what the cluster agrees on.
+pub(super) fn look_around(shared: &Arc<Shared>) {
+    shared.host.keep_members(&Cluster(Arc::clone(shared)));
+    let clock = &shared.clock;
+    shared.act_now(|state, now_ms| {
+        state.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
+        state.compare_clocks(now_ms, clock);
+        state.tell_skews(now_ms);
+    });
+}
+
 async fn keep_time(shared: Arc<Shared>) {
     loop {
+        look_around(&shared);
         let (next_ms, replaced, wakers) = shared.act_now(|state, now_ms| {
             state.mesh.handle_turn(now_ms);
             let tick_ms = state.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
@@ -71,7 +83,7 @@ async fn keep_time(shared: Arc<Shared>) {
         });
         wakers.into_iter().for_each(Waker::wake);
         replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(Departure::Replaced)));
-        sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.started_unix_ms)).into()).await;
+        sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.base_ms)).into()).await;
     }
 }
 

@@ -23,6 +23,12 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Notes that a node has begun or ceased to answer.
     fn change_nodes(&self);
 
+    /// Compares the members of the cluster with those in the store. Called with each heartbeat.
+    fn keep_members(&self, cluster: &Cluster);
+
+    /// Forgets the members of a cluster that the node has left.
+    fn forget_members(&self);
+
     /// Returns the way in which a node has gone for good, if it has.
     fn departure(&self, node: NodeId) -> Option<Departure>;
 

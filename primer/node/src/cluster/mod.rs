@@ -40,6 +40,7 @@ pub use primer_mesh::{
     mesh::{PeerInfo, Presence},
     replica,
     routes::{Audience, Interest},
+    wall_clock::Skew,
 };
 
 pub use self::{
@@ -86,8 +87,9 @@ struct Shared {
     is_first: bool,
     voters: usize,
     clock: Clock,
-    /// Milliseconds since 1970 at the start of the clock.
-    started_unix_ms: u64,
+    /// Cluster time at the start of the clock, as far as the node knew it when it joined. The state machines get this
+    /// plus the clock's time.
+    base_ms: u64,
     /// Start of the node in the cluster, by the clock.
     started_ms: u64,
     state: Mutex<State>,
@@ -119,7 +121,7 @@ impl Drop for Change<'_> {
 pub struct Peer {
     /// Identifier.
     pub id: NodeId,
-    /// Number rising with each start of the node.
+    /// Number that changes with each start of the node.
     pub term: u64,
     /// Name, zone, addresses and version of the node.
     pub member: Member,
@@ -128,6 +130,12 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns false for a node of which only the store has told: it has not run together with any running node.
+    #[must_use]
+    pub const fn has_introduced_itself(&self) -> bool {
+        !self.member.version.is_empty()
+    }
+
     /// Returns true if the node answers, or is this one.
     #[must_use]
     pub fn is_steady(&self) -> bool {
@@ -145,7 +153,7 @@ impl From<Peer> for replica::Candidate {
 }
 
 impl Cluster {
-    /// Creates the state of a node. The term is higher than that of every earlier start.
+    /// Creates the state of a node. No earlier start has had the term.
     pub(crate) fn new(
         clock: Clock,
         term: u64,
@@ -154,6 +162,21 @@ impl Cluster {
         host: Box<dyn Host>,
     ) -> Self {
         Self(Arc::new(Shared::new(clock, term, options, transport, host)))
+    }
+
+    /// Adds the members that the store knows, and reads the wall clock, before anything asks for either.
+    pub(crate) fn begin(&self) {
+        driver::look_around(&self.0);
+    }
+
+    /// Adds a member from the store.
+    pub(crate) fn remember(&self, node: NodeId, member: Member) {
+        self.0.act_now(|state, now_ms| state.mesh.remember(now_ms, node, Common::Member(member)));
+    }
+
+    /// Removes a member from the store that has left while this node was off.
+    pub(crate) fn drop_remembered(&self, node: NodeId) {
+        self.0.act_now(|state, _| state.mesh.drop_remembered(node));
     }
 
     /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
@@ -224,9 +247,9 @@ impl Cluster {
         self.0.act_now(|state, _| state.mesh.tell_all(message.message.len(), message));
     }
 
-    /// Makes all later times of this node later than `stamp`.
+    /// Makes all later stamps of this node later than `stamp`.
     pub fn observe(&self, stamp: Stamp) {
-        self.0.act_now(|state, _| state.mesh.observe(stamp));
+        self.0.act_now(|state, now_ms| state.mesh.observe(now_ms, stamp));
     }
 
     /// Returns the name of a node for people.
@@ -235,10 +258,22 @@ impl Cluster {
         self.0.state.lock().name_of(node)
     }
 
-    /// Returns the time for a new retained message, which is later than that of every known one.
+    /// Returns the stamp of this moment, by the cluster time.
     #[must_use]
-    pub fn next_stamp(&self) -> Stamp {
-        self.0.act_now(|state, now_ms| state.mesh.next_stamp(now_ms))
+    pub fn stamp(&self) -> Stamp {
+        self.0.state.lock().mesh.feed().stamp(self.0.now_ms())
+    }
+
+    /// Returns the stamp for a new retained message, which is above that of the topic's present message.
+    #[must_use]
+    pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
+        self.0.state.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
+    }
+
+    /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.0.state.lock().mesh.is_whole(self.0.now_ms())
     }
 
     /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
@@ -273,6 +308,13 @@ impl Cluster {
     pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| Common::Text(value.into()));
         self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
+    }
+
+    /// Replaces or deletes the present value at all nodes.
+    pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
+        let key = common_key(table, key);
+        let value = value.map(|value| Common::Text(value.into()));
+        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &key, value, state.mesh.next_stamp(now_ms, &key)));
     }
 
     /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
@@ -375,6 +417,8 @@ impl Cluster {
         tokio::time::sleep(LAST_FRAMES).await;
         self.stop();
         self.0.act_now(|state, _| state.mesh.end());
+        self.0.host.forget_members();
+        self.0.clock.set_wall_time(None);
     }
 
     /// Waits until the connected nodes have all messages of this one, half a second at most. For a node that is about
@@ -401,7 +445,7 @@ impl Cluster {
             _ => Member::default(),
         };
         let own = self.0.transport.node();
-        let links = state.mesh.infos(self.0.started_unix_ms + self.0.clock.now_ms());
+        let links = state.mesh.infos(self.0.now_ms());
         let others = links.into_iter().map(|link| Peer {
             id: link.node,
             term: link.term,
@@ -422,7 +466,7 @@ impl Shared {
         transport: Arc<dyn Transport>,
         host: Box<dyn Host>,
     ) -> Self {
-        let started_unix_ms = clock.unix_ms().saturating_sub(clock.now_ms());
+        let base_ms = clock.cluster_ms().saturating_sub(clock.now_ms());
         let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;
         let own_name = Box::from(name.as_str());
         let member = Member {
@@ -436,7 +480,7 @@ impl Shared {
             ..Member::default()
         };
         let origin = Origin { node: transport.node(), term };
-        let state = State::new(started_unix_ms + clock.now_ms(), origin, member, seeds.len());
+        let state = State::new(base_ms + clock.now_ms(), origin, member, seeds.len());
         Self {
             name: own_name,
             transport,
@@ -445,7 +489,7 @@ impl Shared {
             voters: if has_five_voters { 5 } else { 3 },
             started_ms: clock.now_ms(),
             clock,
-            started_unix_ms,
+            base_ms,
             state: Mutex::new(state),
             has_routes: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
@@ -457,16 +501,25 @@ impl Shared {
         }
     }
 
+    /// Returns the time for the state machines.
+    fn now_ms(&self) -> u64 {
+        self.base_ms + self.clock.now_ms()
+    }
+
     /// Passes an input to the state machines, and carries out everything that follows.
     fn act<R>(self: &Arc<Self>, wakers: &mut Vec<Waker>, input: impl FnOnce(&mut State, u64) -> R) -> R {
         let mut state = self.state.lock();
         let now_ms = self.clock.now_ms();
-        let unix_ms = self.started_unix_ms + now_ms;
-        let result = input(&mut state, unix_ms);
+        let mesh_ms = self.base_ms + now_ms;
+        let result = input(&mut state, mesh_ms);
+        self.clock.advance_cluster_time(state.mesh.time_ms(self.base_ms));
         let todo = state.carry_out(now_ms, wakers);
+        if todo.has_new_view {
+            state.compare_clocks(mesh_ms, &self.clock); // before a log dates a record with the new node in its chain
+        }
         // Under the lock, because the outputs may promise another node that publishers here reach its subscribers.
         self.has_routes.store(state.mesh.has_routes(), Ordering::Release);
-        let is_ready = !self.is_ready.load(Ordering::Relaxed) && state.mesh.is_ready(unix_ms) && !state.is_changing();
+        let is_ready = !self.is_ready.load(Ordering::Relaxed) && state.mesh.is_ready(mesh_ms) && !state.is_changing();
         drop(state);
         if is_ready {
             self.is_ready.store(true, Ordering::Release);

@@ -6,6 +6,7 @@ use primer_core::message::Message;
 use primer_mesh::{
     forwards::Parcel,
     id::{NodeId, Stamp},
+    replica::claim,
     routes::{Audience, Interest},
 };
 
@@ -21,6 +22,15 @@ impl Cluster {
     pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| Common::Session(value.into()));
         self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &session_key(key), value, stamp));
+    }
+
+    /// Returns a claim that replaces the present row of a key, and the claims that the node has
+    /// [observed](Self::observe).
+    #[must_use]
+    pub fn next_claim(&self, key: &str) -> Stamp {
+        let now = self.stamp();
+        let least_ms = self.session_row(key).map_or(0, |(_, last)| last.unix_ms.saturating_add(1));
+        claim::of(Stamp { unix_ms: now.unix_ms.max(least_ms), ..now })
     }
 
     /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.

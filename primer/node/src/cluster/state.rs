@@ -14,6 +14,7 @@ use primer_mesh::{
     limits::{LOST_MS, OUTGOING_BYTES_MAX},
     mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent, Value},
     routes::Audience,
+    wall_clock::Skew,
     wire::Encoder,
 };
 
@@ -21,6 +22,7 @@ use super::{
     confirmation::Confirmation,
     content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
 };
+use crate::clock::Clock;
 
 /// Maximum number of addresses that a node finds by itself.
 const ADDRESSES_MAX: usize = 8;
@@ -124,6 +126,8 @@ pub(super) struct State {
     names: BTreeMap<NodeId, (String, bool)>,
     /// Number of dropped messages that the host has not counted yet.
     dropped: u64,
+    /// Nodes whose wall clocks the log has called wrong.
+    skews: BTreeMap<NodeId, Skew>,
     /// Errors of connections that are in the log.
     pub(super) told: BTreeSet<String>,
     started_ms: u64,
@@ -148,6 +152,7 @@ impl State {
             newcomers: BTreeSet::new(),
             names: BTreeMap::new(),
             dropped: 0,
+            skews: BTreeMap::new(),
             told: BTreeSet::new(),
             started_ms: unix_ms,
             learns_addresses,
@@ -406,6 +411,31 @@ impl State {
             self.mesh.forget(now_ms, node);
         }
         predecessors
+    }
+
+    /// Gives the state machine the local wall clock, and the node's clock the time on which the cluster agrees.
+    pub(super) fn compare_clocks(&mut self, now_ms: u64, clock: &Clock) {
+        let now = clock.stamp();
+        self.mesh.handle_wall_clock(now_ms, now.wall_ms);
+        clock.set_wall_time(Some(self.mesh.wall_time(now_ms, now.steady_ms)));
+    }
+
+    /// Logs the nodes whose wall clocks have begun or ceased to disagree with the local one.
+    pub(super) fn tell_skews(&mut self, now_ms: u64) {
+        for PeerInfo { node, presence, skew, .. } in self.mesh.infos(now_ms) {
+            if presence != Presence::Steady || skew == self.skews.get(&node).copied() {
+                continue;
+            }
+            let name = self.name_of(node);
+            if let Some(skew) = skew {
+                self.skews.insert(node, skew);
+                let side = skew.name();
+                tracing::warn!("The clock of {name} is more than a minute {side}: set the time on both machines");
+            } else {
+                self.skews.remove(&node);
+                tracing::info!("The clock of {name} agrees with this one again");
+            }
+        }
     }
 
     /// Adds an address of this node, unless the addresses are configured.

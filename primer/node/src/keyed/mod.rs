@@ -86,8 +86,8 @@ impl KeyedTable {
         let Some(value) = change(before.and_then(|row| row.value)) else { return };
         let cluster = self.node.cluster().filter(|_| content.observer.is_some());
         // The cluster may not have the row's last change yet, and refuses a second value with the same stamp.
-        let least_ms = before.and_then(|row| row.stamp).map_or(0, |last| last.unix_ms.saturating_add(1));
-        let stamp = cluster.map(Cluster::next_stamp).map(|next| Stamp { unix_ms: next.unix_ms.max(least_ms), ..next });
+        let last = before.and_then(|row| row.stamp);
+        let stamp = cluster.map(Cluster::stamp).map(|now| last.map_or(now, |last| now.after(last)));
         self.replace(&mut content, KeyedRow { key, stamp, value: value.as_deref() });
         drop(content);
         if let Some((cluster, stamp)) = cluster.zip(stamp) {
@@ -151,8 +151,8 @@ impl KeyedTable {
         !self.content.lock().unsaved.is_empty()
     }
 
-    /// Forgets the deletions that a cluster does not need any more: those older than 7 days, and the oldest if there
-    /// are more than `count_max`. Do not call this during a [`Saving`].
+    /// Forgets the deletions that a cluster does not need any more: those older than 7 days while no member is away,
+    /// and the oldest if there are more than `count_max`. Do not call this during a [`Saving`].
     pub fn forget_deletions(&self, count_max: usize) {
         let mut content = self.content.lock();
         if content.deletions == 0 {
@@ -162,7 +162,8 @@ impl KeyedTable {
         let mut all: Vec<(u64, Box<str>)> =
             deletions.filter_map(|row| Some((row.stamp?.unix_ms, row.key.into()))).collect();
         all.sort_unstable();
-        let oldest_ms = self.node.clock().unix_ms().saturating_sub(DELETIONS_KEPT_MS);
+        let is_whole = self.node.cluster().is_none_or(Cluster::is_whole);
+        let oldest_ms = if is_whole { self.node.clock().cluster_ms().saturating_sub(DELETIONS_KEPT_MS) } else { 0 };
         let old = all.partition_point(|(unix_ms, _)| *unix_ms < oldest_ms);
         all.truncate(old.max(all.len().saturating_sub(count_max.min(DELETIONS_MAX))));
         for (_, key) in all {

@@ -181,7 +181,7 @@ impl Driver {
         self.look(node);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
         if self.lives.must_found && self.machine.is_spread() {
-            self.machine.found(now_ms, self.logs.clock.unix_ms());
+            self.machine.found(now_ms, self.logs.clock.cluster_ms());
         }
     }
 
@@ -225,7 +225,7 @@ impl Driver {
                 self.machine.checkpoint(log);
             }
             Input::Found => {}
-            Input::Promote => self.machine.promote(now_ms, self.logs.clock.unix_ms()),
+            Input::Promote => self.machine.promote(now_ms, self.logs.clock.cluster_ms()),
             Input::Leave => {
                 self.abandoned = Some(self.machine.directory().logs.iter().map(|layout| layout.id).collect());
                 self.lives = Lives::new(&self.logs, None);
@@ -257,7 +257,7 @@ impl Driver {
         let entry_bytes_max = self.logs.record_bytes_max() / 4;
         match (self.machine.replica_mut(query.log), &query.append, &query.put) {
             (Some(replica), Some(append), _) if has_room && fits => {
-                replica.append(self.logs.clock.unix_ms(), append, entry_bytes_max)
+                replica.append(self.logs.clock.wall_time().unix_ms(), append, entry_bytes_max)
             }
             (Some(replica), _, Some(put)) => replica.put(put),
             _ => Err(Rejection::NotNow),

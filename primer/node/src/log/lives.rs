@@ -38,7 +38,7 @@ impl Lives {
     pub(super) fn new(logs: &Logs, stored: Option<Identity>) -> Self {
         let mut identity = stored.unwrap_or_else(|| Identity { life: random(), ..Identity::default() });
         let previous_start = identity.start;
-        identity.start = logs.clock.unix_ms().max(previous_start.saturating_add(1));
+        identity.start = logs.clock.start_number(previous_start);
         let own = LogMember {
             life: identity.life,
             start: identity.start,

@@ -180,8 +180,8 @@ impl Logs {
     /// Replaces a start that depends on the present with a time.
     pub(super) fn fix(&self, start: Start) -> Start {
         match start {
-            Start::Latest => Start::Time(self.clock.unix_ms()),
-            Start::Ago(age) => Start::Time(self.clock.unix_ms().saturating_sub(millis(age))),
+            Start::Latest => Start::Time(self.clock.wall_time().unix_ms()),
+            Start::Ago(age) => Start::Time(self.clock.wall_time().unix_ms().saturating_sub(millis(age))),
             other => other,
         }
     }

@@ -3,9 +3,12 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use primer_mesh::log::{
-    TRIM,
-    wire::{Bytes, Entry, LogId},
+use primer_mesh::{
+    log::{
+        TRIM,
+        wire::{Bytes, Entry, LogId},
+    },
+    wall_clock::WallTime,
 };
 use tokio::time::timeout;
 
@@ -188,7 +191,6 @@ impl Chores {
             (state.status(), Arc::clone(&state.definition), state.is_head)
         };
         let mut first = status.first;
-        let unix_ms = node.inner.clock.unix_ms();
         let exceeds = |value: u64, limit: &u64| is_head && value > limit.saturating_add(limit / RETENTION_STEPS);
         if let Some(count) = definition.messages_max.filter(|count| exceeds(status.count(first, status.end), count)) {
             first += status.count(first, status.end) - count;
@@ -197,10 +199,9 @@ impl Chores {
                 .iter()
                 .fold(first, |first, gap| if (gap.first..gap.end).contains(&first) { gap.end } else { first });
         }
-        if let Some(age_ms) = definition
-            .age_max
-            .map(millis)
-            .filter(|age_ms| exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms))
+        if let WallTime::Agreed(unix_ms) = node.inner.clock.wall_time()
+            && let Some(age_ms) = definition.age_max.map(millis)
+            && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), &age_ms)
         {
             // A hole behind old records may have young ones.
             let hole = status.next_missing(status.next_held(first).unwrap_or(first));

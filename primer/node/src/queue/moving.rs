@@ -40,7 +40,7 @@ pub struct Moved {
 
 /// Message that has left its queue at this node, and that other nodes still keep there.
 #[derive(Debug)]
-struct Departure {
+struct PendingMove {
     position: Position,
     /// Commit of the move; `None` for a node in memory.
     commit: Option<CommitId>,
@@ -64,20 +64,20 @@ impl Queue {
             let page = self.browse(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
             moved.unreadable += page.unreadable;
             from = page.next;
-            let mut departures = Vec::new();
+            let mut pending = Vec::new();
             for seen in &page.messages {
                 if seen.envelope.position() >= end {
                     from = None; // this message returned or arrived during the move
                     break;
                 }
-                match self.move_one(target, seen, &mut departures) {
+                match self.move_one(target, seen, &mut pending) {
                     Some(true) => moved.moved += 1,
                     Some(false) => moved.refused += 1,
                     None => continue,
                 }
                 left -= 1;
             }
-            endings.extend(self.end_at_other_nodes(departures));
+            endings.extend(self.end_at_other_nodes(pending));
             tokio::task::yield_now().await; // the queue may contain millions of messages
         }
         for ending in endings {
@@ -88,7 +88,7 @@ impl Queue {
     }
 
     /// Moves one message. Returns `None` if a consumer holds the message, or if the message has no destination.
-    fn move_one(&self, target: Option<&Self>, seen: &Seen, departures: &mut Vec<Departure>) -> Option<bool> {
+    fn move_one(&self, target: Option<&Self>, seen: &Seen, pending: &mut Vec<PendingMove>) -> Option<bool> {
         let inner = &self.node.inner;
         let item = seen.envelope.item();
         let origin = || inner.registry.get_or_make(inner, &item.dead()?.queue).ok();
@@ -129,21 +129,21 @@ impl Queue {
         if let Some(commit) = commit {
             inner.dead_letters.moved(commit, &self.shared_queue, position);
         }
-        departures.push(Departure { position, commit, copied });
+        pending.push(PendingMove { position, commit, copied });
         Some(is_taken.is_ok())
     }
 
     /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
     /// because the caller may give up. Returns `None` without a cluster.
-    fn end_at_other_nodes(&self, departures: Vec<Departure>) -> Option<JoinHandle<()>> {
+    fn end_at_other_nodes(&self, pending: Vec<PendingMove>) -> Option<JoinHandle<()>> {
         let inner = Arc::clone(&self.node.inner);
         let queue = Arc::clone(&self.shared_queue);
-        if !inner.replicator.is_on() || departures.is_empty() {
+        if !inner.replicator.is_on() || pending.is_empty() {
             return None;
         }
         Some(tokio::spawn(async move {
             let mut safe = Vec::new();
-            for Departure { position, commit, copied } in departures {
+            for PendingMove { position, commit, copied } in pending {
                 if let Some((journal, commit)) = inner.journal().zip(commit)
                     && !journal.store().ended(commit).await
                 {

@@ -443,7 +443,7 @@ impl QueueState {
         } else {
             self.machine.resume();
         }
-        self.replicated.iter_mut().for_each(|one| one.replica.set_paused(inner.clock.unix_ms(), is_paused));
+        self.replicated.iter_mut().for_each(|one| one.replica.set_paused(inner.clock.cluster_ms(), is_paused));
         self.keep_paused();
     }
 

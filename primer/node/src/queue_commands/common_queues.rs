@@ -33,7 +33,7 @@ impl Node {
         let deleted = inner.replicator.is_on().then(|| self.shared_table(DELETED));
         let messages = inner.registry.remove(inner, name, |_, state, _| {
             tombstone =
-                state.replicated.as_ref().map(|one| one.replica.tombstone(inner.clock.unix_ms()).encode_to_vec());
+                state.replicated.as_ref().map(|one| one.replica.tombstone(inner.clock.cluster_ms()).encode_to_vec());
             // Under the lock, because the next queue with the name begins with the tombstone.
             deleted.iter().for_each(|table| table.take_in(name, tombstone.as_deref()));
             true

@@ -56,7 +56,9 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
         if subscriber.role.filter == GROUP {
             has_all("the share group", owed, is_with_group)?;
         } else {
-            has_all(subscriber.role.name, owed, |sent| subscriber.got.contains(&sent.number))?;
+            has_all(&format!("the client `{}`", subscriber.role.name), owed, |sent| {
+                subscriber.got.contains(&sent.number)
+            })?;
         }
     }
     if !evidence.workloads.contains(&Workload::Log) {
@@ -74,7 +76,12 @@ fn has_all(who: &str, owed: &[&Sent], has: impl Fn(&Sent) -> bool) -> Verdict {
     let lost: Vec<&Sent> = owed.iter().copied().filter(|sent| !has(sent)).collect();
     let (Some(first), Some(last)) = (lost.first(), lost.last()) else { return Ok(()) };
     let told = |sent: &Sent| {
-        format!("{} (node{}, {})", sent.number, sent.node, seconds(sent.acknowledged_at.unwrap_or_default()))
+        format!(
+            "message {} (acknowledged by node{} at {})",
+            sent.number,
+            sent.node,
+            seconds(sent.acknowledged_at.unwrap_or_default())
+        )
     };
     Err(format!("{who} lacks {} of {}, from {} to {}", lost.len(), owed.len(), told(first), told(last)))
 }

@@ -80,7 +80,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         let is_pending =
             |will: &Vec<u8>| row.expiry_s > 0 && Will::from_stored(will).is_some_and(|one| one.delay_s > 0);
         let will = row.will.clone().filter(is_pending);
-        let claim = rows.new_claim();
+        let claim = rows.cluster.next_claim(client_id);
         client_ids::tell(rows.cluster, claim, identity);
         rows.write(
             client_id,
@@ -128,7 +128,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
 pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
     let Some(rows) = Rows::lock(hub) else {
         if let Some(cluster) = hub.plane.node.cluster() {
-            let claim = cluster.next_stamp();
+            let claim = cluster.stamp();
             session.lock().claim = Some(Box::new(claim));
             client_ids::tell(cluster, claim, identity);
         }
@@ -144,7 +144,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         state.yield_to_later(hub);
         return hub.replication.defer(client_id);
     }
-    let claim = rows.new_claim();
+    let claim = rows.cluster.next_claim(client_id);
     state.claim = Some(Box::new(claim));
     let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
     if is_new {

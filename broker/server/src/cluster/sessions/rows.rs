@@ -22,7 +22,7 @@ use primer::{
 };
 
 use crate::{
-    cluster::notice,
+    cluster::{notice, replication::StoredRows},
     hub::Hub,
     schema,
     session::{SessionState, SharedSession},
@@ -57,16 +57,6 @@ impl<'h> Rows<'h> {
     /// Returns true if a client with a row is connected to another node.
     pub(crate) fn is_connected_elsewhere(&self, client_id: &str) -> bool {
         matches!(self.session(client_id), Some((Some(row), _)) if row.is_connected && row.home != self.own.0)
-    }
-
-    /// Returns a stamp that replaces every known row.
-    ///
-    /// The node observes its own claim, so that the next claim is later even if no row is written in between. A claim
-    /// that the node has not heard of may still be higher; the wall clocks then decide.
-    pub(super) fn new_claim(&self) -> Stamp {
-        let claim = claim::of(self.cluster.next_stamp());
-        self.cluster.observe(claim);
-        claim
     }
 
     pub(super) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
@@ -140,7 +130,7 @@ impl<'h> Rows<'h> {
                 .and_then(|(known, _)| known)
                 .is_some_and(|known| known.starts_with(&epoch.to_le_bytes()))
             {
-                self.write(&key, Some(&subscription_row(epoch, &value)), self.new_claim());
+                self.write(&key, Some(&subscription_row(epoch, &value)), self.cluster.next_claim(&key));
                 // No acknowledgement depends on the confirmation.
                 let _ = self.barrier([key]);
             }
@@ -172,13 +162,23 @@ impl<'h> Rows<'h> {
         for (whole, value) in changes {
             let key = key_of(&session.client_id, whole);
             let value = value.map(|value| subscription_row(epoch, &value));
-            if self.cluster.session_row(&key).and_then(|(known, _)| known).as_deref() != value.as_deref() {
-                self.write(&key, value.as_deref(), self.new_claim());
+            if self.must_record(&key, value.as_deref()) {
+                self.write(&key, value.as_deref(), self.cluster.next_claim(&key));
             }
             session.lock().announce(self.hub, whole);
             keys.push(key);
         }
         self.barrier(keys)
+    }
+
+    /// Returns true if a SUBSCRIBE or an UNSUBSCRIBE needs a row.
+    ///
+    /// One that changes nothing here still has to beat an earlier change on the other side of a cut. It is left out if
+    /// no member is away, or if the row is from this millisecond, because each claim takes a millisecond of its own.
+    fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
+        let (known, stamp) = self.cluster.session_row(key).unzip();
+        let is_recent = stamp.is_some_and(|stamp| stamp.unix_ms >= self.cluster.stamp().unix_ms);
+        known.flatten().as_deref() != value || !(is_recent || self.cluster.is_whole())
     }
 
     /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all
@@ -194,21 +194,17 @@ impl<'h> Rows<'h> {
         Confirmation::all(answers.chain(self.cluster.subscribe(std::iter::empty())))
     }
 
-    /// Brings the store up to date for one row. Wills of clients without a persistent session are stored only at their
-    /// home, to spare the flash of all other nodes.
+    /// Brings the store up to date for one row.
+    ///
+    /// Each node stores each row. After a power cut of all nodes, the wills of a node that stays off are due.
     pub(super) fn store(&self, key: &str) {
         let (Some(journal), Some((value, stamp))) = (self.hub.plane.journal(), self.cluster.session_row(key)) else {
             return;
         };
         let mut stored = self.hub.replication.stored.lock();
-        let lasts = |row: SessionRow| row.is_persistent || row.home == self.own.0;
-        let is_needed = match stored.stamps.get(key) {
-            Some(known) => *known != stamp,
-            None => {
-                value.as_deref().is_some_and(|value| key.contains('\0') || SessionRow::decode(value).is_ok_and(lasts))
-            }
-        };
-        if !is_needed {
+        let known = stored.stamps.get(key);
+        let is_end_of_unknown_session = known.is_none() && value.is_none() && !key.contains('\0');
+        if known == Some(&stamp) || is_end_of_unknown_session {
             return;
         }
         let mut draft = Draft::default();
@@ -225,13 +221,23 @@ impl<'h> Rows<'h> {
         }
         let value = [&*schema::deletion(stamp, now_ms), value.as_deref().unwrap_or_default()].concat().into();
         draft.change(Change::Put { queue, key: key.as_bytes().into(), value });
-        let due_ms = if stored.deletions.len() > DELETIONS_MAX { u64::MAX } else { now_ms };
-        if let Some(old) = stored.deletions.pop_due(due_ms) {
-            stored.stamps.remove(&old);
+        if let Some(old) = self.pop_old_deletion(&mut stored, now_ms) {
             draft.change(Change::Remove { queue, key: old.as_bytes().into() });
         }
         draft.sync_soon();
         journal.store().note(draft);
+    }
+
+    /// Forgets the oldest deletion if there are too many, or if it is due and no member is away. Returns its key.
+    fn pop_old_deletion(&self, stored: &mut StoredRows, now_ms: u64) -> Option<Box<str>> {
+        let due_ms = if stored.deletions.len() > DELETIONS_MAX {
+            u64::MAX
+        } else {
+            self.cluster.is_whole().then_some(now_ms)?
+        };
+        let old = stored.deletions.pop_due(due_ms)?;
+        stored.stamps.remove(&old);
+        Some(old)
     }
 
     /// Writes the stored rows to the cluster, with their old stamps.

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
 use crate::{
-    cluster::packet_ids::PacketIdRanges,
+    cluster::packet_ids,
     hub::Hub,
     limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
 };
@@ -17,7 +17,7 @@ use crate::{
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
     reconcile::begin(&rows);
-    PacketIdRanges::new(hub).turn(hub, rows.cluster); // before the first client
+    packet_ids::update(hub, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
     tokio::spawn(async move {
@@ -38,12 +38,11 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let mut heals = Heals::default();
     let mut last_failed = None;
     let mut alarm = ShortAlarm::default();
-    let mut ranges = PacketIdRanges::new(&hub);
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
         replication.note_turn(Some(now_ms));
         replication.look(&cluster, now_ms);
-        ranges.turn(&hub, &cluster);
+        packet_ids::update(&hub, &cluster);
         let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
             hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));

@@ -48,8 +48,7 @@ impl SharedQueue {
         }
         let Some(view) = inner.replicator.view.read().clone() else { return };
         let found = state.found_replica.take().unwrap_or_default();
-        let unix_ms = inner.clock.unix_ms();
-        let actor = unix_ms << 22 | crate::system::random() >> 42 | 1;
+        let actor = inner.clock.cluster_ms() << 22 | crate::system::random() >> 42 | 1;
         let (first_actor, stored) = found
             .entry
             .split_first_chunk()
@@ -150,7 +149,7 @@ impl QueueState {
         else {
             return;
         };
-        replica.add_group(inner.clock.unix_ms(), name, record::options(options, 0).into());
+        replica.add_group(inner.clock.cluster_ms(), name, record::options(options, 0).into());
         let skipped: Vec<_> =
             replica.messages().filter(|(at, _)| !self.machine.is_pending(group, Position(*at))).collect();
         skipped.into_iter().for_each(|(_, dot)| replica.finish(dot, Some(name)));

@@ -1,0 +1,63 @@
+//! Wall clocks of nodes, which may be wrong, and their comparison.
+
+use crate::limits::CLOCKS_APART_MS;
+
+/// Reading of a wall clock that stays valid while time passes: the wall clock minus the local node's own time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WallClock {
+    offset_ms: i128,
+}
+
+impl WallClock {
+    pub(crate) fn new(now_ms: u64, wall_ms: u64) -> Self {
+        Self { offset_ms: i128::from(wall_ms) - i128::from(now_ms) }
+    }
+
+    pub(crate) fn at(self, now_ms: u64) -> u64 {
+        (self.offset_ms + i128::from(now_ms)).clamp(0, u64::MAX.into()) as u64
+    }
+
+    /// Returns the side on which this clock is far from another clock.
+    pub(crate) fn skew(self, other: Self) -> Option<Skew> {
+        let is_apart = self.offset_ms.abs_diff(other.offset_ms) >= u128::from(CLOCKS_APART_MS);
+        is_apart.then_some(if self.offset_ms > other.offset_ms { Skew::Ahead } else { Skew::Behind })
+    }
+}
+
+/// Side on which a wall clock is [`CLOCKS_APART_MS`] or more away from the local one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Skew {
+    /// The clock shows a later time.
+    Ahead,
+    /// The clock shows an earlier time.
+    Behind,
+}
+
+impl Skew {
+    /// Returns `ahead` or `behind`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ahead => "ahead",
+            Self::Behind => "behind",
+        }
+    }
+}
+
+/// Time of day in a cluster, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WallTime {
+    /// Most members have this time, or had it when they last agreed.
+    Agreed(u64),
+    /// No majority has agreed since the start of the node. The time is a guess, by which nothing may be deleted.
+    InDoubt(u64),
+}
+
+impl WallTime {
+    /// Returns the time, agreed or not.
+    #[must_use]
+    pub const fn unix_ms(self) -> u64 {
+        let (Self::Agreed(unix_ms) | Self::InDoubt(unix_ms)) = self;
+        unix_ms
+    }
+}

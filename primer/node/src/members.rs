@@ -1,0 +1,77 @@
+//! Members of the cluster in the store, so that a node knows the others from its start on, also those that stay off.
+//!
+//! ```text
+//! shared table "$cluster-members"     identifier in hexadecimal: name
+//! shared table "$cluster-addresses"   identifier in hexadecimal: addresses, one in each line
+//! ```
+//! Each node writes its own entries. Whoever sees a node leave deletes its entries.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    cluster::{Cluster, Member, NodeId, Peer},
+    node::Node,
+    queue::cluster::replicator::REMOVED,
+    table::Table,
+};
+
+const NAMES: &str = "$cluster-members";
+const ADDRESSES: &str = "$cluster-addresses";
+
+/// Keeps the stored members and those of the running cluster equal.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    /// Members at the last turn.
+    known: BTreeSet<NodeId>,
+}
+
+impl Members {
+    pub(crate) fn turn(&mut self, node: &Node, cluster: &Cluster) {
+        let peers = cluster.peers();
+        let Some(own) = peers.first().filter(|own| own.has_introduced_itself() && !cluster.has_ended()) else {
+            return; // the node is leaving, and the others stay members
+        };
+        let names = node.shared_table(NAMES);
+        let addresses = node.shared_table(ADDRESSES);
+        keep(&names, own.id, Some(&own.member.name));
+        keep(&addresses, own.id, Some(&own.member.addresses.join("\n")));
+
+        let before = std::mem::replace(&mut self.known, peers.iter().map(|peer| peer.id).collect());
+        for gone in before.difference(&self.known) {
+            keep(&names, *gone, None);
+            keep(&addresses, *gone, None);
+        }
+
+        let was_deleted = |peer: &&Peer| !peer.has_introduced_itself() && names.get(&peer.id.to_string()).is_none();
+        for peer in peers.iter().filter(was_deleted) {
+            cluster.drop_remembered(peer.id);
+        }
+
+        for (key, name) in names.entries("") {
+            let Ok(id) = u64::from_str_radix(&key, 16).map(NodeId) else { continue };
+            if self.known.contains(&id) || node.inner.tables.value(REMOVED, &key).is_some() {
+                continue;
+            }
+            let lines = String::from_utf8_lossy(&addresses.get(&key).unwrap_or_default()).into_owned();
+            let name = String::from_utf8_lossy(&name).into_owned();
+            let addresses = lines.lines().map(str::to_owned).collect();
+            cluster.remember(id, Member { name, addresses, ..Member::default() });
+        }
+    }
+
+    /// Forgets the members of a cluster that the node has left.
+    pub(crate) fn forget_all(node: &Node) {
+        for name in [NAMES, ADDRESSES] {
+            node.table(name).clear_locally();
+        }
+    }
+}
+
+fn keep(table: &Table, node: NodeId, text: Option<&str>) {
+    let key = node.to_string();
+    let value = text.map(str::as_bytes);
+    if table.get(&key).as_deref() != value {
+        // Only a table of 8 MiB is full.
+        let _ = table.set(&key, value);
+    }
+}

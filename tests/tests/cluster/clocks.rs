@@ -1,0 +1,115 @@
+//! Gateways without a battery clock. No acknowledgement, no merge and no deletion may depend on one wall clock.
+
+use std::{process::Command, thread, time::Duration};
+
+use primer_harness::{Client, Launch, ScratchDir, peers, ran::against};
+
+use crate::cluster::{
+    fixture::{Sites, eventually, expect_numbers, json, publish_numbers, status_of, worker},
+    logs::{await_chain, chains::await_voters, records},
+};
+
+/// Sites whose wall clocks a test can set.
+struct ClockedSites {
+    sites: Sites,
+    folder: ScratchDir,
+}
+
+impl ClockedSites {
+    /// Starts a node for each time in the notation of faketime; `None` on a machine without faketime.
+    fn start(times: &[&str]) -> Option<Self> {
+        let library = peers::faketime()?;
+        let folder = ScratchDir::new("clocks");
+        let launch = |(at, time): (usize, &&str)| {
+            Launch::new()
+                .env("LD_PRELOAD", &library.to_string_lossy())
+                .env("FAKETIME_TIMESTAMP_FILE", &folder.write(&at.to_string(), time).to_string_lossy())
+                .env("FAKETIME_CACHE_DURATION", "1")
+                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        };
+        let launches: Vec<Launch> = times.iter().enumerate().map(launch).collect();
+        Some(Self { sites: Sites::start_each(&launches), folder })
+    }
+
+    fn set(&self, at: usize, time: &str) {
+        self.folder.write(&at.to_string(), time);
+    }
+
+    /// Waits until a node says that the clock of another node is `ahead`, `behind`, or neither.
+    #[track_caller]
+    fn await_skew(&self, at: usize, other: usize, side: Option<&str>) {
+        eventually("the status shows the clock", || status_of(&self.sites.nodes[at], other)["clock"].as_str() == side);
+    }
+}
+
+/// The number of a start came from the wall clock or from the disk. With an old disk in 1970 it was used twice, and
+/// the other node took all new messages for repetitions: they were acknowledged, and reached nobody.
+#[test]
+fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
+    let Some(mut clocked) = ClockedSites::start(&["+0", "+0"]) else { return };
+    clocked.set(1, "@1970-01-01 00:00:10");
+    let nodes = &mut clocked.sites.nodes;
+    let mut subscriber = worker(&nodes[0], "readings");
+    nodes[1].kill9();
+    let shell = |script: &str, folder: &std::path::Path| {
+        assert!(Command::new("sh").args(["-ec", script]).current_dir(folder).status().expect("a shell").success());
+    };
+    shell("cp -a data image", nodes[1].dir());
+    for numbers in [0..100, 100..150, 150..200, 200..250] {
+        shell("rm -r data; cp -a image data", nodes[1].dir());
+        nodes[1].start_again();
+        eventually("the nodes have met", || status_of(&nodes[1], 0)["state"] == "connected");
+        // A SUBACK proves that the nodes have exchanged their routes.
+        worker(&nodes[1], "anything").disconnect();
+        publish_numbers(&nodes[1], "readings", numbers.clone());
+        expect_numbers(&mut subscriber, numbers);
+        nodes[1].kill9();
+    }
+}
+
+/// A node kept the time of its start for all its stamps, so that it lost each merge of the next hour.
+#[test]
+fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
+    let Some(clocked) = ClockedSites::start(&["+0", "-1h"]) else { return };
+    clocked.await_skew(0, 1, Some("behind"));
+    clocked.set(1, "+0");
+    let sites = &clocked.sites;
+    sites.split(&[0, 1]);
+    Client::v5(sites.nodes[0].addr(), "").publish_retained("valve", "open", 1);
+    thread::sleep(Duration::from_secs(1)); // the distance from which the promise holds
+    Client::v5(sites.nodes[1].addr(), "").publish_retained("valve", "closed", 1);
+    sites.heal();
+    for node in &sites.nodes {
+        eventually("the later value is retained", || worker(node, "valve").recv().text() == "closed");
+    }
+}
+
+/// Retention followed the wall clock of the head, which deleted all records at all nodes.
+#[test]
+fn a_head_that_boots_a_month_ahead_neither_deletes_records_nor_dates_new_ones() {
+    let Some(mut clocked) = ClockedSites::start(&["+0"; 3]) else { return };
+    let nodes = &clocked.sites.nodes;
+    json(&nodes[0], &["log", "create", "l", "--bind", "t", "--copies", "3", "--max-age", "7d"]);
+    await_voters(&nodes[0], 3);
+    await_chain(&nodes[0], 3);
+    publish_numbers(&nodes[0], "t", 0..100);
+    // Whichever node is the head by then has its turn.
+    for at in 0..3 {
+        clocked.sites.nodes[at].kill9();
+        clocked.set(at, "+30d");
+        clocked.sites.nodes[at].start_again();
+        clocked.await_skew((at + 1) % 3, at, Some("ahead"));
+        await_chain(&clocked.sites.nodes[at], 3);
+        publish_numbers(&clocked.sites.nodes[at], "t", 0..1);
+        thread::sleep(Duration::from_secs(2)); // two rounds of retention
+        clocked.set(at, "+0");
+        clocked.await_skew((at + 1) % 3, at, None);
+    }
+    let nodes = &clocked.sites.nodes;
+    for node in nodes {
+        assert_eq!(records(node).len(), 103);
+    }
+    thread::sleep(Duration::from_secs(2));
+    let recent = against(&nodes[0], "log read l --from 1s --json");
+    assert_eq!((recent.code, &*recent.stdout), (Some(0), ""), "no record is dated in the future");
+}
