@@ -117,6 +117,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
 /// Forgets old deletions, and takes over messages that the store of this node has refused earlier.
 pub(crate) fn tidy(hub: &Hub) {
     let Some((journal, cluster)) = hub.plane.journal().zip(hub.plane.node.cluster()) else { return };
+    // No deletion is due at the time 0. A member that is away would bring back what it has not seen deleted.
     let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).filter(|_| cluster.is_whole()).unwrap_or(0);
     let mut draft = Draft::default();
     let mut again = Vec::new();
@@ -165,7 +166,7 @@ fn keep(
         let key = schema::deletion_key(topic);
         let value = schema::deletion(stamp, now_ms);
         batch.draft.change(Change::Put { queue, key, value });
-        forget_deletions(journal, notes, &mut batch.draft, 0);
+        forget_deletions(journal, notes, &mut batch.draft, 0); // only a surplus: `tidy` looks at the ages
     } else if notes.deletions.cancel(&topic.into()) {
         batch.draft.change(Change::Remove { queue, key: schema::deletion_key(topic) });
     }
