@@ -79,7 +79,9 @@ impl Footprint {
         if self.reads.max(here.reads) >= READS_A_MEASUREMENT || here.read >= BYTES_A_MEASUREMENT {
             return self.measure(level, scope, bytes_max);
         }
-        if bytes >= BYTES_A_LOOK { Weighed::Slowly } else { Weighed::Fine }
+        // The weight leaves out the content of a container, and an array of twenty arrays can hold a million values.
+        let may_be_large = bytes >= BYTES_A_LOOK || variable.is_some_and(|value| value.is_array() || value.is_map());
+        if may_be_large { Weighed::Slowly } else { Weighed::Fine }
     }
 
     fn measure(&mut self, level: usize, scope: &Scope<'_>, bytes_max: usize) -> Weighed {
@@ -157,5 +159,19 @@ impl Measured {
             function.curry().iter().try_for_each(|value| self.add(value, depth + 1))?;
         }
         if self.bytes > self.bytes_max { Err(TOO_LARGE) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `loop { a += [a]; }` doubled its work with each turn, and ran for many times its limit between two checks.
+    #[test]
+    fn a_short_array_with_much_content_makes_a_deadline_check_due() {
+        let read = |value: Dynamic| Footprint::default().read(0, Some(&value), &Scope::new(), usize::MAX);
+        let content = Dynamic::from_array(vec![Dynamic::UNIT; 100_000]);
+        assert_eq!(read(Dynamic::from_array(vec![content])), Weighed::Slowly);
+        assert_eq!(read(Dynamic::UNIT), Weighed::Fine);
     }
 }
