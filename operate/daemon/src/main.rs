@@ -111,8 +111,8 @@ fn main() -> ExitCode {
     if let Some(code) = clients::run() {
         return code;
     }
-    let program = clients::with_clients(Arguments::command());
-    let arguments = Arguments::from_arg_matches(&program.clone().get_matches()).unwrap_or_else(|error| error.exit());
+    let program = || clients::with_clients(Arguments::command());
+    let arguments = Arguments::from_arg_matches(&program().get_matches()).unwrap_or_else(|error| error.exit());
     let result = match arguments.command {
         Command::Serve(arguments) => serve::run(*arguments),
         Command::Config(what) => config::run(*what),
@@ -134,8 +134,8 @@ fn main() -> ExitCode {
         Command::Rules(what) => rules::run(*what),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Bench(arguments) => bench::run(*arguments),
-        Command::Completions(arguments) => clients::complete(&arguments, program),
-        Command::Man { directory } => clients::write_manual(&directory, program),
+        Command::Completions(arguments) => clients::complete(&arguments, program()),
+        Command::Man { directory } => clients::write_manual(&directory, program()),
     };
     match result {
         Ok(code) => code,

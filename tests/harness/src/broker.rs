@@ -421,7 +421,7 @@ impl Broker {
                 let port = self.port;
                 return Err(format!("the broker does not accept on {port} within {TIMEOUT:?}:\n{}", self.stderr()));
             }
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(Duration::from_millis(25));
         }
     }
 }

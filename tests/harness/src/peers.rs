@@ -4,8 +4,10 @@
 //! `.ci/run` installs the clients, into `target/interop` if they are not system packages. A test whose client is
 //! missing prints a notice and passes. In CI (`CI` is set) a missing client fails the test.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 use crate::program::workspace;
 
@@ -46,14 +48,20 @@ pub fn curl() -> Option<Command> {
 #[must_use]
 #[track_caller]
 pub fn python_with(module: &str) -> Option<Command> {
+    // The search costs as much as the start of a worker, and tests start hundreds of workers.
+    static INTERPRETERS: Mutex<BTreeMap<String, Option<PathBuf>>> = Mutex::new(BTreeMap::new());
+    let mut interpreters = INTERPRETERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let found = interpreters.entry(module.to_owned()).or_insert_with(|| find_python_with(module));
+    present(module, found.as_ref().map(Command::new))
+}
+
+fn find_python_with(module: &str) -> Option<PathBuf> {
     let named = std::env::var_os("PRIMER_PYTHON").map(PathBuf::from);
     let import = format!("import {module}");
-    let found =
-        named.into_iter().chain([interop_dir().join("venv/bin/python"), PathBuf::from("python3")]).find(|path| {
-            let status = Command::new(path).args(["-c", &import]).stderr(Stdio::null()).status();
-            status.is_ok_and(|status| status.success())
-        });
-    present(module, found.map(Command::new))
+    named.into_iter().chain([interop_dir().join("venv/bin/python"), PathBuf::from("python3")]).find(|path| {
+        let status = Command::new(path).args(["-c", &import]).stderr(Stdio::null()).status();
+        status.is_ok_and(|status| status.success())
+    })
 }
 
 /// Returns a Python interpreter with ThingsBoard's client from `target/interop/thingsboard`. The client has a folder of

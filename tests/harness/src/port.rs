@@ -1,7 +1,9 @@
 //! TCP ports of the local machine: finds a free port, and checks which process listens on a port.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Returns true if the process listens on the port, or `None` on systems without `/proc`.
@@ -9,23 +11,27 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Two test processes can pick the same port one after the other. This check keeps a test from using the broker
 /// of the other process.
 pub(crate) fn is_listening(pid: u32, port: u16) -> Option<bool> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
+    let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    let Some(inode) = listener_inode(&table, port) else { return Some(false) };
-    let socket = format!("socket:[{inode}]");
-    let mut links = descriptors.filter_map(Result::ok).filter_map(|entry| fs::read_link(entry.path()).ok());
-    Some(links.any(|target| target.to_string_lossy() == socket))
+    let links = descriptors.filter_map(Result::ok).filter_map(|entry| fs::read_link(entry.path()).ok());
+    let sockets: Vec<_> = links.filter(|target| target.to_string_lossy().starts_with("socket:")).collect();
+    // The kernel needs milliseconds to list all connections of a test run, so the table is read only as far as needed.
+    if sockets.is_empty() {
+        return Some(false);
+    }
+    let listener = table.lines().map_while(Result::ok).find_map(|line| listener_on(&line, port));
+    Some(listener.is_some_and(|listener| sockets.contains(&listener)))
 }
 
-/// Returns the inode of the socket that listens on an IPv4 port. The fields of a line in the table are: number, local
-/// address, remote address, state (0A is LISTEN), and the inode as the tenth field.
-fn listener_inode(table: &str, port: u16) -> Option<&str> {
-    let local = format!(":{port:04X}");
-    table.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let listens = fields.get(1)?.ends_with(&local) && *fields.get(3)? == "0A";
-        if listens { fields.get(9).copied() } else { None }
-    })
+/// Returns the socket of a line as `/proc/PID/fd` names it, if the socket listens on the port. The fields of a line are:
+/// number, local address, remote address, state (0A is LISTEN), and the inode as the tenth field.
+fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
+    let mut fields = line.split_ascii_whitespace();
+    let (_, local_port) = fields.nth(1)?.split_once(':')?;
+    if u16::from_str_radix(local_port, 16) != Ok(port) || fields.nth(1)? != "0A" {
+        return None;
+    }
+    fields.nth(5).map(|inode| format!("socket:[{inode}]").into())
 }
 
 /// Returns a port on which nothing listens and that this process has not given to another broker.

@@ -32,6 +32,8 @@ rm -rf "$root"/etc/systemd/system/*.wants "$root/etc/primer" "$root/var/lib/prim
 printf '[Unit]\nRequires=basic.target site.service\n' >"$root/etc/systemd/system/site.target"
 printf '[Unit]\nAfter=basic.target\n[Service]\nType=oneshot\nExecStart=/bin/sh /packages/site.sh\n' \
     >"$root/etc/systemd/system/site.service"
+# dpkg would index all manual pages of the machine after each step.
+rm -f "$root/var/lib/man-db/auto-update"
 ip link set lo up
 exec chroot "$root" "$@"
 "#;

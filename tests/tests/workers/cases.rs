@@ -85,7 +85,7 @@ pub(crate) fn one_job(site: &Site, kind: Kind) {
         site.until("the worker has left", || worker.has_ended());
         let job = if kind == Kind::Mosquitto { worker.output() } else { site.done().pop().expect("a job") };
         assert_eq!(job.split(' ').next(), Some(&*run.to_string()));
-        site.until("its consumer is gone", || site.primer("queue info jobs")["consumers"] == 0);
+        site.until("its consumer is gone", || site.queue("jobs")["consumers"] == 0);
     }
     assert_eq!((site.waiting("jobs"), site.dead()), (300 - runs, names([])));
 }
@@ -112,7 +112,7 @@ pub(crate) fn lease(site: &Site, kind: Kind) {
     let (count, prefetch) = if kind == Kind::Paho { (30, "auto") } else { (10, "10") };
     site.primer(&format!("queue create jobs --lease 2s --max-deliveries 3 --prefetch {prefetch}"));
     let _worker = site.hire(kind, &[safe_filter(kind)]);
-    site.until("the worker has started", || site.primer("queue info jobs")["consumers"] == 1);
+    site.until("the worker has started", || site.queue("jobs")["consumers"] == 1);
     site.publish(PLAIN, (0..count).map(|number| format!("{number} 500")));
     site.until("the queue is empty", || site.waiting("jobs") == 0);
     assert_eq!(site.done(), (0..count).map(|number| number.to_string()).collect::<Vec<_>>());
@@ -144,7 +144,7 @@ pub(crate) fn killed(site: &Site, kind: Kind) {
 pub(crate) fn answers(site: &Site, kind: Kind) {
     site.primer("queue create jobs --lease 2s --max-deliveries 2");
     let _worker = site.hire(kind, &[EXPLICIT]);
-    site.until("the worker has started", || site.primer("queue info jobs")["consumers"] == 1);
+    site.until("the worker has started", || site.queue("jobs")["consumers"] == 1);
     site.publish(PLAIN, ["long 3000 extend", "fails 0 nack 200ms", "bad 0 reject no such printer", "good 0"]);
     site.until("the queue is empty", || site.waiting("jobs") == 0);
     let mut done = site.done();

@@ -30,7 +30,7 @@ fn of_1000_jobs_exactly_the_five_that_crash_their_workers_become_dead_letters() 
         Worker::start(kind, site.nodes[index % 2].port(), version, &[safe_filter(kind)], &site.folder.file("ledger"))
     };
     let mut workers: Vec<Worker> = (0..3 * KINDS.len()).map(hire).collect();
-    site.until("all workers have started", || site.primer("queue info jobs")["consumers"] == workers.len());
+    site.until("all workers have started", || site.queue("jobs")["consumers"] == workers.len());
     site.publish("$queue/jobs", (0..JOBS).map(|n| format!("{n} 100{}", if BAD.contains(&n) { " crash" } else { "" })));
 
     let mut random = seed;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, ScratchDir, port::free_port, ran::against};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::workers::worker::{Kind, Worker};
 
@@ -95,9 +95,20 @@ impl Site {
         self.lines_of("ledger", "done")
     }
 
+    /// Returns the figures of a queue at the first node. Tests poll them, so this starts no process.
+    pub(crate) fn queue(&self, name: &str) -> Value {
+        let mut operator = Client::v5(self.nodes[0].addr(), "");
+        let request = json!({"commands": [{"command": "getQueue", "name": name}]});
+        operator.publish("$CONTROL/queue/v1", request.to_string(), 1);
+        let mut answer: Value = serde_json::from_slice(&operator.recv().payload).expect("JSON");
+        operator.disconnect();
+        assert!(answer["responses"][0]["error"].is_null(), "{answer}");
+        answer["responses"][0]["data"].take()
+    }
+
     /// Returns the number of messages in a queue.
     pub(crate) fn waiting(&self, queue: &str) -> u64 {
-        self.primer(&format!("queue info {queue}"))["messages"].as_u64().expect("a count")
+        self.queue(queue)["messages"].as_u64().expect("a count")
     }
 
     /// Returns the names of the jobs among the dead letters of `jobs`.

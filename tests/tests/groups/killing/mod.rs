@@ -14,7 +14,7 @@ mod random;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, Version, eventually};
 use serde_json::json;
 
 use self::consumer::{Consumer, Habit};
@@ -90,11 +90,7 @@ fn queues_keep_their_promises_over_kill_9() {
         }
         course.is_over.store(true, Ordering::Relaxed);
         publishers.into_iter().for_each(|thread| thread.join().expect("a publisher"));
-        let end = Instant::now() + Duration::from_secs(30);
-        while left(&broker) > 0 {
-            assert!(Instant::now() < end, "{} messages are not handled", left(&broker));
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        await_drain(&broker);
         std::thread::sleep(Duration::from_millis(300));
         course.is_drained.store(true, Ordering::Relaxed);
         consumers.into_iter().for_each(|thread| thread.join().expect("a consumer"));
@@ -148,6 +144,20 @@ fn prepare(broker: &Broker) {
     let mut plain = Client::v5_with(broker.addr(), "plain", |c| c.clean(false).session_expiry(3600));
     assert_eq!(plain.subscribe("shared/+", 1), 1);
     plain.disconnect();
+}
+
+/// Waits until all messages are handled, and fails if the consumers stall. The publishers run at full speed, so the
+/// size of the backlog depends on the machine, and no fixed time fits it.
+fn await_drain(broker: &Broker) {
+    let mut backlog = left(broker);
+    while backlog > 0 {
+        let before = backlog;
+        eventually(&format!("one of {before} messages is handled"), || {
+            std::thread::sleep(Duration::from_millis(100));
+            backlog = left(broker);
+            backlog < before
+        });
+    }
 }
 
 /// Returns the number of messages that some group still has to process.
