@@ -8,11 +8,13 @@ use crate::rules::fixture::Place;
 use crate::rules::serving::{serve, stats, until};
 
 /// Name and body of each script, and the reason of its failure. An empty reason stands for any.
-const HARM: [(&str, &str, &str); 9] = [
+const HARM: [(&str, &str, &str); 10] = [
     ("loop", "loop { }", "operations"),
     ("text", "let s = \"x\"; loop { s += s; }", "size"),
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
-    ("array", "let a = [1]; loop { a = [a, a]; }", "size"),
+    ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
+    // The speed of the machine decides whether the size or the time comes first.
+    ("doubling", "let a = [1]; loop { a = [a, a]; }", ""),
     ("deep", "let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }", ""),
     ("recursion", "fn_f(0)", "depth"),
     ("storm", "loop { publish(\"storm/out\", \"x\"); }", "fan_out"),
