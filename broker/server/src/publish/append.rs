@@ -41,9 +41,8 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
         };
         if batch.has_publisher() || collector.is_awaited() {
             collector.count(index, append(hub, batch, appender, &parts, origin, one.qos));
-        } else {
-            // The appender has counted a refusal.
-            let _ = appender.append_with(&hub.plane.node, &parts, origin, &mut batch.draft);
+        } else if let Err(why) = appender.append_with(&hub.plane.node, &parts, origin, &mut batch.draft) {
+            collector.count(index, Delivered::Queued(Err(why))); // a will is then published again
         }
     }
 }

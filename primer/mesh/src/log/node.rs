@@ -104,6 +104,21 @@ impl LogNode {
         self.learn(now_ms, next);
     }
 
+    /// Returns true if the only voter's disk is gone for good, and this node has the only remaining replica of each
+    /// log. No decision is possible any more and waiting brings no record back, so the host
+    /// [promotes](Self::promote) this node. The voter may have gone on alone before its end. Should its disk return,
+    /// those records fit in before the forced ranges.
+    #[must_use]
+    pub fn is_sole_survivor(&self) -> bool {
+        let has_ended = |life: &Life| self.view.ended.contains(life);
+        let is_last_replica = |replica: &Replica| {
+            replica.is_member() && replica.layout.chain.iter().all(|life| *life == self.own || has_ended(life))
+        };
+        matches!(&*self.directory().voters, [voter] if has_ended(voter))
+            && self.is_spread()
+            && self.replicas.values().all(is_last_replica)
+    }
+
     /// Sets the view, and gives each log a turn. Call this every 100 ms or so.
     pub fn handle_tick(&mut self, view: LogView) {
         if view != self.view {

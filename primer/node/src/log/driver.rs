@@ -180,6 +180,13 @@ impl Driver {
         }
         self.look(node);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
+        if self.logs.reach.borrow().is_whole && self.machine.is_sole_survivor() {
+            tracing::warn!(
+                "The disk of the only voter about logs is gone, and this node takes the vote. Records that the other \
+                 node has taken while this one was away are missing, unless its old disk returns"
+            );
+            self.machine.promote(now_ms, self.logs.clock.cluster_ms());
+        }
         if self.lives.must_found && self.machine.is_spread() {
             self.machine.found(now_ms, self.logs.clock.cluster_ms());
         }

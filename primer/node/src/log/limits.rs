@@ -62,3 +62,8 @@ pub(super) const LAST_PAGE_BYTES: usize = 512 << 10;
 
 /// Time between two warnings about the duplicates of one log.
 pub(super) const DUPLICATE_WARNING_MS: u64 = 60_000;
+/// Time for which readers wait for an absent node that may have records for which the others had no room. A restart
+/// takes less.
+pub(super) const EVICTED_PATIENCE_MS: u64 = 600_000;
+/// Number of [`RETENTION_STEPS`] by which the other replicas apply the retention later than the head.
+pub(super) const FOLLOWER_STEPS: u64 = 2;

@@ -13,7 +13,7 @@ use tokio::{sync::mpsc, time::sleep};
 use super::{
     error::LogError,
     last::Topics,
-    limits::{BEAT, BLOCK_BYTES, BLOCKED_MS, TICK},
+    limits::{BEAT, BLOCK_BYTES, BLOCKED_MS, EVICTED_PATIENCE_MS, TICK},
     logs::{Logs, OwnedTask},
     record::{self, Record},
     shared_log::SharedLog,
@@ -236,7 +236,8 @@ impl Logs {
         let skipped = |status: &Status, next| {
             Err(LogError::Skipped { wanted: offset, next, missing: status.count(offset, next) })
         };
-        let mut is_whole = self.reach.borrow().is_whole;
+        let is_whole = self.reach.borrow().is_whole;
+        let mut have_all_answered = true;
         let mut member = None;
         let mut next = u64::MAX;
         for life in self.sources(log) {
@@ -252,13 +253,24 @@ impl Logs {
                         _ => member = member.or(status.is_member.then_some(status)),
                     }
                 }
-                _ => is_whole = false,
+                _ => have_all_answered = false,
             }
         }
-        // Records are given up only if no node has them, or if an operator has accepted their loss.
+        // Records are given up only if no node has them, or if the node that may have them counts as lost.
         let status = member.ok_or(LogError::Blocked)?;
         let gap = status.gaps.iter().find(|gap| offset < gap.end).map(|gap| gap.end);
-        skipped(&status, next.min(is_whole.then_some(status.end).or(gap).ok_or(LogError::Blocked)?))
+        let is_evicted = status.may_have_evicted && status.next_held(status.first).is_none_or(|oldest| offset < oldest);
+        if have_all_answered && (is_whole || is_evicted && self.are_absent_for_long()) {
+            return skipped(&status, next.min(status.end));
+        }
+        skipped(&status, next.min(gap.ok_or(LogError::Blocked)?))
+    }
+
+    /// Returns true if the nodes that do not answer have all been silent for [`EVICTED_PATIENCE_MS`].
+    fn are_absent_for_long(&self) -> bool {
+        let peers = self.node().and_then(|node| Some(node.cluster()?.peers())).unwrap_or_default();
+        let absent = peers.into_iter().filter(|peer| !peer.is_steady()).filter_map(|peer| peer.link);
+        absent.map(|link| link.heard_ms_ago).min() >= Some(EVICTED_PATIENCE_MS)
     }
 
     /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.

@@ -21,6 +21,7 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
             (state.status(), state.layout.epoch)
         };
         if status.is_member {
+            trim_evicted(&logs, &log).await;
             fill(&node, &log).await;
         } else if status.next_held(status.first).is_some()
             && let Ok(of_head) = logs.status(&log).await
@@ -35,6 +36,26 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
     }
 }
 
+/// Lets a head without room raise the trim point to the oldest record that any node has. Needs the answers of all.
+async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
+    let own = log.state.lock().status();
+    if !own.may_have_evicted || !log.state.lock().is_head {
+        return None;
+    }
+    let mut oldest = own.next_held(own.first).unwrap_or(own.end);
+    let sources = logs.sources(log);
+    if oldest == own.first || !logs.reach.borrow().is_whole {
+        return None;
+    }
+    for life in sources {
+        let status = logs.status_at(log, life).await?;
+        oldest = oldest.min(status.next_held(own.first).unwrap_or(oldest));
+    }
+    let mut state = log.state.lock();
+    state.first = state.first.max(oldest);
+    Some(())
+}
+
 /// Fetches missing records while the disk has room, using half of the time at most.
 async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
     let logs = node.logs();
@@ -43,7 +64,9 @@ async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
         let status = log.state.lock().status();
         let began = Instant::now();
         offset = Some(status.next_missing(offset)).filter(|offset| status.is_member && *offset < status.end)?;
-        Some(upkeep::room(node)).filter(|(used, allowed)| *used < allowed / 16 * 15)?;
+        if upkeep::is_full(node) {
+            return None;
+        }
         let end = status.next_held(offset).unwrap_or(status.end);
         let mut rows = Vec::new();
         let mut bytes = 0;

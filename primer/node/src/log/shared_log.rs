@@ -65,6 +65,8 @@ pub(super) struct LogState {
     pub(super) damaged: u64,
     /// Time at which the disk limit has last removed records.
     pub(super) evicted_at_ms: Option<u64>,
+    /// True if the disk limit may have removed records, in this process or an earlier one.
+    pub(super) may_have_evicted: bool,
 }
 
 pub(super) type DealerInbox = mpsc::Sender<(Pull, oneshot::Sender<Answer>)>;
@@ -149,6 +151,7 @@ impl LogState {
             first_unix_ms: self.first_unix_ms.or_else(|| self.read(self.first)?.unix_ms.first().copied()),
             last_unix_ms: self.committed.unix_ms,
             damaged: self.damaged,
+            may_have_evicted: self.may_have_evicted,
             groups: self.groups.iter().map(group).collect(),
         }
     }

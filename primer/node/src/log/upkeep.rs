@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{
     error::LogError,
-    limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
+    limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
     logs::{Input, Logs, OwnedTask},
     outbox, repair,
     shared_log::{self, SharedLog},
@@ -51,6 +51,11 @@ pub(super) async fn run(logs: Arc<Logs>) {
             chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64)).await;
         }
         make_room(&node, all.clone()).await;
+        let is_full = is_full(&node);
+        for log in &all {
+            let mut state = log.state.lock();
+            state.may_have_evicted = is_full || state.evicted_at_ms.is_some();
+        }
         let in_memory = |log: &Arc<SharedLog>| {
             let state = log.state.lock();
             state.recent_bytes + if node.journal().is_none() { state.file_bytes as usize } else { 0 }
@@ -68,15 +73,22 @@ fn limit(node: &Node) -> u64 {
 }
 
 /// Returns the bytes that the files of all logs have, and the bytes that they may have. The store comes first.
-pub(super) fn room(node: &Node) -> (u64, u64) {
+fn room(node: &Node) -> (u64, u64) {
     let limit = limit(node);
     let of_store = node.journal().map_or(0, |journal| journal.store().figures().file_bytes);
     let used = node.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
     (used, (limit / 8 * 7).saturating_sub(of_store).max(limit / 16))
 }
 
+/// Returns true if the files have no room for older records.
+pub(super) fn is_full(node: &Node) -> bool {
+    let (used, allowed) = room(node);
+    used >= allowed / 16 * 15
+}
+
 /// Deletes the oldest files while the logs exceed their room: first of old replicas, then of the largest log.
 async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
+    let is_alone = node.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
     loop {
         let weight = |log: &&Arc<SharedLog>| {
             let state = log.state.lock();
@@ -84,9 +96,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
         };
         let log = all.iter().max_by_key(weight).cloned()?;
         let (used, allowed) = room(node);
-        // A head stops early, so that replicas with equal disks have room for all of its records.
-        let leads = Some(log.state.lock()).is_some_and(|state| state.is_head && state.layout.chain.len() > 1);
-        (used > if leads { allowed / 4 * 3 } else { allowed }).then_some(())?;
+        (used > allowed).then_some(())?;
         let evicted =
             log.with_files(|files| files.oldest_end().map(|offset| files.trim(offset).map(|()| offset)).transpose());
         let Ok(Some(offset)) = evicted.await else {
@@ -94,7 +104,8 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
             continue;
         };
         let mut state = log.state.lock();
-        if state.is_head {
+        // The trim point holds for all nodes, and another one may have room. `repair` raises it once none has.
+        if state.is_head && is_alone {
             state.first = state.first.max(offset);
         }
         if state.evicted_at_ms.replace(node.inner.clock.now_ms()).is_none() {
@@ -149,7 +160,7 @@ impl Chores {
         outbox::resume(node, &log.name());
         let logs = node.logs();
         let state = log.state.lock();
-        if state.is_head
+        if state.is_member
             && state.first > state.committed_first
             && self.announcing.as_ref().is_none_or(|task| task.0.is_finished())
         {
@@ -184,15 +195,22 @@ impl Chores {
         Ok(())
     }
 
-    /// Lets the head raise the trim point, and deletes the files below it.
+    /// Raises the trim point, and deletes the files below it.
+    ///
+    /// The head comes first. Another replica steps in a little later, because a head with a small disk may not have the
+    /// records that exceed the age or the size of the log.
     async fn retain(&mut self, node: &Node, log: &Arc<SharedLog>) -> io::Result<()> {
         let (status, definition, is_head) = {
             let state = log.state.lock();
             (state.status(), Arc::clone(&state.definition), state.is_head)
         };
         let mut first = status.first;
-        let exceeds = |value: u64, limit: &u64| is_head && value > limit.saturating_add(limit / RETENTION_STEPS);
-        if let Some(count) = definition.messages_max.filter(|count| exceeds(status.count(first, status.end), count)) {
+        let patience = if is_head { 0 } else { FOLLOWER_STEPS };
+        let exceeds = |value: u64, limit: u64, steps: u64| {
+            status.is_member && value > limit.saturating_add(limit / RETENTION_STEPS * (steps + patience))
+        };
+        let messages_max = definition.messages_max.filter(|_| is_head);
+        if let Some(count) = messages_max.filter(|count| exceeds(status.count(first, status.end), *count, 1)) {
             first += status.count(first, status.end) - count;
             first = status
                 .gaps
@@ -201,13 +219,13 @@ impl Chores {
         }
         if let WallTime::Agreed(unix_ms) = node.inner.clock.wall_time()
             && let Some(age_ms) = definition.age_max.map(millis)
-            && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), &age_ms)
+            && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms, 1)
         {
             // A hole behind old records may have young ones.
             let hole = status.next_missing(status.next_held(first).unwrap_or(first));
             first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole));
         }
-        if is_head && log.state.lock().file_bytes > definition.bytes_max {
+        if exceeds(log.state.lock().file_bytes, definition.bytes_max, 0) {
             first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.bytes_max))).await?);
         }
         if first > self.trimmed {

@@ -205,6 +205,9 @@ pub(crate) struct Status {
     pub(crate) damaged: u64,
     #[prost(message, repeated, tag = "10")]
     pub(crate) groups: Vec<GroupStatus>,
+    /// True if the disk limit of the node may have removed its oldest records.
+    #[prost(bool, tag = "11")]
+    pub(super) may_have_evicted: bool,
 }
 
 /// Offsets from `first` to before `end`.

@@ -1,6 +1,6 @@
 //! Logs in a cluster, one failure at a time.
 
-use std::{collections::BTreeSet, process::Command};
+use std::{collections::BTreeSet, io::Read, process::Command};
 
 use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
 
@@ -110,6 +110,35 @@ fn a_promoted_node_goes_on_and_the_old_voter_follows() {
     assert!(records(&nodes[0]).into_iter().map(|(_, text)| text).eq((0..20).map(|number| number.to_string())));
     assert!(log(&nodes[0], "info l")["next_offset"].as_u64() >= Some(1_000_000_000_000));
     assert_eq!(log(&nodes[0], "info l")["messages"], 20);
+}
+
+/// Publishes 40 MB that no compression shrinks, as 400 records.
+fn publish_noise(node: &Broker) {
+    let mut noise = vec![0; 100_000];
+    std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut noise)).expect("random bytes");
+    let mut publisher = Client::v5(node.addr(), "");
+    for _ in 0..400 {
+        eventually("the record has room", || publisher.publish("$log/l", &noise, 1) == 0);
+    }
+}
+
+/// Regression: a head without room raised the trim point, and all replicas deleted acknowledged records.
+#[test]
+fn records_stay_for_as_long_as_any_replica_has_room() {
+    for (limit, has_room) in [("500M", true), ("36M", false)] {
+        let head = lone(0, &["--disk-limit", "36M"]);
+        log(&head, "create l");
+        let _follower = lone(1, &["--disk-limit", limit, "--join", &invite(&head)]);
+        assert_eq!(await_chain(&head, 2), [0, 1]);
+        publish_noise(&head);
+        drop(head.wait_for_line("for lack of room"));
+        if has_room {
+            let mut reader = worker(&head, "$log/l/from/0");
+            (0..400).for_each(|offset| assert_eq!(header(&reader.recv(), "primer-offset"), Some(offset)));
+        } else {
+            eventually("the log is trimmed", || log(&head, "info l")["messages"].as_u64() < Some(400));
+        }
+    }
 }
 
 #[test]
