@@ -71,6 +71,9 @@ pub trait Machine {
 
     /// Returns the total size of the files in a folder in bytes; 0 if the folder does not exist.
     fn used_bytes(&self, folder: &Path) -> u64;
+
+    /// Returns the part of these bytes that is in the files of logs.
+    fn log_bytes(&self, folder: &Path) -> u64;
 }
 
 #[cfg(test)]

@@ -73,6 +73,22 @@ fn the_limit_of_the_disk_has_room_for_what_is_there() {
     assert_eq!(limit(1 << 20, 6000), 9000, "it was run with a larger limit");
 }
 
+/// Regression: a restart on a disk that another program had filled deleted the oldest records.
+#[test]
+fn the_limit_of_a_full_disk_has_room_for_the_logs_on_it() {
+    let mut machine = with("[storage]\ndirectory = 'd'").disk(0, 700 << 20);
+    machine.log_bytes = 690 << 20;
+    assert_eq!(machine.load(&Flags::default()).unwrap().broker.data.unwrap().store.budget_bytes, 800 << 20);
+}
+
+#[test]
+fn the_kind_of_network_sets_the_default_time_of_a_take_over() {
+    for (keys, seconds) in [("", 3), ("network = 'wan'", 30), ("network = 'wan'\ntake_over_after = '8s'", 8)] {
+        let settings = with(&format!("[cluster]\n{keys}")).load(&Flags::default()).unwrap();
+        assert_eq!(settings.broker.cluster.take_over_after, Duration::from_secs(seconds));
+    }
+}
+
 #[test]
 fn each_layer_wins_over_the_one_before_and_says_so() {
     let file =

@@ -16,6 +16,7 @@ pub(crate) struct Imagined {
     variables: BTreeMap<String, String>,
     free: Option<u64>,
     used: u64,
+    pub(crate) log_bytes: u64,
 }
 
 impl Imagined {
@@ -81,5 +82,9 @@ impl Machine for Imagined {
 
     fn used_bytes(&self, _folder: &Path) -> u64 {
         self.used
+    }
+
+    fn log_bytes(&self, _folder: &Path) -> u64 {
+        self.log_bytes
     }
 }

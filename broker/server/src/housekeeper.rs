@@ -16,7 +16,7 @@ use crate::{
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
 
-/// Milliseconds until the next check of a connection that was woken.
+/// Milliseconds until the next check of a connection that was woken, or of a session that outlives its expiry.
 const RETRY_MS: u64 = 1000;
 
 /// Maximum number of entries of one kind that are handled before the next kind.
@@ -164,7 +164,9 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             Some(Timer::SessionEnd(client_id)) => {
                 let Some(session) = hub.registry.get(&client_id) else { continue };
                 let is_expired = session.lock().is_expired(batch.now_ms);
-                if is_expired {
+                if is_expired && session.lock().outlives_expiry(hub, batch.now_ms) {
+                    hub.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
+                } else if is_expired {
                     // No acknowledgement depends on the confirmation.
                     let _ = end::end_session(hub, &session);
                     hub.counters.sessions_expired.add(1);

@@ -162,7 +162,7 @@ impl Hub {
         let queue_bounds = Arc::new(options.queue);
         Self {
             loops: Arc::new(Loops::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
-            replication: Replication::new(options.cluster.node.redundancy.copies),
+            replication: Replication::new(&options.cluster),
             options,
             queue_bounds,
             plane: node,
@@ -324,6 +324,13 @@ impl Hub {
     pub(crate) fn begin_stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         self.stop.notify_waiters();
+    }
+
+    /// Returns true if a subscription at this node matches a topic.
+    pub(crate) fn has_subscribers(&self, topic: &str) -> bool {
+        let mut has_match = false;
+        self.plane.routes.read().matching(topic, |_| has_match = true);
+        has_match
     }
 
     /// Sets a timer, or moves an existing timer.

@@ -258,7 +258,11 @@ pub(crate) const ASLEEP_MS: u64 = 2_000;
 /// Time after such a pause in which the node publishes no wills and ends no sessions, in milliseconds.
 pub(crate) const WAKING_MS: u64 = 1_500;
 
-/// Time after the return of a node in which its news counts as old, in milliseconds.
+/// Longest time for which a session outlives its expiry because its client may be at a node that is out of reach, in
+/// milliseconds: one hour. The node may be dead, and the sessions of short-lived clients would pile up.
+pub(crate) const EXPIRY_GRACE_MS: u64 = 3_600_000;
+
+/// Time after the backlog of a returning node in which its news still counts as old, in milliseconds.
 pub(crate) const HEALING_MS: u64 = 2_000;
 
 /// Time after the return of a node at which a report is written even if messages are missing, in milliseconds.

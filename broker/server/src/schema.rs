@@ -33,7 +33,8 @@
 //! note of a message
 //!   in a session     flags (QoS, 4 retain, 8 subscription identifiers follow, 16 a share group follows, 32 too many
 //!                    identifiers to be stored: use those of the matching subscriptions), u32 count and identifiers;
-//!                    group, filter; with flag 64 at the end: u64 actor, u64 number
+//!                    group, filter; with flag 64 at the end: u64 actor, u64 number; flag 128 in a cluster:
+//!                    the publisher has set the retain flag
 //!   retained         flags; in a cluster also u64 time of the publish in milliseconds since 1970, u64 node
 //!   delayed          flags, u64 due time in steady milliseconds; identity of the publisher, if its rights are checked
 //!                    when the message is due
@@ -99,6 +100,7 @@ const HAS_IDS: u8 = 8;
 const HAS_SHARE: u8 = 16;
 const HAS_MANY_IDS: u8 = 32;
 const HAS_DOT: u8 = 64;
+const WAS_RETAINED: u8 = 128;
 
 /// Subscription identifiers that are written with a message: 16,000 would be 64 kB for a message of a few bytes.
 const IDS_MAX: usize = 64;
@@ -381,6 +383,18 @@ pub fn has_many_ids(note: &[u8]) -> bool {
 pub fn add_dot(note: &mut Vec<u8>, dot: Dot) {
     note.first_mut().into_iter().for_each(|flags| *flags |= HAS_DOT);
     note.extend(dot.to_bytes());
+}
+
+/// Records in the note of a replicated message whether its publisher has set the retain flag.
+pub(crate) fn set_was_retained(note: &mut [u8], was_retained: bool) {
+    if let Some(flags) = note.first_mut().filter(|_| was_retained) {
+        *flags |= WAS_RETAINED;
+    }
+}
+
+/// Returns true if the publisher of a replicated message has set the retain flag.
+pub(crate) fn was_retained(note: &[u8]) -> bool {
+    note.first().is_some_and(|flags| flags & WAS_RETAINED != 0)
 }
 
 /// Returns the identifier of a replicated message from its note.

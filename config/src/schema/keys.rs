@@ -433,6 +433,20 @@ const CLUSTER: &[Key] = &[
     )
     .flag("copy-sync", "WHEN"),
     Key::new(
+        "network",
+        Choice(&["lan", "wan"]),
+        Value("lan"),
+        "Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan.",
+    )
+    .flag("cluster-network", "KIND"),
+    Key::new(
+        "take_over_after",
+        Time(3_000, 3_600_000, 1),
+        Nothing { means: "3s in a lan, 30s in a wan", example: "\"10s\"" },
+        "Silence of a node after which another one publishes the wills of its clients.",
+    )
+    .flag("take-over-after", "TIME"),
+    Key::new(
         "voters",
         Integer(3, 5),
         Value("3"),

@@ -36,6 +36,9 @@ use crate::{
 /// Default limit of the disk in bytes, unless half of the free space is less.
 const DISK_BYTES: u64 = 4 << 30;
 
+/// Default of `cluster.take_over_after` in a WAN. A modem that changes its cell or dials again is back by then.
+const WAN_TAKE_OVER: Duration = Duration::from_secs(30);
+
 /// Default name of the broker. In a cluster, the name of the machine is used instead, so that nodes have different
 /// names.
 const DEFAULT_NAME: &str = "primer";
@@ -374,7 +377,12 @@ fn cluster(effective: &Effective) -> ClusterOptions {
     };
     let by_topic =
         |(name, short)| filters(effective, &format!("cluster.topics_{name}")).map(move |filter| (filter, short));
+    let usual_take_over = match effective.text("cluster.network") {
+        Some("wan") => WAN_TAKE_OVER,
+        _ => ClusterOptions::default().take_over_after,
+    };
     ClusterOptions {
+        take_over_after: effective.time("cluster.take_over_after").unwrap_or(usual_take_over),
         secret,
         is_remembered,
         bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),
@@ -410,7 +418,9 @@ pub fn disk_bytes(machine: &dyn Machine, folder: &Path) -> u64 {
     let used = machine.used_bytes(folder);
     let Some(free) = machine.free_bytes(folder) else { return DISK_BYTES.max(used.saturating_mul(2)) };
     let half = used.saturating_add(free) / 2;
-    let kept = used.saturating_add((used / 2).min(free / 4 * 3));
+    // Logs give up their oldest records to keep an eighth of the limit free.
+    let for_logs = used.div_ceil(7).min(machine.log_bytes(folder));
+    let kept = used.saturating_add((used / 2).min(free / 4 * 3).max(for_logs));
     half.clamp(journal::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
 }
 

@@ -60,9 +60,19 @@ impl Machine for ThisMachine {
     }
 
     fn used_bytes(&self, folder: &Path) -> u64 {
-        let files = fs::read_dir(folder).into_iter().flatten().flatten();
-        files.filter_map(|file| file.metadata().ok()).filter(fs::Metadata::is_file).map(|file| file.len()).sum()
+        bytes_of_files(folder, "")
     }
+
+    fn log_bytes(&self, folder: &Path) -> u64 {
+        bytes_of_files(folder, ".log")
+    }
+}
+
+/// Returns the size of the files in a folder whose names end with `suffix`.
+fn bytes_of_files(folder: &Path, suffix: &str) -> u64 {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let files = files.filter(|file| file.file_name().to_string_lossy().ends_with(suffix));
+    files.filter_map(|file| file.metadata().ok()).filter(fs::Metadata::is_file).map(|file| file.len()).sum()
 }
 
 fn total_of(meminfo: &str) -> Option<u64> {

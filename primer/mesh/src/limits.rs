@@ -156,3 +156,14 @@ pub const CONGESTED_SILENT_MS: u64 = 2_000;
 
 /// Longest pause after repeated refusals, in milliseconds. A node may be without room for days.
 pub const REFUSAL_MS_MAX: u64 = 32_000;
+
+/// Time for which subscribers may have another value than the retained one, in milliseconds. A row and its message
+/// travel separately, and usually arrive within a moment.
+pub const LAST_VALUE_PAUSE_MS: u64 = 1_000;
+
+/// Maximum memory for such topics, in bytes: 16 MiB, or about 60,000 topics.
+pub const LAST_VALUES_BYTES_MAX: usize = 16 << 20;
+
+/// Time without a finished commit after which a disk counts as hung, in milliseconds. A sound flash card can pause for
+/// a second or two while it erases blocks.
+pub const DISK_STALL_MS: u64 = 3_000;

@@ -10,6 +10,7 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use primer_core::commit::{Durable, Refused};
+use primer_mesh::stall::StallDetector;
 pub use primer_storage::Disk;
 use primer_storage::Refusal;
 pub use primer_storage::{
@@ -26,7 +27,7 @@ pub use primer_storage::{
 
 pub use crate::clock::Stamp;
 pub use crate::table_name::{TABLE_STAMP, read_table_name, table_name};
-use crate::{budget::Budget, clock::Clock};
+use crate::{budget::Budget, clock::Clock, clock::millis, watched::Watched};
 
 /// Internal queue of the node, for its retained or its delayed messages.
 #[derive(Debug)]
@@ -105,6 +106,8 @@ pub struct Journal {
     clock: Clock,
     /// Time of the last comparison with the wall clock.
     stamped: Mutex<Stamp>,
+    /// True while the disk finishes no commit. Only a node in a cluster looks for that.
+    is_hung: Watched<bool>,
     /// Queue of the retained messages.
     pub retained: OwnQueue,
     /// Queue of the delayed messages.
@@ -160,7 +163,17 @@ impl Journal {
         let stamped = Mutex::new(clock.stamp());
         let is_damaged = report.files_damaged() > 0 || report.damaged > 0;
         Ok((
-            Self { store, disk: borrowed, options, is_damaged, clock: clock.clone(), stamped, retained, delayed },
+            Self {
+                store,
+                disk: borrowed,
+                options,
+                is_damaged,
+                clock: clock.clone(),
+                stamped,
+                is_hung: Watched::default(),
+                retained,
+                delayed,
+            },
             state,
             report,
         ))
@@ -189,6 +202,33 @@ impl Journal {
             Err(why @ (Refused::DiskFailed | Refused::DiskFull)) => Err(why),
             _ => Ok(()),
         }
+    }
+
+    /// Returns true if the disk hangs, and logs a change.
+    pub(crate) fn look_for_hang(&self, detector: &mut StallDetector<CommitId>) -> bool {
+        let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
+        let delay = self.options.delivery_wait + self.options.gather;
+        let is_hung = detector.look(self.clock.now_ms(), oldest, millis(delay));
+        if is_hung != self.is_hung() {
+            self.is_hung.set(is_hung);
+            if is_hung {
+                tracing::error!("The disk has finished no write for seconds. Other nodes go on without it: check it");
+            } else {
+                tracing::info!("The disk finishes writes again");
+            }
+        }
+        is_hung
+    }
+
+    /// Returns true while the disk of a node in a cluster hangs.
+    #[must_use]
+    pub fn is_hung(&self) -> bool {
+        *self.is_hung.borrow()
+    }
+
+    /// Waits until the disk of a node in a cluster hangs.
+    pub async fn hung(&self) {
+        self.is_hung.wait_for(|is_hung| *is_hung).await;
     }
 
     /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, retained messages

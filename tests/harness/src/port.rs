@@ -23,7 +23,7 @@ pub(crate) fn is_listening(pid: u32, port: u16) -> Option<bool> {
     Some(listener.is_some_and(|listener| sockets.contains(&listener)))
 }
 
-/// Returns the socket of a line as `/proc/PID/fd` names it, if the socket listens on the port. The fields of a line are:
+/// Returns the socket of a line as `/proc/PID/fd` names it, if the socket listens on the port. The fields are:
 /// number, local address, remote address, state (0A is LISTEN), and the inode as the tenth field.
 fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
     let mut fields = line.split_ascii_whitespace();

@@ -22,6 +22,9 @@ pub(crate) enum Reason {
     Behind,
     /// The node has closed connections, because it has stopped or because its disk has failed.
     ConnectionsEnded,
+    /// The node is off for good. The others cannot tell that from a cut, behind which clients may be connected, and
+    /// keep expired sessions for longer than a run lasts. `stories::merges` checks that these sessions end.
+    MayHaveClients,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +51,9 @@ impl Exemptions {
                 }
                 fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
                 _ => {}
+            }
+            if spell.fault == Fault::NeverReturns {
+                all.add(Reason::MayHaveClients, node, spell.steps_off());
             }
             let Some(steps) = until_recovered(spell) else { continue };
             for node in 0..schedule.nodes {

@@ -91,6 +91,7 @@ impl<'s> Nemesis<'s> {
                 if fault == Fault::Kill { world.kill(at) } else { world.cut_power(at) }
             }
             if let Some(image) = self.image.take_if(|_| fault == Fault::OldImage) {
+                world.note(format!("the disk of node{at} goes back to its image"));
                 world.machines[at].load_image(image);
             }
             return;

@@ -104,6 +104,7 @@ pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions
         let mut violations = silence.map_or_else(|| checks::eventual(&evidence), |what| [("answers", what)].into());
         if violations.is_empty() || world.steps >= end {
             violations.extend(checks::permanent(&evidence));
+            world.note(format!("the checkers have judged {} numbered messages", load.numbers.all().len()));
             return violations;
         }
         pause = (3 * pause).min(end - world.steps);

@@ -49,6 +49,8 @@ pub(crate) struct NodeState {
 
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
+    /// Step of the first question.
+    pub(crate) step: u64,
     /// States of the nodes that run.
     pub(crate) nodes: BTreeMap<usize, NodeState>,
 }
@@ -60,7 +62,7 @@ impl Survey {
             return Err("the nodes do not all hear each other".to_owned());
         }
         let registers = &load.registers.used();
-        let mut survey = Self::default();
+        let mut survey = Self { step: world.steps, ..Self::default() };
         for at in world.running() {
             let state =
                 NodeState::of(world, at, registers).map_err(|what| format!("node{at} does not answer {what}"))?;
@@ -141,11 +143,16 @@ impl NodeState {
     }
 }
 
-async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>) {
+/// Returns the offsets and numbers in the log, and the error that has ended the read.
+pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>) {
     let mut records = Vec::new();
     let read = async {
         let mut reader = node.log(LOG)?.read(Start::Earliest).await?;
         while let Some(record) = reader.next().await {
+            // The offsets jump where a node has taken the vote by force. The checkers see whether a record is missing.
+            if matches!(record, Err(primer::log::LogError::Skipped { missing: 0, .. })) {
+                continue;
+            }
             let record = record?;
             records.push((record.offset, number_in(record.payload())));
         }

@@ -84,6 +84,7 @@ fn a_session_that_the_other_side_has_let_expire_goes_on() {
     let pair = pair(DATA);
     let mut van = Client::v5_with(pair.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
     van.subscribe("orders", 1);
+    van.subscribe("$share/vans/jobs", 1); // the session of a member does not outlive its expiry
     pair.relays.iter().for_each(Relay::cut);
     let mut office = Client::v5(pair.nodes[1].addr(), "office");
     eventually("the session expires", || office.publish("orders", "apart", 1) == 0x10);

@@ -1,6 +1,6 @@
 //! Retained messages, which are the same at all nodes.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use primer_harness::{
     Client, Publish, SILENCE,
@@ -73,5 +73,31 @@ fn an_equal_message_lives_longer_at_all_nodes() {
     }
     for node in 0..2 {
         assert_eq!(retained(&cluster, node, "lamp", 1), ["lamp=on"], "node {node}");
+    }
+}
+
+/// Regression: a subscriber got the losing value last, although no link was cut.
+#[test]
+fn a_subscriber_ends_with_the_winner_of_two_simultaneous_publishes() {
+    const TOPICS: usize = 200;
+    let cluster = Cluster::start(2);
+    let mut subscriber = cluster.client(0, "subscriber");
+    subscriber.subscribe("valve/+", 0);
+    let mut publishers = [0, 1].map(|at| cluster.client(at, ""));
+    for number in 0..TOPICS {
+        let topic = &format!("valve/{number}");
+        std::thread::scope(|scope| {
+            for (publisher, text) in publishers.iter_mut().zip(["open", "closed"]) {
+                scope.spawn(move || publisher.publish_retained(topic, text, 1));
+            }
+        });
+    }
+    let stored = retained(&cluster, 0, "valve/+", TOPICS);
+    let mut last = BTreeMap::new();
+    let mut count = 0;
+    while count < 2 * TOPICS || !last.values().eq(&stored) {
+        let message = subscriber.recv();
+        last.insert(message.topic.clone(), format!("{}={}", message.topic, message.text()));
+        count += 1;
     }
 }

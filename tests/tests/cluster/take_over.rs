@@ -118,6 +118,8 @@ fn the_successor_ends_an_expired_session() {
     van.subscribe("orders", 1);
     cluster.nodes[0].kill9();
     let mut office = cluster.client(1, "office");
+    // Until then, the client may be connected behind a cut.
+    eventually("the node is forgotten", || primer(&cluster.nodes[1], &["cluster", "forget", "node0"]).status.success());
     eventually("nobody subscribes", || office.publish("orders", "x", 1) == 0x10);
     assert!(!resume(&cluster.nodes[1], "van").session_present());
 }

@@ -66,3 +66,40 @@ fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next(
 fn a_quick_restart_leaves_clients_the_time_to_return() {
     wills_come_once(Broker::restart, |_| ());
 }
+
+/// Regression: a stall of 3.2 s declared all devices of the node dead, and no setting could change that.
+#[test]
+fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--cluster-network", "wan"]);
+    let mut pump = device(&cluster.nodes[0], "pump", 3600);
+    let mut watcher = cluster.client(1, "watcher");
+    watcher.subscribe("state/+", 0x21); // without retained messages
+    cluster.nodes[0].pause();
+    watcher.expect_no_publish(std::time::Duration::from_secs(5));
+    cluster.nodes[0].resume();
+    pump.publish("state/pump", "still here", 1);
+    assert_eq!(watcher.recv().text(), "still here");
+}
+
+/// Regression: `disconnected` came last, and observers took a connected client for gone.
+#[test]
+fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
+    let cluster = Cluster::start_with(2, &["--sys-interval", "10"]);
+    for expiry_s in [0, 3600] {
+        let id = format!("van{expiry_s}");
+        let mut watchers = [0, 1].map(|at| cluster.client(at, ""));
+        for watcher in &mut watchers {
+            watcher.subscribe(&format!("$SYS/brokers/+/clients/{id}/+"), 0);
+        }
+        let mut connections = Vec::new();
+        for (node, events) in cluster.nodes.iter().zip([&["/connected"][..], &["/disconnected", "/connected"]]) {
+            connections.push(Client::v5_with(node.addr(), &id, |connect| connect.session_expiry(expiry_s)));
+            for watcher in &mut watchers {
+                for event in events {
+                    let topic = watcher.recv().topic;
+                    assert!(topic.ends_with(event), "{topic} in place of {event}");
+                }
+            }
+        }
+    }
+}

@@ -14,7 +14,7 @@ const HARM: [(&str, &str, &str); 10] = [
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
     ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
     // The speed of the machine decides whether the size or the time comes first.
-    ("doubling", "let a = [1]; loop { a = [a, a]; }", ""),
+    ("doubling", "let a = [1]; loop { a = [a, a]; }", "size or time"),
     ("deep", "let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }", ""),
     ("recursion", "fn_f(0)", "depth"),
     ("storm", "loop { publish(\"storm/out\", \"x\"); }", "fan_out"),
@@ -63,7 +63,9 @@ fn others_go_on(stage: &str, feeds: usize) {
         until("it has failed", || {
             let failures = &stats(&mut client, name)["stats"]["failures"];
             failures.as_object().is_some_and(|all| {
-                all.iter().any(|(why, count)| (reason.is_empty() || why == reason) && count.as_u64() > Some(0))
+                all.iter().any(|(why, count)| {
+                    (reason.is_empty() || reason.split(" or ").any(|one| one == why)) && count.as_u64() > Some(0)
+                })
             })
         });
     }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo},
+    cluster::{Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, Short, last_values::Recipient},
     journal::CommitId,
 };
 use primer_core::commit::{Durable, Refused};
-use primer_mqtt::ReasonCode;
+use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
 use super::{
     client_ids, notice, questions,
@@ -27,16 +27,6 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let mut batch = Batch::of_task(hub);
     batch.is_foreign = true;
-    if hub.replication.is_healing(batch.now_ms) {
-        // A will that has waited for the end of a cut may come after a newer retained message.
-        for message in messages.iter().map(|one| &one.forwarded.message) {
-            hub.plane
-                .retained
-                .get(message.topic())
-                .into_iter()
-                .for_each(|kept| hub.replication.note_replaced(batch.now_ms, kept, message));
-        }
-    }
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
     for same in messages.chunk_by(is_burst) {
@@ -49,7 +39,9 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
         };
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
             if taken.awaits_store || !taken.elsewhere.is_empty() {
-                waiting.push((to, taken));
+                let topic = same.first().map_or("", |first| first.forwarded.message.topic());
+                let needs_all_copies = hub.options.cluster.short(topic) != Short::Accept;
+                waiting.push((to, Taken { needs_all_copies, ..taken }));
             } else {
                 answers.push((to, taken.answer()));
             }
@@ -64,7 +56,8 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     }
     batch.finish(hub);
     cluster.answer(&answers);
-    if !waiting.is_empty() {
+    let (patient, others): (Vec<_>, _) = waiting.into_iter().partition(|(_, taken)| taken.needs_all_copies);
+    for waiting in [patient, others].into_iter().filter(|waiting| !waiting.is_empty()) {
         tokio::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, waiting));
     }
 }
@@ -86,6 +79,8 @@ struct Taken {
     awaits_store: bool,
     /// True if the sender holds the message itself when this node cannot store it.
     has_stand_in: bool,
+    /// True if the answer waits for a disk that hangs, because no copy may be missing.
+    needs_all_copies: bool,
     /// Answers of further nodes that the answer waits for.
     elsewhere: Vec<Arc<Confirmation>>,
 }
@@ -101,7 +96,7 @@ fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
     let refused = holding.answer().err().map(|why| refusal::code_of(hub, why));
-    Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, elsewhere: Vec::new() }
+    Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::default() }
 }
 
 /// Handles a message from the other node itself, and not from one of its clients.
@@ -127,6 +122,13 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     batch.next_burst();
     let mut taken: Vec<Option<Taken>> = vec![None; messages.len()];
     let mut elsewhere = Vec::new();
+    let Publication { topic, payload, qos, retain, .. } = *burst.first();
+    let is_retained = retain && first.audience.has_subscribers;
+    // At a higher QoS, persistent sessions get a copy that names them.
+    let recipients = if qos == QoS::AtMostOnce { Recipient::LIVE } else { &[Recipient::Transient] };
+    if is_retained {
+        hub.replication.before_retained(recipients, topic);
+    }
     fanout::route(hub, batch, burst, Some(&first.audience), |index, delivered| {
         let Some(taken) = taken.get_mut(index).filter(|_| !matches!(delivered, Delivered::Gone)) else { return };
         let taken = taken.get_or_insert_default();
@@ -137,6 +139,9 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
             _ => {}
         }
     });
+    if is_retained {
+        hub.replication.after_retained(&hub.plane.node, now_ms, recipients, topic, payload);
+    }
     for (index, number) in elsewhere {
         if let Some(Some(taken)) = taken.get_mut(index) {
             taken.elsewhere.extend(batch.confirmation(number));
@@ -159,7 +164,12 @@ async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>,
     let mut stored = Ok(());
     let mut answers = Vec::new();
     if let Some((journal, commit)) = hub.plane.journal().zip(commit) {
-        journal.store().ended(commit).await;
+        let may_give_up = messages.iter().all(|(_, taken)| !taken.needs_all_copies);
+        tokio::select! {
+            biased;
+            _ = journal.store().ended(commit) => {}
+            () = journal.hung(), if may_give_up => {}
+        }
         stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
     }
     let code = |why| refusal::code_of(&hub, why).0;

@@ -146,6 +146,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "is_draining": peer.member.is_draining && !peer.member.is_witness,
             "is_witness": peer.member.is_witness,
             "is_full": peer.member.is_full,
+            "is_unwritable": peer.member.is_unwritable,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),
             "feature_level": peer.member.level,
             "clock": link.and_then(|link| link.skew).map(Skew::name),

@@ -6,6 +6,7 @@
 mod arrivals;
 pub(crate) mod client_ids;
 pub(crate) mod commands;
+mod corrections;
 mod delayed;
 mod invitation;
 mod keys;

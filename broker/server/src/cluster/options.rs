@@ -1,8 +1,11 @@
 //! Options of a broker in a cluster.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::{
+    net::{Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
-use primer::cluster::{CopySync, Short};
+use primer::cluster::{CopySync, LOST_MS, Short};
 use primer_core::topic;
 
 use super::{keys::Secret, transport::CLUSTER_PORT};
@@ -22,6 +25,8 @@ pub struct ClusterOptions {
     pub short_by_topic: Vec<(String, Short)>,
     /// Topic filters whose copies for sessions count once they are on the disk.
     pub synced_topics: Vec<String>,
+    /// Silence of a node after which another one publishes the wills of its clients. Default and minimum: 3 seconds.
+    pub take_over_after: Duration,
 }
 
 impl Default for ClusterOptions {
@@ -33,6 +38,7 @@ impl Default for ClusterOptions {
             node: Default::default(),
             short_by_topic: Vec::new(),
             synced_topics: Vec::new(),
+            take_over_after: Duration::from_millis(LOST_MS),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    hash::{DefaultHasher, Hasher},
     ops::{Range, RangeInclusive},
     sync::{
         Arc,
@@ -11,8 +12,10 @@ use std::{
 
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
+    Node,
     cluster::{
         Cluster, Confirmation, LOST_MS, NodeId, Peer, QUIET_MS, SILENT_MS, Stamp,
+        last_values::{LastValues, Recipient},
         replica::{Candidate, View},
     },
     face::{Clock, RetainedMessage},
@@ -21,7 +24,8 @@ use primer::{
 use primer_core::{deadlines::Deadlines, message::Message};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::limits::{ASLEEP_MS, CONFLICTS_MAX, FETCHES_MAX, HEALING_MS, REPLICA_TURN, WAKING_MS};
+use super::options::ClusterOptions;
+use crate::limits::{ASLEEP_MS, CONFLICTS_MAX, FETCHES_MAX, HEAL_PATIENCE_MS, HEALING_MS, REPLICA_TURN, WAKING_MS};
 
 /// State of the replication at one node.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub(crate) struct Replication {
     /// Permits for serving the requests of other nodes for messages.
     pub(super) fetches: Semaphore,
     pub(super) retained_wills: Mutex<RetainedWills>,
+    pub(super) last_values: Mutex<LastValues>,
     /// Latest reports of healed partitions, oldest first.
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
     /// Conflicts for the next report.
@@ -43,6 +48,8 @@ pub(crate) struct Replication {
     pub(super) packet_ids: RwLock<RangeInclusive<u16>>,
     view: RwLock<Arc<View>>,
     view_number: AtomicU64,
+    /// Silence after which the sessions and wills of a node are taken over, in milliseconds.
+    take_over_ms: u64,
     times: Mutex<Times>,
 }
 
@@ -88,6 +95,12 @@ struct Times {
     turn_ms: Option<u64>,
     waking_until_ms: u64,
     healing_until_ms: u64,
+    /// Last return of a node.
+    returned_ms: u64,
+    /// Last end of a connection whose client has connected to another node.
+    yielded_ms: Option<u64>,
+    /// True while a member that can have clients does not answer, or has a backlog.
+    lacks_news: bool,
     /// Times of the stamps during the last partition.
     partition: Option<Range<u64>>,
     /// Time of the stamps at which each absent node was last heard.
@@ -95,7 +108,8 @@ struct Times {
 }
 
 impl Replication {
-    pub(crate) fn new(copies: usize) -> Self {
+    pub(crate) fn new(options: &ClusterOptions) -> Self {
+        let copies = options.node.redundancy.copies;
         Self {
             order: ReentrantMutex::new(()),
             stored: Mutex::default(),
@@ -103,12 +117,14 @@ impl Replication {
             has_work: Notify::new(),
             fetches: Semaphore::new(FETCHES_MAX),
             retained_wills: Mutex::default(),
+            last_values: Mutex::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
             is_in_step: AtomicBool::new(true),
             packet_ids: RwLock::new(1..=u16::MAX),
             view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
             view_number: AtomicU64::new(0),
+            take_over_ms: (options.take_over_after.as_millis() as u64).max(LOST_MS),
             times: Mutex::default(),
         }
     }
@@ -138,7 +154,14 @@ impl Replication {
         let stamp_ms = cluster.stamp().unix_ms;
         let mut times = self.times.lock();
 
-        let nodes = cluster.peers().into_iter().filter(Peer::is_steady).map(Candidate::from);
+        let peers = cluster.peers();
+        let has_backlog = cluster.has_backlog();
+        times.lacks_news = has_backlog || peers.iter().any(|peer| !peer.is_steady() && !peer.member.is_witness);
+        // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
+        if has_backlog && now_ms < times.healing_until_ms.min(times.returned_ms + HEAL_PATIENCE_MS) {
+            times.healing_until_ms = now_ms + HEALING_MS;
+        }
+        let nodes = peers.into_iter().filter(Peer::is_steady).map(Candidate::from);
         let before = self.view();
         let view = View { own: cluster.node(), nodes: nodes.collect(), copies: before.copies };
         if view == *before {
@@ -162,6 +185,7 @@ impl Replication {
         // A node that has started during a partition meets the other side for the first time.
         let is_late = now_ms >= times.awake_since_ms + LOST_MS && view.others().any(|node| before.get(node).is_none());
         if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 || is_late {
+            times.returned_ms = now_ms;
             times.healing_until_ms = now_ms + HEALING_MS;
         }
         *self.view.write() = Arc::new(view);
@@ -225,7 +249,7 @@ impl Replication {
     pub(super) fn lost_at_ms(&self, node: NodeId) -> u64 {
         let times = self.times.lock();
         let heard_ms = times.absent.get(&node).map_or(0, |left_ms| left_ms.saturating_sub(QUIET_MS));
-        heard_ms.max(times.awake_since_ms) + LOST_MS
+        heard_ms.max(times.awake_since_ms).saturating_add(self.take_over_ms)
     }
 
     /// Records a turn, or with `None` the end of all turns.
@@ -239,7 +263,23 @@ impl Replication {
         times.turn_ms = now_ms;
     }
 
-    /// Returns true shortly after the return of a node, or after a pause of the local node. News may then be old.
+    /// Records that a connection ends because its client has connected to another node.
+    pub(crate) fn note_yield(&self, now_ms: u64) {
+        self.times.lock().yielded_ms = Some(now_ms);
+    }
+
+    /// Returns true if the last messages of such a connection may still be on their way.
+    pub(super) fn has_just_yielded(&self, now_ms: u64) -> bool {
+        self.times.lock().yielded_ms.is_some_and(|yielded_ms| now_ms < yielded_ms + LOST_MS)
+    }
+
+    /// Returns true if a client may be connected to another node without the knowledge of this one.
+    pub(crate) fn may_miss_clients(&self, now_ms: u64) -> bool {
+        self.is_healing(now_ms) || self.times.lock().lacks_news
+    }
+
+    /// Returns true from the return of a node, or a pause of the local node, until shortly after the end of the
+    /// backlog. News may then be old.
     pub(crate) fn is_healing(&self, now_ms: u64) -> bool {
         let times = self.times.lock();
         now_ms < times.healing_until_ms || times.has_slept(now_ms)
@@ -268,6 +308,39 @@ impl Replication {
         }
     }
 
+    /// Records that subscribers are about to get a message that was published with the retain flag.
+    #[cold]
+    pub(crate) fn before_retained(&self, recipients: &[Recipient], topic: &str) {
+        for recipient in recipients {
+            self.last_values.lock().remove(recipient.clone(), topic);
+        }
+    }
+
+    /// Records that subscribers have got such a message, unless it has the retained value.
+    #[cold]
+    pub(crate) fn after_retained(
+        &self,
+        node: &Node,
+        now_ms: u64,
+        recipients: &[Recipient],
+        topic: &str,
+        payload: &[u8],
+    ) {
+        let Some(cluster) = node.cluster().filter(|cluster| self.is_on() && !cluster.has_ended()) else { return };
+        let Some((retained, _)) = cluster.retained(topic) else { return };
+        if retained.as_ref().map_or(&[][..], |one| one.message.payload()) != payload {
+            self.note_stale(now_ms, recipients, topic, payload);
+        }
+    }
+
+    /// Records that subscribers are left with a payload that is not the retained one.
+    pub(super) fn note_stale(&self, now_ms: u64, recipients: &[Recipient], topic: &str, payload: &[u8]) {
+        let value = hash(payload);
+        for recipient in recipients {
+            self.last_values.lock().add(now_ms, recipient.clone(), topic, value);
+        }
+    }
+
     /// Returns true if a connected client has a retained will with the topic.
     pub(super) fn has_will(&self, topic: &str) -> bool {
         self.retained_wills.lock().by_topic.contains_key(topic)
@@ -281,14 +354,21 @@ impl Replication {
         }
     }
 
-    /// Remembers a retained message if another node has replaced it by the will of a client that is connected here.
-    pub(super) fn note_replaced(&self, now_ms: u64, before: RetainedMessage, new: &Message) {
+    /// Remembers a retained message if a late row has replaced it by the will of a client that is connected here.
+    pub(super) fn note_replaced(&self, before: RetainedMessage, new: &Message) {
         let mut wills = self.retained_wills.lock();
         let is_will = wills.by_topic.get(new.topic()).is_some_and(|(_, will)| will.payload() == new.payload());
-        if is_will && before.message.payload() != new.payload() && self.is_healing(now_ms) {
+        if is_will && before.message.payload() != new.payload() {
             wills.replaced.insert(new.topic().into(), before);
         }
     }
+}
+
+/// Returns the value of a payload for [`LastValues`].
+pub(super) fn hash(payload: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(payload);
+    hasher.finish()
 }
 
 impl Times {

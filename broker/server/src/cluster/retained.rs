@@ -7,8 +7,10 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, Forwarded},
-    face::Journal,
+    cluster::{
+        Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, Forwarded, LOST_MS, QUIET_MS, last_values::Recipient,
+    },
+    face::{Journal, RetainedMessage},
     journal::{Change, Draft, QueueState},
 };
 use primer_core::{
@@ -44,6 +46,7 @@ pub(crate) fn retain(
 ) -> (Delivered, Option<Arc<Confirmation>>) {
     let mut notes = hub.retained_notes.lock();
     let topic = publication.topic;
+    hub.replication.before_retained(Recipient::LIVE, topic);
     let stamp = cluster.next_retained_stamp(topic);
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
@@ -75,6 +78,7 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 /// The feed has chosen the last writer, so the function does not ask which stamp is higher. Local publishes change
 /// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
+    let has_subscribers = hub.has_subscribers(topic); // the routing table is locked before the notes
     let mut notes = hub.retained_notes.lock();
     let Some((message, stamp)) = cluster.retained(topic) else { return };
     let present = hub.plane.retained.get(topic);
@@ -86,10 +90,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     if is_known {
         return; // nothing to write
     }
-    let (message, qos) = match message {
-        Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
-        None => (deletion_of(topic), QoS::AtMostOnce),
-    };
+    let (message, qos) = content_of(topic, message);
     if let Some(before) = present.as_ref().filter(|before| before.message.payload() != message.payload())
         && before
             .stamp
@@ -104,14 +105,32 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         hub.replication
             .note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(&before.message)}));
     }
-    present.into_iter().for_each(|before| hub.replication.note_replaced(batch.now_ms, before, &message));
+    // The row has waited for the end of a cut, for a third node, or for the local disk.
+    let is_late =
+        hub.replication.is_healing(batch.now_ms) || cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
+    if let Some(before) = present.as_ref().filter(|_| is_late) {
+        hub.replication.note_replaced(before.clone(), &message);
+    }
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into());
+    } else if is_late && has_subscribers {
+        note_missed(hub, batch.now_ms, present.as_ref(), &message);
     }
     batch.store(hub, Burst::one(&publication));
+}
+
+/// Notes that subscribers are left with the value before a late row, unless the message of the row still arrives.
+fn note_missed(hub: &Hub, now_ms: u64, before: Option<&RetainedMessage>, new: &Message) {
+    // Subscribers are not told of an expiry. The node of the publisher notices it a moment before the others.
+    let is_expiry = new.payload().is_empty() && before.is_some_and(|kept| kept.message.is_expired(now_ms + LOST_MS));
+    if is_expiry {
+        return;
+    }
+    let payload = before.map_or(&[][..], |kept| kept.message.payload());
+    hub.replication.note_stale(now_ms, Recipient::LIVE, new.topic(), payload);
 }
 
 /// Forgets old deletions, and takes over messages that the store of this node has refused earlier.
@@ -140,6 +159,19 @@ fn forget_deletions(journal: &Journal, notes: &mut Notes, draft: &mut Draft, now
         if is_full {
             return;
         }
+    }
+}
+
+/// Returns the retained message of a topic in the cluster, which the local store may have refused. A deletion is an
+/// empty message.
+pub(super) fn of_cluster(cluster: &Cluster, topic: &str) -> Option<(Message, QoS)> {
+    cluster.retained(topic).map(|(value, _)| content_of(topic, value))
+}
+
+fn content_of(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
+    match value {
+        Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
+        None => (deletion_of(topic), QoS::AtMostOnce),
     }
 }
 
@@ -206,19 +238,14 @@ pub(crate) fn restore_deletions(hub: &Hub, known: &QueueState) {
     }
 }
 
-/// Restores the present message of a topic at the other nodes, after the store of this node has refused the message
-/// that followed. If that came from another node, it stays there, and this node tries to store it again.
-pub(crate) fn put_back(hub: &Hub, topic: &str) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
-    let mut notes = hub.retained_notes.lock();
-    if cluster.retained(topic).is_some_and(|(_, stamp)| !stamp.is_by(cluster.node())) {
-        notes.refused.insert(topic.into());
-        return;
+/// Lets [`tidy`] store the row of a topic, which the store of this node has refused.
+///
+/// The row stays at the other nodes. Writing the local message back would replace what they have acknowledged since
+/// this disk has failed.
+pub(crate) fn store_later(hub: &Hub, topic: &str) {
+    if hub.plane.node.cluster().is_some() {
+        hub.retained_notes.lock().refused.insert(topic.into());
     }
-    let present = hub.plane.retained.get(topic);
-    let (message, qos) = present.map_or_else(|| (deletion_of(topic), 0), |present| (present.message, present.qos));
-    // No acknowledgement depends on the confirmation.
-    let _ = cluster.retain(&Forwarded { message, qos, retain: true }, cluster.next_retained_stamp(topic));
 }
 
 /// Deletes the expired message of a topic at all nodes, if the message was published at this node.

@@ -71,6 +71,10 @@ fn of_node(peer: &Peer) -> Option<Finding> {
         let text = format!("the node {name} does not answer");
         return Some(Finding::new(Warning, "node", text, "see `primer cluster status`"));
     }
+    if peer.member.is_unwritable {
+        let text = format!("the disk of the node {name} takes no writes");
+        return Some(Finding::new(Fault, "node_disk", text, "the log of that node says why: check its disk"));
+    }
     let side = peer.link.as_ref()?.skew?.name();
     let text = format!("the clock of the node {name} is more than a minute {side}");
     Some(Finding::new(Warning, "clock", text, "set the time on both machines"))

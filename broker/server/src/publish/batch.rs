@@ -407,9 +407,17 @@ impl<'b> Batch<'b> {
     }
 
     /// Adds a session's queue to the destinations of a publication. The session has already added itself to the ticket.
-    pub(crate) fn destination(&mut self, index: usize, queue: QueueId, position: u64, qos: QoS, wish: &Wish<'_>) {
-        schema::note(&mut self.note, qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
+    pub(crate) fn destination(
+        &mut self,
+        index: usize,
+        queue: QueueId,
+        position: u64,
+        wish: &Wish<'_>,
+        was_retained: bool,
+    ) {
+        schema::note(&mut self.note, wish.qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
         if let Some(dot) = self.dot {
+            schema::set_was_retained(&mut self.note, was_retained);
             schema::add_dot(&mut self.note, dot);
         }
         if let Some(stored) = self.stored.get_mut(index) {

@@ -186,6 +186,25 @@ pub(crate) fn route_to_bridges(
     }
 }
 
+/// Gives a burst to the matching subscriptions that `is_wanted` selects, and to no share group.
+pub(crate) fn route_to_some(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    is_wanted: impl Fn(&Subscription) -> bool,
+) {
+    batch.next_burst();
+    let trie = hub.plane.routes.read();
+    let mut matches = Vec::new();
+    trie.matching(burst.first().topic, |node| matches.extend(node.direct().filter(|(_, one)| is_wanted(one))));
+    // No publisher waits for the answers.
+    let mut ignore = |_, _| ();
+    to_sessions(hub, batch, burst, matches, &mut ignore);
+    drop(trie);
+    copies::send(hub, batch, burst, &mut ignore);
+    batch.store(hub, burst);
+}
+
 fn to_one(
     hub: &Hub,
     batch: &mut Batch<'_>,

@@ -5,7 +5,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use primer::{
-    cluster::Forwarded,
+    cluster::{Forwarded, last_values::Recipient},
     drops::reason_of,
     journal::{Change, QueueId, StoredMessage},
 };
@@ -319,9 +319,9 @@ struct Destination {
     is_of_node: bool,
 }
 
-/// Destinations of a publish to a plain topic, in the order of delivery. Each answer counts for the acknowledgement.
-const DESTINATIONS: [Destination; 5] = [
-    Destination { give: retaining::give_to_retained, is_of_node: false },
+/// Destinations of a publish to a plain topic after the retained store, in the order of delivery. Each answer counts
+/// for the acknowledgement.
+const DESTINATIONS: [Destination; 4] = [
     Destination { give: give_to_subscribers, is_of_node: false },
     Destination { give: give_to_queues, is_of_node: true },
     Destination { give: give_to_program, is_of_node: true },
@@ -335,10 +335,17 @@ fn give_to_all(
     collector: &mut AckCollector<'_>,
     is_wanted: impl Fn(&Destination) -> bool,
 ) {
+    let mut routed = burst;
+    let unretained;
+    if burst.first().retain && retaining::give_to_retained(hub, batch, burst, collector) {
+        // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
+        unretained = Publication { retain: false, ..*burst.first() };
+        routed = Burst::one(&unretained);
+    }
     // The last destination is the cluster, which most brokers do not have.
     let count = DESTINATIONS.len() - usize::from(hub.plane.node.cluster().is_none());
     for destination in DESTINATIONS.iter().take(count).filter(|destination| is_wanted(destination)) {
-        (destination.give)(hub, batch, burst, collector);
+        (destination.give)(hub, batch, routed, collector);
     }
     batch.store(hub, burst);
     if batch.marking.is_some() || hub.outlets.is_any() {
@@ -376,6 +383,10 @@ fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, colle
 
 /// Gives a burst to the subscribers at other nodes. Most of `$SYS` describes this node alone.
 fn give_to_other_nodes(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    if let Publication { retain: true, topic, payload, .. } = *burst.first() {
+        // The local subscribers have the message by now, perhaps after a later one from another node.
+        hub.replication.after_retained(&hub.plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
+    }
     let Some(cluster) = hub.plane.node.cluster().filter(|cluster| cluster.has_routes()) else { return };
     if access::is_of_one_node(burst.first().topic) {
         return;

@@ -99,7 +99,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
         }
     }
     drop(moves);
-    restored.iter().for_each(|topic| retained::put_back(hub, topic));
+    restored.iter().for_each(|topic| retained::store_later(hub, topic));
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }

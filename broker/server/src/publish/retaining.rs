@@ -26,27 +26,31 @@ use crate::{
     session::delivery::Delivered,
 };
 
-/// Gives a retained publication to the retained store, and to those of the other nodes.
+/// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if the node is in
+/// a cluster and has refused to retain it.
 pub(crate) fn give_to_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
-) {
+) -> bool {
     let publication = burst.first();
-    if !publication.retain || publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
-        return; // the registry has the presence of devices
+    if publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
+        return false; // the registry has the presence of devices
     }
     let is_sys = access::is_sys(publication.topic);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic)) else {
         let kept = keep(hub, batch, publication, Keeping { is_vital: is_sys, stamp: None });
-        return collector.store(kept);
+        collector.store(kept);
+        return false;
     };
     let (kept, confirmation) = retained::retain(hub, cluster, batch, publication);
+    let is_refused = matches!(kept, Delivered::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
         collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
     }
+    is_refused
 }
 
 /// Terms for a new retained message.

@@ -54,6 +54,8 @@ pub(crate) struct Queued {
     pub(crate) at: Whereabouts,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
+    /// True if the publisher has set the retain flag. Only a cluster needs to know.
+    pub(crate) was_retained: bool,
     pub(crate) ids: Ids,
     pub(crate) share: Option<Arc<Share>>,
     /// Lease of a message that came from a queue or a log.
@@ -69,7 +71,8 @@ impl Queued {
         let cost = cost(message.len(), &ids);
         let expires_at_ms = message.expires_at_ms();
         let message = Some(message);
-        Self { message, at: Whereabouts::Nowhere, qos, retain, ids, share, lease: None, cost, expires_at_ms }
+        let at = Whereabouts::Nowhere;
+        Self { message, at, qos, retain, was_retained: false, ids, share, lease: None, cost, expires_at_ms }
     }
 
     /// Creates a message without content and with default options, to be filled in.
@@ -79,6 +82,7 @@ impl Queued {
             at: Whereabouts::Nowhere,
             qos: QoS::AtMostOnce,
             retain: false,
+            was_retained: false,
             ids: Ids::None,
             share: None,
             lease: None,

@@ -131,16 +131,26 @@ pub(crate) fn tell_repeats(hub: &Hub, now_ms: u64) {
     }
 }
 
-fn publish(hub: &Hub, client_id: &str, what: &str, event: &serde_json::Value) {
+/// Returns true if the client can have had a connection at another node, and anybody subscribes to its events.
+pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
+    let Some(cluster) = hub.plane.node.cluster().filter(|_| !is_assigned(client_id)) else { return false };
+    let topic = topic_of(hub, client_id, "connected");
+    topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.has_subscribers(&topic))
+}
+
+/// Returns the topic of an event; `None` if there are no events about this client.
+fn topic_of(hub: &Hub, client_id: &str, what: &str) -> Option<String> {
     if hub.options.sys_interval.is_zero() {
-        return;
+        return None;
     }
     // A client identifier may contain characters that a topic may not.
     let client_id = client_id.replace('+', "%2B").replace('#', "%23");
     let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", hub.node_name());
-    if primer_core::topic::check_topic(&topic).is_err() {
-        return;
-    }
+    primer_core::topic::check_topic(&topic).is_ok().then_some(topic)
+}
+
+fn publish(hub: &Hub, client_id: &str, what: &str, event: &serde_json::Value) {
+    let Some(topic) = topic_of(hub, client_id, what) else { return };
     let mut batch = Batch::begin(hub);
     pipeline::publish_text(hub, &mut batch, &topic, event.to_string().as_bytes(), false);
     batch.finish(hub);

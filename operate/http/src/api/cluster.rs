@@ -34,6 +34,8 @@ struct Member {
     state: String,
     is_draining: bool,
     is_full: bool,
+    /// True if the disk has failed, hangs or has no free space.
+    is_unwritable: bool,
     is_unsteady: bool,
     /// `ahead` or `behind`, if the clock is far off.
     clock: Option<String>,

@@ -12,7 +12,7 @@ const notes = (node) => [
   node.through && `reached through ${node.through}`,
   node.clock && `its clock is ${node.clock}`,
   node.is_draining && 'draining',
-  node.is_full && 'full',
+  node.is_unwritable ? 'its disk takes no writes' : node.is_full && 'full',
   node.is_unsteady && 'comes and goes',
 ].filter(Boolean).map((text) => trouble('warning', text));
 

@@ -7,7 +7,7 @@ use crate::{
     frame::{Frame, Times},
     id::{NodeId, Origin},
     limits::{BUSY_BYTES_MIN, LOST_MS, SILENT_MS},
-    mesh::peer::Life,
+    mesh::peer::{Life, Merge},
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -145,6 +145,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         peer.sending = Some(path);
         peer.life.is_comparing = false;
+        peer.life.merge = Merge::Rows(self.feed.written());
         self.switches += 1;
         let is_partial = peer.life.is_partial;
         let difference = self.feed.difference(&peer.life.has);
@@ -175,6 +176,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.life.previous = peer.life.receiving;
                 peer.life.receiving = Some(path);
                 peer.life.switched = number;
+                peer.life.has_told = false; // a difference follows each switch
+                peer.life.merge = Merge::Rows(self.feed.written());
                 peer.life.is_comparing = false;
                 self.repeat_unanswered(node); // answers may be lost with the earlier path
             }

@@ -76,6 +76,7 @@ pub(super) struct Life {
     pub(super) is_partial: bool,
     /// True while a [`Difference`](crate::feed::Difference) is requested from the peer.
     pub(super) is_comparing: bool,
+    pub(super) merge: Merge,
     /// True if the peer has left the cluster, and its connection is about to end.
     pub(super) has_left: bool,
     /// Nodes that the peer knows and does not reach directly.
@@ -99,6 +100,18 @@ pub(super) struct Life {
     pub(super) busy_until_ms: u64,
     /// True if a silent connection was replaced, and the link has been busy ever since.
     pub(super) is_congested: bool,
+}
+
+/// Progress of the merge with which each new path to a peer begins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Merge {
+    /// Rows are on their way in both directions. The peer has to confirm the own rows up to this number.
+    Rows(u64),
+    /// The peer was asked for a difference. Its answer waits behind the messages that the peer has kept, and behind
+    /// what the peer has written because of the new rows.
+    Backlog,
+    #[default]
+    Done,
 }
 
 /// State of a node that has left the cluster. If the node returns, neither end confuses old messages with new ones.

@@ -6,6 +6,7 @@ use crate::{
     frame::{Frame, Times},
     id::{NodeId, Origin},
     limits::{BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TIMES_MS, TURN_MS, UNSTEADY_MS},
+    mesh::peer::Merge,
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -25,6 +26,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.look_at_presence(now_ms, node);
             self.look_at_relay(node, &misses);
+            self.look_at_merge(node);
             let Some(peer) = self.peers.get_mut(&node) else {
                 continue;
             };
@@ -81,6 +83,27 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         self.tell(Event::Presence(node, presence));
         self.tell_known();
+    }
+
+    /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.peers.values().any(|peer| peer.presence == Presence::Steady && peer.life.merge != Merge::Done)
+    }
+
+    fn look_at_merge(&mut self, node: NodeId) {
+        let Some(Peer { life, .. }) = self.peers.get_mut(&node) else { return };
+        if !life.has_told || life.is_comparing {
+            return;
+        }
+        match life.merge {
+            Merge::Rows(number) if life.knows >= number => {
+                life.merge = Merge::Backlog;
+                self.compare_with(node);
+            }
+            Merge::Backlog => life.merge = Merge::Done,
+            Merge::Rows(_) | Merge::Done => {}
+        }
     }
 
     /// Asks another node for the rows that a lost node has sent only in part.

@@ -90,6 +90,10 @@ pub struct Notice {
     /// Reports of replicas.
     #[prost(message, repeated, tag = "3")]
     pub reports: Vec<SessionReport>,
+    /// Client that has connected to the sender. The receiver answers once all nodes have heard of the end of an earlier
+    /// connection there.
+    #[prost(string, optional, tag = "4")]
+    pub taken_over: Option<String>,
 }
 
 /// Row for which a client waits.

@@ -83,7 +83,7 @@ pub struct Member {
     pub is_draining: bool,
     /// True if the disk of the node is nearly full, or has failed.
     pub is_full: bool,
-    /// True if the disk of the node takes no writes, because it has failed or has no free space.
+    /// True if the disk of the node takes no writes, because it has failed, hangs or has no free space.
     pub is_unwritable: bool,
     /// The [`FEATURE_LEVEL`] of the node.
     pub level: u32,

@@ -36,6 +36,7 @@ use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
     id::Stamp,
+    last_values,
     limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, LOST_MS, QUIET_MS, SILENT_MS},
     mesh::{PeerInfo, Presence},
     replica,

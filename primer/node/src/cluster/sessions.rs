@@ -52,6 +52,12 @@ impl Cluster {
         self.0.state.lock().mesh.is_partial()
     }
 
+    /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.0.state.lock().mesh.has_backlog()
+    }
+
     /// Adds an interest in a filter if `is_wanted`, and otherwise removes an earlier one.
     pub fn set_interest(&self, interest: Interest, filter: &str, is_wanted: bool) {
         self.0.act_now(|state, now_ms| match is_wanted {

@@ -5,6 +5,8 @@ mod cards;
 mod exchanges;
 mod exclusive;
 mod groups;
+mod logs;
+mod merges;
 mod sickness;
 mod take_overs;
 mod upgrade;

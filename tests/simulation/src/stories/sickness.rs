@@ -52,6 +52,52 @@ fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     assert!(has_hit_the_follower);
 }
 
+/// Regression: publishers at healthy nodes waited for as long as the disk hung, and the status said nothing.
+#[test]
+fn a_hung_disk_at_the_home_of_a_session_delays_other_nodes_once() {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
+    let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
+    world.run(SECOND);
+    world.machines[0].set_disk_hangs(true);
+    for (pid, patience) in [(1, 5 * SECOND), (2, SECOND / 2), (3, SECOND / 2)] {
+        publisher.send(&wire::publish(Version::V5, "tariff", pid.to_string().as_bytes()).qos(1, pid).build());
+        assert_eq!(world.within(patience, |_| publisher.next()).and_then(|answer| answer.reason()), Some(0));
+    }
+    let status = world.command(1, "cluster", &serde_json::json!({"command": "status"}));
+    assert_eq!(status["data"]["nodes"][1]["is_unwritable"], true);
+    assert!(!world.objections(1).is_empty(), "the node has the only durable copies");
+
+    world.cut_power_losing_unsynced(0);
+    world.cut_power_losing_unsynced(1);
+    world.boot(1);
+    let mut meter = world.connect(1, persistent("meter"), &[]);
+    for text in ["1", "2", "3"] {
+        assert!(matches!(world.until("a message", |_| meter.next()), Packet::Publish(one) if one.text() == text));
+    }
+}
+
+#[test]
+fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscribers = ["tariff", "$share/g/tariff"].map(|one| world.connect(0, persistent(one), &[(one, 1)]));
+    let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
+    world.machines[0].set_disk_hangs(true);
+    publisher.send(&wire::publish(Version::V5, "any", b"write").retain().build());
+    world.run(5 * SECOND);
+    for pid in 1..=3 {
+        let text = pid.to_string();
+        publisher.send(&wire::publish(Version::V5, "tariff", text.as_bytes()).qos(1, pid).build());
+        assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
+        for subscriber in &mut subscribers {
+            assert!(
+                matches!(world.until("a message", |_| subscriber.next()), Packet::Publish(one) if one.text() == text)
+            );
+        }
+    }
+    world.objections(0); // it has to answer
+}
+
 /// A sleeping node takes nothing, and a subscriber there is owed 24 MiB.
 #[test]
 fn messages_for_a_sleeping_node_stop_at_16_mib() {

@@ -11,7 +11,7 @@ use primer::cluster::{
     Confirmation,
     replica::{
         DotSet, claim,
-        wire::{Message as _, SessionRow},
+        wire::{Message as _, Notice, SessionRow},
     },
 };
 use primer_core::address::SHARE;
@@ -24,7 +24,7 @@ use tokio::{
 use super::{reconcile, reports, rows::Rows};
 use crate::{
     access::Identity,
-    cluster::client_ids,
+    cluster::{client_ids, notice},
     hub::Hub,
     limits::{MOVE_PATIENCE, REPLICA_TURN},
     session::{SessionState, SharedSession, replica::Moving, will::Will},
@@ -185,6 +185,17 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     drop(state);
     if is_new {
         reconcile::subscriptions(&rows, session);
+    }
+}
+
+/// Waits until all nodes have heard of the end of a client's earlier connection at another node, if there was one.
+pub(crate) async fn await_predecessor(hub: &Hub, client_id: &str) {
+    let Some(cluster) = hub.plane.node.cluster() else { return };
+    let notice = Notice { taken_over: Some(client_id.to_owned()), ..Notice::default() };
+    let view = hub.replication.view();
+    if let Some(answers) = Confirmation::all(view.others().map(|node| notice::send(cluster, node, notice.clone()))) {
+        // A late answer costs only the order of two events.
+        let _ = timeout(MOVE_PATIENCE, answers.wait()).await;
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 use primer::{
     cluster::{
         Confirmation, Forwarded, NodeId, Receivers, Short,
+        last_values::Recipient,
         replica::{
             Dot, DotSet, Purpose, Report, Supply,
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
@@ -178,12 +179,17 @@ fn hold_all(
     supply: Supply,
     stands_in: bool,
 ) -> Holding {
-    let publication = Publication::of_message(message, QoS::ExactlyOnce, false, batch.now_ms);
+    let was_retained = addressees.iter().any(|one| schema::was_retained(&one.note));
+    let publication = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
     let burst = Burst::one(&publication);
     let mut holding = Holding::default();
     // The sender may not know yet that the disk has failed, and will hold the message itself.
     let may_decide = stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
     batch.next_burst();
+    let is_unqueued_value = was_retained && addressees.iter().any(|one| one.number == 0);
+    if is_unqueued_value {
+        hub.replication.before_retained(&[Recipient::Unqueued], message.topic());
+    }
     for one in addressees {
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
             holding.is_partial |= one.number > 0;
@@ -230,6 +236,10 @@ fn hold_all(
         state.schedule(hub);
         session.note_room(&state);
         state.touch(hub, &mut batch.wakers);
+    }
+    if is_unqueued_value {
+        let Publication { topic, payload, .. } = publication;
+        hub.replication.after_retained(&hub.plane.node, batch.now_ms, &[Recipient::Unqueued], topic, payload);
     }
     batch.store(hub, burst);
     holding

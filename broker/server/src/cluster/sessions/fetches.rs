@@ -83,9 +83,12 @@ fn next_page(state: &SessionState, wanted: &DotSet) -> Option<Vec<(Dot, Source)>
             Some(Source::Store(Want { sequence, queue: state.durable.as_ref()?.queue, position }, expires_at_ms))
         };
         let (source, cost) = match state.peek(Position(position)) {
-            Some(Left::Item(Queued { message: Some(message), qos, retain, ids, share, cost, .. })) => {
+            Some(Left::Item(Queued {
+                message: Some(message), qos, retain, was_retained, ids, share, cost, ..
+            })) => {
                 let mut note = Vec::new();
                 schema::note(&mut note, *qos, *retain, ids.as_slice(), share.as_deref());
+                schema::set_was_retained(&mut note, *was_retained);
                 (Some(Source::Memory(message.clone(), note)), *cost)
             }
             Some(Left::Item(item)) if !item.is_withdrawn() => {

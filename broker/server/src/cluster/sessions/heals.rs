@@ -5,10 +5,11 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use primer::cluster::{Cluster, LOST_MS, NodeId, QUIET_MS};
+use primer::cluster::{Cluster, Forwarded, LOST_MS, NodeId, QUIET_MS};
 use serde_json::{Value, json};
 
 use crate::{
+    cluster::retained,
     hub::Hub,
     limits::{HEAL_PATIENCE_MS, HEALS_KEPT_MAX},
     publish::{
@@ -59,7 +60,7 @@ impl Heals {
         if hub.replication.is_healing(now_ms) {
             return; // wills may still be on their way to subscribers
         }
-        withdraw_wills(hub);
+        withdraw_wills(hub, cluster);
         let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
         let is_complete = hub.replication.is_in_step.load(Ordering::Acquire) && hub.plane.node.are_queues_in_step();
         if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
@@ -70,21 +71,25 @@ impl Heals {
 }
 
 /// Publishes the retained messages again that the wills of connected clients have replaced.
-fn withdraw_wills(hub: &Hub) {
+fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     let replaced = std::mem::take(&mut hub.replication.retained_wills.lock().replaced);
     for (topic, before) in replaced {
         let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
-        let present = hub.plane.retained.get(&topic);
-        // The topic must still show the will, or the replaced payload. Any other payload is a later publish, and stays.
-        if [will.payload(), before.message.payload()]
-            .contains(&present.as_ref().map_or(&[][..], |kept| kept.message.payload()))
-        {
-            let mut batch = Batch::of_task(hub);
-            let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
-            pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
-            batch.finish(hub);
-            hub.counters.wills_withdrawn.add(1);
+        // Any other payload is a later publish, and stays.
+        if retained::of_cluster(cluster, &topic).is_none_or(|(present, _)| present.payload() != will.payload()) {
+            continue;
         }
+        let mut batch = Batch::of_task(hub);
+        let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
+        let stamp = cluster.next_retained_stamp(&topic);
+        let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
+        batch.finish(hub);
+        if is_refused {
+            // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
+            let _ = cluster.retain(&Forwarded { message: before.message, qos: before.qos, retain: true }, stamp);
+            retained::store_later(hub, &topic);
+        }
+        hub.counters.wills_withdrawn.add(1);
     }
 }
 

@@ -7,7 +7,11 @@ use primer_mqtt::ReasonCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::rows::Rows;
-use crate::{hub::Hub, limits::REPLICA_TURN, session::end};
+use crate::{
+    hub::Hub,
+    limits::{MOVE_PATIENCE, REPLICA_TURN},
+    session::end,
+};
 
 /// Error of a drain that has run out of time.
 pub(crate) const NOT_DRAINED: &str = "the other nodes do not have all messages of this node yet, and it \
@@ -68,26 +72,30 @@ async fn check_view(hub: &Hub) {
 }
 
 /// Reasons against a stop. Nodes exchange the indexes, so new reasons go at the end.
-pub(crate) const OBJECTIONS: [&str; 5] = [
+pub(crate) const OBJECTIONS: [&str; 6] = [
     "all other nodes are lost or draining",
     "messages of sessions are still being copied, or a node has no room for them",
     "cluster.copies is 1: run `primer cluster drain` first",
     "messages of queues are still being copied, or the other nodes are full, or of feature level 0",
     "records of logs have no copy yet, or too few other voters answer: see `primer log ls`",
+    "the disk of another node takes no writes: see `primer cluster status`",
 ];
 
 /// Returns the first of the [`OBJECTIONS`] against a stop of the local node.
 pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
-    let at_risk = hub.plane.node.queues_at_risk().await;
-    let are_logs_safe = hub.plane.node.are_logs_safe().await;
+    // Both questions can wait for a disk that hangs.
+    let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.queues_at_risk()).await;
+    let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.are_logs_safe()).await == Ok(true);
     check_view(hub).await;
+    let view = hub.replication.view();
     let is_only_copy = hub.options.cluster.node.redundancy.copies < 2 && !hub.replication.is_draining();
     [
         !has_successor(hub),
         !hub.replication.is_in_step.load(Ordering::Acquire),
         is_only_copy,
-        !at_risk.is_empty(),
+        !at_risk.is_ok_and(|queues| queues.is_empty()),
         !are_logs_safe,
+        view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
     ]
     .iter()
     .position(|is_so| *is_so)

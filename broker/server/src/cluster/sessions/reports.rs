@@ -47,7 +47,7 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
 
 /// Carries out a notice. Returns the confirmation that the answer has to wait for.
 pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>> {
-    let Ok(Notice { from, rows, reports }) = Notice::decode(payload) else {
+    let Ok(Notice { from, rows, reports, taken_over }) = Notice::decode(payload) else {
         tracing::warn!("Ignored a damaged notice from another node: run the same version of Primer on all nodes");
         return None;
     };
@@ -66,7 +66,10 @@ pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>
     }
     send(hub, from, unknown);
     poll(hub, merged);
-    Confirmation::all(rows.iter().filter_map(|row| carry_out(hub, row)))
+    // Most clients had no connection here, and need no further round of notices.
+    let taken_over = taken_over.filter(|_| hub.replication.has_just_yielded(hub.plane.clock.now_ms()));
+    let ended = taken_over.map(|client_id| when_ended(hub, client_id.into()));
+    Confirmation::all(rows.iter().filter_map(|row| carry_out(hub, row)).chain(ended))
 }
 
 /// Merges a report into the replica of the same epoch; `None` without such a replica.
@@ -101,21 +104,30 @@ fn answer_for_nothing(asked: &SessionReport, purpose: Purpose) -> Option<Session
 /// the will of that connection. The first publishes of the new connection then come after the will.
 fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
     hub.plane.node.cluster()?.put_session_row(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
-    let keys = [Box::from(&*row.key)];
-    reconcile::changed(hub, &keys);
-    let is_ending = |state: &SessionState| !state.is_free() && state.close.is_some();
-    let session = hub.registry.get(&row.key).filter(|session| is_ending(&session.lock()))?;
+    reconcile::changed(hub, &[Box::from(&*row.key)]);
+    let ends_connection = hub.registry.get(&row.key).is_some_and(|session| is_ending(&session.lock()));
+    ends_connection.then(|| when_ended(hub, Box::from(&*row.key)))
+}
+
+const fn is_ending(state: &SessionState) -> bool {
+    !state.is_free() && state.close.is_some()
+}
+
+/// Returns a confirmation for the time at which a closing connection has ended, and all nodes have its last messages.
+fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
     let hub = Arc::clone(hub);
     let released = Confirmation::of(1);
     let confirmation = Arc::clone(&released);
     tokio::spawn(async move {
-        // State that does not arrive in time is merged later.
-        let _ = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
-        reconcile::changed(&hub, &keys);
+        if let Some(session) = hub.registry.get(&client_id) {
+            // State that does not arrive in time is merged later.
+            let _ = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
+        }
+        reconcile::changed(&hub, &[client_id]);
         match Rows::lock(&hub).and_then(|rows| rows.barrier([])) {
             Some(sent) => sent.then(move |_| released.confirm(Ok(()))),
             None => released.confirm(Ok(())),
         }
     });
-    Some(confirmation)
+    confirmation
 }

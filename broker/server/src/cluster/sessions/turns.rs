@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
 use crate::{
-    cluster::packet_ids,
+    cluster::{corrections, packet_ids},
     hub::Hub,
     limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
 };
@@ -63,6 +63,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         }
         alarm.look(&hub);
         heals.turn(&hub, &cluster, now_ms);
+        corrections::send_due(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
         if replication.work.lock().busy.is_empty() {
             // New work and the end of the pause both lead to the next turn.

@@ -20,6 +20,7 @@ use self::{
     origin::Counted,
 };
 use crate::{
+    cluster::sessions::connecting,
     connection::Connection,
     front::{Front, handshake, request::Refusal, transport::Tls},
     hub::Hub,
@@ -258,6 +259,10 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     let identity = Arc::clone(&admitted.identity);
     let terms = admitted.terms.clone();
     let session = Arc::clone(&admitted.session);
+    // `connected` must not overtake the `disconnected` of a takeover. Without subscribers, no CONNACK waits for that.
+    if events::is_watched_in_cluster(hub, &identity.client_id) {
+        Box::pin(connecting::await_predecessor(hub, &identity.client_id)).await;
+    }
     let connection = Connection::new(Arc::clone(hub), stream, admitted);
     hub.counters.connects.add(1);
     hub.counters.connects_anonymous.add(identity.proven().is_none().into());

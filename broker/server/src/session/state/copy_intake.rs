@@ -69,6 +69,7 @@ impl SessionState {
         self.place(hub);
         let mut note = Vec::new();
         schema::note(&mut note, wish.qos, wish.retain, wish.ids, wish.share.map(|share| &**share));
+        schema::set_was_retained(&mut note, first.retain);
         let (epoch, placement) = self.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
         let addressee =
             Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
@@ -159,12 +160,19 @@ impl SessionState {
         // Only the first holder applies the overflow policy, and only to a new message. Its drops count at all nodes. A
         // repaired message was accepted before, and must not push out another one.
         let decides = held.is_first && held.supply == Supply::Published;
-        let unwritable = self.durable.as_ref().and_then(|_| hub.plane.journal()?.takes_writes().err());
         // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
         let accepts_short = || hub.options.cluster.short(held.burst.first().topic) == Short::Accept;
+        let journal = hub.plane.journal().filter(|_| self.durable.is_some());
+        // A hung disk counts as failed if another holder stores the message. Otherwise its publisher waits.
+        let is_hung = !held.is_first && journal.is_some_and(|journal| journal.is_hung()) && accepts_short();
+        let unwritable =
+            if is_hung { Some(Refused::DiskFailed) } else { journal.and_then(|one| one.takes_writes().err()) };
         let is_volatile = unwritable.is_some() && !decides && self.connected.is_some() && accepts_short();
-        let room =
-            self.check_room(hub, held).and_then(|()| if is_volatile { Ok(()) } else { self.check_disk(hub, held) });
+        let room = self.check_room(hub, held).and_then(|()| match unwritable {
+            _ if is_volatile => Ok(()),
+            Some(why) => Err(why),
+            None => self.check_disk(hub, held),
+        });
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
@@ -272,7 +280,8 @@ impl SessionState {
         let qos = wish.qos;
         let retain = wish.retain;
         let share = wish.share.map(Arc::clone);
-        let mut item = Queued { qos, retain, ids, share, cost, expires_at_ms, ..Queued::blank() };
+        let was_retained = publication.retain;
+        let mut item = Queued { qos, retain, was_retained, ids, share, cost, expires_at_ms, ..Queued::blank() };
         if is_stored {
             let ticket = batch.ticket(index);
             ticket.add();
@@ -302,7 +311,7 @@ impl SessionState {
             let wait = journal.store().delivery_wait();
             durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
         }
-        batch.destination(index, durable.queue, position.0, qos, &wish);
+        batch.destination(index, durable.queue, position.0, &wish, was_retained);
         Delivered::Stored
     }
 }

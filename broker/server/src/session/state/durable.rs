@@ -398,6 +398,7 @@ fn read(hub: Option<&Hub>, session: &SharedSession, wanted: &Wanted, note: &[u8]
         item.ids = Ids::from_slice(&ids_of(hub, session, message.topic()));
     }
     item.cost = crate::session::delivery::cost(message.len(), &item.ids);
+    item.was_retained = schema::was_retained(note);
     item.expires_at_ms = expires_at_ms;
     item.message = Some(message);
     item.at = Whereabouts::At { sequence, len };

@@ -143,7 +143,8 @@ impl SessionState {
             }
             let answered = if self.durable.is_none() {
                 let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
-                let item = Queued::new(message, wish.qos, wish.retain, ids, share);
+                let mut item = Queued::new(message, wish.qos, wish.retain, ids, share);
+                item.was_retained = publication.retain;
                 Delivered::Queued(self.queue.push(batch.now_ms, item))
             } else {
                 let message = goes_at_once.then(|| batch.message(publication));
@@ -182,6 +183,7 @@ impl SessionState {
         ticket.add();
         item.at = Whereabouts::With(Arc::clone(&ticket));
         item.cost = delivery::cost(publication.len(), &item.ids);
+        item.was_retained = publication.retain;
         item.expires_at_ms = publication.expires_at_ms;
         let goes_at_once = item.message.is_some();
         let qos = item.qos;
@@ -193,7 +195,7 @@ impl SessionState {
                 if goes_at_once && qos != QoS::ExactlyOnce {
                     durable.promptness.on_arrival(batch.now_ms, journal.store().delivery_wait(), position, &ticket);
                 }
-                batch.destination(index, durable.queue, position, qos, wish);
+                batch.destination(index, durable.queue, position, &Wish { qos, ..*wish }, publication.retain);
                 Delivered::Stored
             }
             Err(why) => {

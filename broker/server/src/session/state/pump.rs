@@ -2,6 +2,7 @@
 //! messages from the queue.
 
 use primer::{
+    cluster::last_values::Recipient,
     drops::Reason,
     journal::{Change, CommitId},
 };
@@ -32,6 +33,14 @@ impl Tally {
         self.messages[qos as usize] += 1;
         self.bytes += payload.len() as u64;
     }
+}
+
+/// Records that a replicated session has sent a message that was published with the retain flag.
+#[cold]
+fn note_last_value(hub: &Hub, now_ms: u64, client_id: &str, topic: &str, payload: &[u8]) {
+    let session = &[Recipient::Session(client_id.into())];
+    hub.replication.before_retained(session, topic);
+    hub.replication.after_retained(&hub.plane.node, now_ms, session, topic, payload);
 }
 
 impl SessionState {
@@ -88,6 +97,7 @@ impl SessionState {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "all steps borrow one message of the queue, which ties up the session")]
     fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
         if self.machine.has_resends() {
             return; // retransmissions come first, and are being loaded
@@ -146,6 +156,9 @@ impl SessionState {
                 Sent::Written => {
                     holds |= is_held;
                     tally.add(delivery.qos, delivery.payload);
+                    if item.was_retained && replica.is_some() {
+                        note_last_value(hub, now_ms, &self.client_id, delivery.topic, delivery.payload);
+                    }
                     if item.lease.is_some() {
                         self.on_lease_sent(position);
                     }

@@ -11,17 +11,18 @@ use primer::{
         },
     },
     journal::Change,
+    limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{
     address::SHARE,
-    backlog::{Left, Position},
+    backlog::{Left, OverflowPolicy, Position},
 };
 use primer_mqtt::ReasonCode;
 
 use super::{SessionState, durable};
 use crate::{
     hub::Hub,
-    limits::{SCATTERED_RUNS_MIN, SWEEP_PAUSE_MS},
+    limits::{EXPIRY_GRACE_MS, SCATTERED_RUNS_MIN, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
     session::{
         delivery::Queued,
@@ -241,7 +242,9 @@ impl SessionState {
     /// and the will would declare a connected client dead.
     pub(crate) fn yield_to_later(&mut self, hub: &Hub) {
         let is_new = self.close.replace(ReasonCode::SESSION_TAKEN_OVER) != Some(ReasonCode::SESSION_TAKEN_OVER);
-        if hub.replication.is_healing(hub.plane.clock.now_ms()) {
+        let now_ms = hub.plane.clock.now_ms();
+        hub.replication.note_yield(now_ms);
+        if hub.replication.is_healing(now_ms) {
             self.cancel_will(hub);
             if is_new {
                 hub.counters.conflicts.add(1);
@@ -249,6 +252,22 @@ impl SessionState {
             }
         }
         self.wake();
+    }
+
+    /// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
+    /// That client would miss the messages that this side has acknowledged.
+    pub(crate) fn outlives_expiry(&self, hub: &Hub, now_ms: u64) -> bool {
+        let is_in_doubt = self.replica.is_some() && hub.replication.may_miss_clients(now_ms);
+        // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
+        let is_in_the_way = || {
+            let bounds = hub.options.queue;
+            let is_half_full = self.queue.len() > bounds.messages_max / 2 || self.queue.bytes() > bounds.bytes_max / 2;
+            is_half_full && bounds.overflow == OverflowPolicy::Reject
+                || self.has_no_memory(hub)
+                || hub.plane.journal().is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT))
+                || self.subscriptions.any(|filter| filter.starts_with(SHARE))
+        };
+        is_in_doubt && now_ms < self.ends_at_ms.saturating_add(EXPIRY_GRACE_MS) && !is_in_the_way()
     }
 
     /// Drops the will of a connected client.

@@ -15,6 +15,7 @@ use primer_mesh::{
     limits::TURN_MS,
     queue::wire::{Message as _, Packet, Part},
     replica::View,
+    stall::StallDetector,
 };
 
 use super::{
@@ -26,6 +27,7 @@ use crate::{
     cluster::{Arrived, Cluster, CopySync, NodeId, Peer, Redundancy, Short},
     drops::Reason,
     inner::Inner,
+    journal::CommitId,
     limits::COPIES_DISK_PERCENT,
     node::Node,
     queue::shared_queue::{QueueKey, QueueState, SharedQueue},
@@ -72,6 +74,7 @@ struct Task {
     /// Time of the last look at the nodes.
     looked_ms: Option<u64>,
     waking_until_ms: u64,
+    disk: StallDetector<CommitId>,
 }
 
 impl Task {
@@ -84,6 +87,7 @@ impl Task {
             behind: BTreeSet::new(),
             looked_ms: None,
             waking_until_ms: 0,
+            disk: StallDetector::default(),
         }
     }
 
@@ -140,10 +144,12 @@ impl Task {
         let (was_full, was_unwritable) =
             peers.first().map_or((false, false), |own| (own.member.is_full, own.member.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
-        let is_full = inner
-            .journal()
-            .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
-        let is_unwritable = inner.journal().is_some_and(|one| one.takes_writes().is_err());
+        let is_hung = inner.journal().is_some_and(|one| one.look_for_hang(&mut self.disk));
+        let is_full = is_hung
+            || inner
+                .journal()
+                .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
+        let is_unwritable = is_hung || inner.journal().is_some_and(|one| one.takes_writes().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
         }

@@ -1,0 +1,65 @@
+//! Repetition of a retained message for the subscribers that a merge has left with another value.
+//! [`LastValues`](primer::cluster::last_values::LastValues) knows them.
+
+use primer::cluster::{Cluster, QUIET_MS, last_values::Recipient};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{replication::hash, retained};
+use crate::{
+    hub::Hub,
+    limits::SWEEP_SLICE,
+    publish::{
+        batch::{Batch, Burst, Publication},
+        fanout,
+    },
+    session::Subscription,
+};
+
+/// Sends the corrections that are due.
+pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
+    // A backlog may bring the value by itself. After it, other nodes need a moment to withdraw wills.
+    if cluster.has_backlog() || hub.replication.is_healing(now_ms.saturating_sub(QUIET_MS)) {
+        return;
+    }
+    let last_values = &hub.replication.last_values;
+    let due = last_values.lock().take_due(now_ms, SWEEP_SLICE);
+    for (recipient, topic, value) in due {
+        let Some((message, qos)) = retained::of_cluster(cluster, &topic) else { continue };
+        if hash(message.payload()) == value || message.is_expired(now_ms) {
+            continue;
+        }
+        if has_more_to_come(hub, &recipient) {
+            last_values.lock().add(now_ms, recipient, &topic, value);
+            continue;
+        }
+        let mut batch = Batch::of_task(hub);
+        let publication = Publication::of_message(&message, qos, true, now_ms);
+        fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |one| is_among(&recipient, one, qos));
+        batch.finish(hub);
+        // A newer publish may have overtaken the correction on another thread.
+        hub.replication.after_retained(&hub.plane.node, now_ms, &[recipient], &topic, message.payload());
+    }
+}
+
+/// Returns true for a session at this node whose queue may still bring the retained value.
+fn has_more_to_come(hub: &Hub, recipient: &Recipient) -> bool {
+    let Recipient::Session(client_id) = recipient else { return false };
+    let Some(session) = hub.registry.get(client_id) else { return false };
+    let state = session.lock();
+    let Some(replica) = state.replica.as_ref().filter(|replica| replica.is_home) else { return false };
+    state.connected.is_none() || state.queue.has_ready() || replica.is_parking()
+}
+
+fn is_among(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
+    let Subscription { session, options, .. } = subscription;
+    let qos = options.qos.min(qos);
+    // With No Local the value may be the client's own [MQTT-3.8.3-3]. At QoS 2 the client must get nothing twice.
+    if options.no_local || qos == QoS::ExactlyOnce || !session.is_online() {
+        return false;
+    }
+    match recipient {
+        Recipient::Transient => session.lock().replica.is_none(),
+        Recipient::Unqueued => qos == QoS::AtMostOnce && session.lock().replica.is_some(),
+        Recipient::Session(client_id) => session.client_id == *client_id,
+    }
+}

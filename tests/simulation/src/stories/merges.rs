@@ -1,0 +1,188 @@
+//! After a cut, clients end up with the truth, however long the merge takes.
+
+use std::time::Duration;
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Connect, Packet, Version, Will};
+use serde_json::json;
+
+use crate::{
+    load::persistent,
+    sim::{Error, Fault, What},
+    world::{Connection, SECOND, World},
+};
+
+/// Reason code of a publish without subscribers.
+const NO_SUBSCRIBERS: u8 = 0x10;
+
+const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
+
+fn clean(id: &str) -> Connect {
+    wire::connect(Version::V5, id)
+}
+
+/// Publishes at QoS 1, and returns the reason code.
+fn publish(world: &mut World, at: usize, topic: &str, text: &str) -> Option<u8> {
+    let mut publisher = world.connect(at, clean(""), &[]);
+    publisher.send(&wire::publish(Version::V5, topic, text.as_bytes()).qos(1, 1).build());
+    world.until("a PUBACK", |_| publisher.next()).reason()
+}
+
+fn retain(world: &mut World, at: usize, topic: &str, text: &str, qos: u8) {
+    let mut publisher = world.connect(at, clean(""), &[]);
+    let message = wire::publish(Version::V5, topic, text.as_bytes()).retain();
+    publisher.send(&if qos == 0 { message } else { message.qos(qos, 1) }.build());
+    world.run(SECOND / 5);
+}
+
+/// Takes and acknowledges messages until none has come for five seconds. Returns their payloads.
+fn payloads(world: &mut World, subscriber: &mut Connection) -> Vec<String> {
+    let mut payloads = Vec::new();
+    while let Some(Packet::Publish(message)) = world.within(5 * SECOND, |_| subscriber.next()) {
+        if let Some(pid) = message.pid {
+            subscriber.send(&wire::puback(pid));
+        }
+        payloads.push(message.text());
+    }
+    payloads
+}
+
+/// Ends a cut with a link that needs about seven seconds for the rows of node 0.
+fn merge_slowly(world: &mut World) {
+    retain(world, 0, "bulk", &"x".repeat(100_000), 1);
+    world.heal();
+    world.slow_down();
+    world.run(45 * SECOND);
+}
+
+/// Regression: the store said `closed`, and subscribers got the losing `open` last. At QoS 0 they never got `closed`.
+#[test]
+fn each_kind_of_subscriber_ends_with_the_retained_value() {
+    for (winner, publisher_qos) in [("closed", 1), ("closed", 0), ("", 1)] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let mut subscribers = Vec::new();
+        for (at, qos) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            for (kind, connect) in [("clean", clean as fn(&str) -> Connect), ("persistent", persistent)] {
+                let name = format!("{kind} at node{at} with QoS {qos}");
+                subscribers.push((world.connect(at, connect(&name), &[("valve", qos)]), name));
+            }
+        }
+        world.cut_off(0);
+        world.run(4 * SECOND);
+        retain(world, 0, "valve", "open", publisher_qos);
+        retain(world, 1, "valve", winner, publisher_qos);
+        merge_slowly(world);
+        for (subscriber, name) in &mut subscribers {
+            let got = payloads(world, subscriber);
+            assert_eq!(got.last().unwrap(), winner, "{name} has {got:?} from publishers at QoS {publisher_qos}");
+        }
+    }
+}
+
+#[test]
+fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    world.connect(1, persistent("panel"), &[("valve", 1)]).send(&wire::disconnect());
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    retain(world, 0, "valve", "open", 1);
+    retain(world, 1, "valve", "closed", 1);
+    merge_slowly(world);
+    world.kill(1);
+    world.boot(1);
+    let mut panel = world.connect(1, persistent("panel"), &[]);
+    assert_eq!(payloads(world, &mut panel), ["closed", "open", "closed"]);
+}
+
+#[test]
+fn a_merge_without_a_conflict_repeats_nothing() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let subscribers = [clean("clean"), persistent("persistent")].map(|one| world.connect(1, one, &[("valve", 1)]));
+    let _viewer = world.connect(1, clean(""), &[("picture", 1)]);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    // The messages wait behind the picture, long after their row has arrived.
+    publish(world, 0, "picture", &"x".repeat(80_000));
+    retain(world, 0, "valve", "open", 1);
+    retain(world, 0, "valve", "closed", 1);
+    publish(world, 0, "valve", "not retained");
+    merge_slowly(world);
+    for mut subscriber in subscribers {
+        assert_eq!(payloads(world, &mut subscriber), ["open", "closed", "not retained"]);
+    }
+}
+
+#[test]
+fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let subscribers = [0, 1].map(|at| world.connect(at, clean(""), &[("level", 1)]));
+    world.machines[0].disk.set_fault(Some(FULL));
+    for text in ["1", "2", "3"] {
+        retain(world, 0, "level", text, 1);
+    }
+    for mut subscriber in subscribers {
+        assert_eq!(payloads(world, &mut subscriber), ["1", "2", "3"]);
+    }
+}
+
+/// Regression: a will was withdrawn only if it arrived within 2 s of the reunion, at a node with a sound disk.
+#[test]
+fn a_connected_device_is_online_after_a_slow_merge() {
+    for fault in [None, Some(FULL)] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
+        retain(world, 1, "state", "online", 1);
+        let mut watcher = world.connect(0, clean(""), &[("state", 1)]);
+        world.machines[1].disk.set_fault(fault);
+        world.cut_off(0);
+        world.run(6 * SECOND);
+        merge_slowly(world);
+        assert_eq!(payloads(world, &mut watcher), ["online", "offline", "online"], "{fault:?}");
+        let mut newcomer = world.connect(0, clean(""), &[("state", 1)]);
+        assert_eq!(payloads(world, &mut newcomer), ["online"], "{fault:?}");
+    }
+}
+
+/// Regression: the far side ended the session after its 5 s, and dropped the messages that it had acknowledged.
+#[test]
+fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
+    for first_node in [0, 1] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let connect = clean("brief").clean(false).session_expiry(5);
+        let mut client = world.connect(first_node, connect.clone(), &[("orders", 1)]);
+        world.cut_off(0);
+        if first_node == 0 {
+            client = world.connect(1, connect, &[]);
+        }
+        let orders: Vec<String> = (0..15).map(|number| number.to_string()).collect();
+        for order in &orders {
+            publish(world, 0, "orders", order);
+            world.run(SECOND);
+        }
+        merge_slowly(world);
+        assert_eq!(payloads(world, &mut client), orders, "first at node{first_node}");
+    }
+}
+
+#[test]
+fn the_expired_session_of_a_dead_node_ends_all_the_same() {
+    let an_hour_passes = |world: &mut World| {
+        world.spawn(0, |_| tokio::time::advance(Duration::from_secs(3600)));
+    };
+    let the_node_is_forgotten = |world: &mut World| {
+        world.command(0, "cluster", &json!({"command": "forget", "node": "node1"}));
+    };
+    let the_client_returns = |world: &mut World| {
+        let mut client = world.dial(0, persistent("brief")).unwrap();
+        assert!(matches!(world.until("a CONNACK", |_| client.next()), Packet::Connack { session_present: false, .. }));
+    };
+    for event in [an_hour_passes, the_node_is_forgotten, the_client_returns] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let _client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1)]);
+        world.cut_power(1);
+        world.run(10 * SECOND);
+        event(world);
+        world.run(5 * SECOND);
+        assert_eq!(publish(world, 0, "orders", "late"), Some(NO_SUBSCRIBERS));
+    }
+}
