@@ -116,7 +116,8 @@ impl Node {
 impl Replicated {
     /// Returns the messages that another node may deal to at-most-once groups.
     fn forfeited(&self) -> Vec<Position> {
-        if self.replica.summary().keeper.holder().is_none_or(|keeper| keeper == self.view.own) {
+        // If no keeper is known, a node that stays is about to become one.
+        if self.replica.summary().keeper.holder() == Some(self.view.own) {
             return Vec::new();
         }
         let own = self.replica.next_dot().actor;

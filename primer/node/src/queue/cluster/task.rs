@@ -75,6 +75,8 @@ struct Task {
     looked_ms: Option<u64>,
     waking_until_ms: u64,
     disk: StallDetector<CommitId>,
+    /// True in the last moments of a node in its cluster. The node is then alone in its view, and would elect itself.
+    is_leaving: bool,
 }
 
 impl Task {
@@ -88,6 +90,7 @@ impl Task {
             looked_ms: None,
             waking_until_ms: 0,
             disk: StallDetector::default(),
+            is_leaving: false,
         }
     }
 
@@ -156,6 +159,7 @@ impl Task {
         self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
         replicator.lacks_nodes.store(peers.len() < 2 || peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
         let has_queues = |peer: &Peer| peer.is_steady() && peer.member.level >= 1 && !peer.member.is_witness;
+        self.is_leaving = peers.first().is_some_and(|own| !own.has_introduced_itself());
         let takes_part = peers.first().is_some_and(has_queues);
         let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || takes_part && has_queues(peer));
         let view = View { own: self.cluster.node(), nodes: nodes.map(Into::into).collect(), copies: 1 };
@@ -207,7 +211,9 @@ impl Task {
         state.place(inner, now_ms);
         let mut is_waiting = state.end_lost_consumers(now_ms) || !is_awake;
         if is_awake {
-            is_waiting |= self.elect(inner, queue, &mut state, now_ms);
+            if !self.is_leaving {
+                is_waiting |= self.elect(inner, queue, &mut state, now_ms);
+            }
             state.answer_waiters(inner, now_ms);
         }
         let holds = state.holds(inner);
