@@ -138,7 +138,7 @@ fn run<C>(
 
 /// Runs power cuts, sleeps, kills, emptied disks and restarts in turn.
 fn fail_nodes(count: usize) {
-    // Two nodes have one voter, and logs wait for the operator after the loss of its disk.
+    // Two nodes have one voter, and their logs stand still while it is away.
     let extras = Extras { has_bridge: true, has_log: count > 2 };
     let fail = |run: &Run, cluster: &mut Cluster, at, fault| run.fail(&mut cluster.nodes, at, fault);
     run(&mut Cluster::start_with(count, DATA), |cluster| &cluster.nodes, (5, extras), fail);
