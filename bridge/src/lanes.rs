@@ -345,7 +345,8 @@ mod tests {
 
     /// Returns the number of 160 messages that each lane sends, if the lanes in `busy` always have messages.
     fn shares(priorities: &[u8], busy: &[usize]) -> Vec<usize> {
-        let (count, mut sent) = (priorities.len(), vec![0; priorities.len()]);
+        let count = priorities.len();
+        let mut sent = vec![0; priorities.len()];
         for turn in 0..160 {
             let mut asked =
                 (0..2 * count).filter_map(|step| choice(|at| priorities.get(at).copied(), count, turn, step));

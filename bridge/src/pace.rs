@@ -42,7 +42,8 @@ mod tests {
         for (rates, expected) in
             [((Some(90.0), None), 90), ((Some(90.0), Some(5_000)), 50), ((Some(5e4), None), 50_000)]
         {
-            let (mut pace, begun) = (Pace::default(), Instant::now());
+            let mut pace = Pace::default();
+            let begun = Instant::now();
             let mut sent = 0;
             for now in (0..1_000).map(|ms| begun + Duration::from_millis(ms)) {
                 while pace.wait_until(now).is_none() {

@@ -90,12 +90,15 @@ mod tests {
     fn three_days_of_outage_try_every_address_each_minute_and_without_haste() {
         let definition = BridgeDefinition { address: Addresses(vec![String::new(); 3]), ..BridgeDefinition::default() };
         for seed in 0..100 {
-            let (mut redial, mut passed, mut rounds) = (Redial::new(seed), Duration::ZERO, 0);
+            let mut redial = Redial::new(seed);
+            let mut passed = Duration::ZERO;
+            let mut rounds = 0;
             while passed < Duration::from_secs(3 * 24 * 3600) {
                 let round = [0; 3].map(|_| (redial.address, redial.handle(Setback::Failed, &definition)));
                 assert_eq!(round[..2], [(0, Duration::ZERO), (1, Duration::ZERO)], "seed {seed}");
                 assert!((1.0..=60.0).contains(&round[2].1.as_secs_f64()), "seed {seed}: {round:?}");
-                (passed, rounds) = (passed + round[2].1, rounds + 1);
+                passed += round[2].1;
+                rounds += 1;
             }
             assert!(rounds < 10_000, "seed {seed}: {rounds}");
             redial.address = 2;

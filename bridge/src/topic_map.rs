@@ -132,7 +132,8 @@ mod tests {
             rest in vec("[ab]{0,2}", 0..3),
         ) {
             let pattern = |prefix: &[String]| format!("x{}/{}#", prefix.join("/"), "+/".repeat(singles.len()));
-            let (here, there) = (pattern(&prefixes[0]), pattern(&prefixes[1]));
+            let here = pattern(&prefixes[0]);
+            let there = pattern(&prefixes[1]);
             let name = format!("x{}", [&prefixes[0][..], &singles, &rest].concat().join("/"));
             let out = TopicMap::new(&here, Some(&there)).unwrap();
             let back = TopicMap::new(&there, Some(&here)).unwrap();

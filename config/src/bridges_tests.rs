@@ -114,7 +114,8 @@ fn a_key_is_explained_with_its_line_or_its_default() {
 
 #[test]
 fn a_reload_takes_each_change_and_names_the_keys() {
-    let (none, old) = (load("").unwrap(), load(CLOUD).unwrap());
+    let none = load("").unwrap();
+    let old = load(CLOUD).unwrap();
     let new = load(&CLOUD.replace("password = \"secret\"", "password = \"other\"\nstamp = true")).unwrap();
     for (from, to, says) in [
         (&none, &old, "it is new"),

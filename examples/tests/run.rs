@@ -14,7 +14,8 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let _it_may_have_ended = self.0.kill();
+        // It may have ended.
+        let _ = self.0.kill();
         let _its_state = self.0.wait();
     }
 }

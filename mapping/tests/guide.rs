@@ -15,7 +15,8 @@ fn guide() -> String {
 /// Returns the code blocks of the guide in a language.
 fn blocks(language: &str) -> Vec<String> {
     let begin = format!("```{language}");
-    let (mut blocks, mut open): (Vec<String>, Option<String>) = (Vec::new(), None);
+    let mut blocks: Vec<String> = Vec::new();
+    let mut open: Option<String> = None;
     for line in guide().lines() {
         match &mut open {
             None if line == begin => open = Some(String::new()),
@@ -49,7 +50,8 @@ fn rules_with(id: &str) -> Ruleset {
 
 fn message(topic: &str, payload: &str) -> Msg {
     let origin = Origin { user: Some("plant".into()), time_unix_ms: NOW_MS, attempt: 1, ..Origin::default() };
-    let (topic, payload) = (topic.into(), payload.as_bytes().into());
+    let topic = topic.into();
+    let payload = payload.as_bytes().into();
     Msg::new(Content { topic, payload, qos: 1, origin: origin.into(), ..Content::default() })
 }
 
@@ -200,7 +202,8 @@ fn silence() {
     let mut player = Player::of("fridge");
     assert!(player.outputs("fridges/7/temp", "4.5").is_empty());
     let Player(rules, _, state, now_ms) = &mut player;
-    let (rule, later_ms) = (&rules.rules()[0], *now_ms + 600_000);
+    let rule = &rules.rules()[0];
+    let later_ms = *now_ms + 600_000;
     assert!(rule.silent(state, later_ms - 1, 1).is_empty());
     let last = rule.silent(state, later_ms, 1).pop().expect("ten minutes are over");
     let called = rule.call(&last, state, How { now_unix_ms: later_ms, running_ms: later_ms, is_traced: false });

@@ -88,8 +88,10 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
     let queue = store.new_queue();
     draft.change(Change::Define { queue, name: b"q".as_slice().into() });
     wait(&store, store.submit(draft));
-    let (before, cpu) = (store.figures(), cpu_us());
-    let (begin, mut position) = (Instant::now(), 0);
+    let before = store.figures();
+    let cpu = cpu_us();
+    let begin = Instant::now();
+    let mut position = 0;
     let mut flying: VecDeque<(CommitId, Instant, u64, Arc<Ticket>)> = VecDeque::new();
     let mut took: Vec<u32> = Vec::new();
     let mut done: Vec<(u64, Arc<Ticket>)> = Vec::new();
@@ -112,7 +114,8 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
             done.push((position, ticket));
         }
     }
-    let (seconds, cpu) = (begin.elapsed().as_secs_f64(), cpu_us() - cpu);
+    let seconds = begin.elapsed().as_secs_f64();
+    let cpu = cpu_us() - cpu;
     let figures = store.figures();
     took.sort_unstable();
     let messages = figures.messages - before.messages;

@@ -88,7 +88,10 @@ mod tests {
     /// one message in flight. `come_back` determines whether acknowledged publishers return within the delay.
     fn group_size(publishers: usize, come_back: bool) -> (usize, usize) {
         let mut commit_delay = CommitDelay::default();
-        let (mut there, mut answered, mut total, mut waits) = (publishers / 2, publishers - publishers / 2, 0, 0);
+        let mut there = publishers / 2;
+        let mut answered = publishers - publishers / 2;
+        let mut total = 0;
+        let mut waits = 0;
         for _ in 0..1000 {
             if let Some(plan) = commit_delay.plan(waiting(there), there + answered, COMMIT) {
                 waits += 1;
@@ -100,9 +103,10 @@ mod tests {
             commit_delay.learn(there);
             total += there;
             // During the commit, the publishers that were acknowledged earlier return.
-            (there, answered) = (answered, there);
+            std::mem::swap(&mut there, &mut answered);
             if there == 0 {
-                (there, answered) = (answered, 0);
+                there = answered;
+                answered = 0;
             }
         }
         (total / 1000, waits)

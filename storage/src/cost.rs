@@ -56,7 +56,8 @@ mod tests {
     fn rows_cost_what_redb_takes_for_them() {
         const ROWS: u64 = 600;
         for len in [100, 1011, 1012, 1352, 1353, 2028, 2030, 2034, 2035, 4080, 4081, 8176, 8177, 16_368] {
-            let (taken, said) = (pages(ROWS, len) * PAGE_BYTES as u64, ROWS * row_cost(len));
+            let taken = pages(ROWS, len) * PAGE_BYTES as u64;
+            let said = ROWS * row_cost(len);
             // In addition to the rows there are branch pages, and partly filled pages at the edges.
             assert!(taken >= said && taken < said + said / 16 + 80_000, "{len}: {taken} and not {said}");
         }

@@ -73,10 +73,13 @@ mod tests {
 
     #[test]
     fn it_is_a_set() {
-        let (mut intervals, mut model, mut random) = (Intervals::default(), BTreeSet::new(), 1_u64);
+        let mut intervals = Intervals::default();
+        let mut model = BTreeSet::new();
+        let mut random = 1_u64;
         for _ in 0..5_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let (first, len) = (random >> 40 & 511, random >> 60);
+            let first = random >> 40 & 511;
+            let len = random >> 60;
             if random >> 32 & 63 == 0 {
                 intervals.cut_below(first);
                 model.retain(|number| *number >= first);

@@ -253,7 +253,8 @@ mod tests {
             Act::Define(q) => Written::Define { queue: QueueId(q), name: b"n" },
             Act::Drop(q) => Written::Drop { queue: QueueId(q) },
             Act::Put(q, k, v) => {
-                (key, value) = ([k], [v]);
+                key = [k];
+                value = [v];
                 Written::Put { queue: QueueId(q), key: &key, value: &value }
             }
             Act::Remove(q, k) => {

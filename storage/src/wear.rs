@@ -75,7 +75,8 @@ mod tests {
 
     /// Returns the verdict after each second in which so many bytes are written, with a budget of 1,000 a second.
     fn verdicts(seconds: impl Iterator<Item = u64>) -> Vec<Wear> {
-        let (began, mut total) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut total = 0;
         let mut meter = WearMeter::new(86_400_000, 0, began);
         let verdict = |(bytes, second)| {
             total += bytes;

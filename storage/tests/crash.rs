@@ -40,7 +40,8 @@ fn crash_points_of_a_long_workload_keep_what_was_durable() {
     let (log, driver) = record(seed(7), 150, &profile);
     let figures = driver.store.figures();
     assert!(figures.cleaned_bytes > 0, "nothing was cleaned: {figures:?}");
-    let (mut crashes, mut random) = (Crashes::default(), Random(seed(99)));
+    let mut crashes = Crashes::default();
+    let mut random = Random(seed(99));
     let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {
         let is_special = !matches!(op, Op::Write { .. } | Op::Submitted(_) | Op::Durable(_) | Op::Sync { .. });

@@ -48,7 +48,9 @@ fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
 fn a_flipped_bit_costs_one_message_at_most() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
-    let (mut random, mut lost_of_all, mut queueless) = (Random(1), 0, 0);
+    let mut random = Random(1);
+    let mut lost_of_all = 0;
+    let mut queueless = 0;
     let pages = folder.clone().file(&name).len() / 4096;
     for page in 0..pages {
         if !folder.clone().file(&name).is_written(page as usize) {
@@ -323,7 +325,8 @@ impl redb::StorageBackend for Dynamic {
 fn a_payload_that_looks_like_rows_is_a_payload() {
     let disk = SimDisk::new();
     let (store, _) = open(&disk, &small()).expect("an empty disk");
-    let (victim, own) = (store.new_queue(), store.new_queue());
+    let victim = store.new_queue();
+    let own = store.new_queue();
     let mut draft = Draft::default();
     draft.change(Change::Define { queue: victim, name: b"victim".as_slice().into() });
     draft.change(Change::Define { queue: own, name: b"own".as_slice().into() });

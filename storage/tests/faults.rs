@@ -352,7 +352,8 @@ fn what_moves_is_in_one_of_two_places() {
     for what in [What::Write, What::Sync] {
         let disk = SimDisk::new();
         let mut driver = Driver::new(&disk, &small());
-        let (from, to) = (driver.define(), driver.define());
+        let from = driver.define();
+        let to = driver.define();
         for _ in 0..3 {
             driver.message(&[from], 100);
         }
@@ -400,7 +401,8 @@ fn an_entry_that_was_to_go_stays_where_it_was_put_anew() {
     assert!(driver.submit());
     let mut first = Draft::default();
     first.when_durable(Move::Remove { queue: QueueId(queue), key: b"will".as_slice().into() });
-    let _with_the_next = driver.store.note(first);
+    // The note is committed with the next write.
+    let _noted = driver.store.note(first);
     driver.put(queue, b"will", b"the second");
     assert!(driver.submit());
     driver.store.close();

@@ -62,9 +62,11 @@ impl Owner {
 
     /// Submits messages and returns true if they are durable.
     fn publish(&mut self, messages: u64, len: usize) -> bool {
-        let (mut draft, mut tickets) = (Draft::default(), Vec::new());
+        let mut draft = Draft::default();
+        let mut tickets = Vec::new();
         for position in self.next_position..self.next_position + messages {
-            let (ticket, mut destinations) = (Arc::new(Ticket::new()), Destinations::default());
+            let ticket = Arc::new(Ticket::new());
+            let mut destinations = Destinations::default();
             ticket.add();
             destinations.push(self.queue, position, b"");
             draft.message(Arc::clone(&ticket), &destinations, None, &[&content(position, len)]);
@@ -100,7 +102,8 @@ impl Owner {
 
     /// Changes the capacity, like another program that takes or frees space.
     fn resize(&mut self, pages: usize) {
-        (self.disk, self.pages) = (self.disk.clone().with_capacity(pages), pages);
+        self.disk = self.disk.clone().with_capacity(pages);
+        self.pages = pages;
     }
 
     /// Writes changes that are together larger than the reserve, like clients that come and go for days.
@@ -143,7 +146,8 @@ impl Owner {
         assert_eq!((report.damaged, report.files_damaged()), (0, 0), "seed {}", self.seed);
         let lost = self.held.keys().find(|position| !found.contains_key(position));
         assert_eq!(lost, None, "seed {}", self.seed);
-        (self.store, self.held) = (store, found);
+        self.store = store;
+        self.held = found;
     }
 }
 

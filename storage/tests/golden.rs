@@ -51,7 +51,9 @@ fn read(format: u8) -> Folder {
 fn write() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
-    let (a, b, dropped) = (driver.define(), driver.define(), driver.define());
+    let a = driver.define();
+    let b = driver.define();
+    let dropped = driver.define();
     for position in 0..10 {
         driver.message(&[a, b], 40);
         driver.message(&[dropped], 40);
@@ -113,7 +115,8 @@ fn assert_content(found: &Found) {
     assert!(found.report.files_damaged() == 0 && found.report.damaged == 0);
     let queues: Vec<(u32, &[u8])> = found.state.queues().map(|(id, queue)| (id.0, &*queue.name)).collect();
     assert_eq!(queues, [(0, &b"queue 0"[..]), (1, &b"queue 1"[..])]);
-    let (a, b) = (found.state.queue(QueueId(0)).expect("a"), found.state.queue(QueueId(1)).expect("b"));
+    let a = found.state.queue(QueueId(0)).expect("a");
+    let b = found.state.queue(QueueId(1)).expect("b");
     assert_eq!((a.floor(), b.floor()), (1, 1));
     let leases: Vec<(u64, u16)> = a.leases.iter().map(|(position, tag)| (*position, *tag)).collect();
     assert_eq!(leases, [1, 2, 4, 5, 6, 7, 8, 9].map(|position| (position, position as u16)));

@@ -59,16 +59,20 @@ fn record(from: u64, steps: usize) -> Driver {
 #[test]
 fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
     let driver = record(seed(1), 900);
-    let (log, journal) = (driver.disk.log(), driver.disk.snapshot().names["JOURNAL"]);
+    let log = driver.disk.log();
+    let journal = driver.disk.snapshot().names["JOURNAL"];
     let begin = log.iter().position(|op| matches!(op, Op::Submitted(_))).expect("a commit");
     let laps = log[begin..].iter().filter(|op| matches!(op, Op::Write { file, offset: 0, .. } if *file == journal));
     assert!(laps.count() >= 3, "the ring has wrapped twice");
-    let (mut crashes, mut random, mut cuts) = (Crashes::default(), Random(seed(2)), 0);
+    let mut crashes = Crashes::default();
+    let mut random = Random(seed(2));
+    let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {
         // Before a sync, the most writes are open. All syncs of checkpoints are tried.
         let is_checkpoint = matches!(op, Op::Sync { file } if *file != journal);
         if is_checkpoint || random.below(if matches!(op, Op::Sync { .. }) { 2 } else { 20 }) == 0 {
-            let (fate, says) = (random.next(), format!("before operation {at}"));
+            let fate = random.next();
+            let says = format!("before operation {at}");
             check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
             cuts += 1;
         }
@@ -82,7 +86,8 @@ fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
 fn no_write_touches_a_page_with_acknowledged_rows_before_a_checkpoint() {
     let driver = record(seed(3), 640);
     let journal = driver.disk.snapshot().names["JOURNAL"];
-    let (mut open_pages, mut needed_pages) = (BTreeSet::new(), BTreeSet::new());
+    let mut open_pages = BTreeSet::new();
+    let mut needed_pages = BTreeSet::new();
     for op in driver.disk.log().iter().skip_while(|op| !matches!(op, Op::Submitted(_))) {
         match op {
             Op::Write { file, offset, data } if *file == journal => {
@@ -148,7 +153,8 @@ fn a_hole_in_what_was_never_synced_is_the_end_of_the_journal() {
 #[test]
 fn a_journal_that_is_missing_cut_off_or_foreign_is_reported() {
     let (driver, _) = with_messages(SimDisk::new(), 10);
-    let (mut missing, mut short) = (driver.disk.snapshot(), driver.disk.snapshot());
+    let mut missing = driver.disk.snapshot();
+    let mut short = driver.disk.snapshot();
     missing.lose("JOURNAL");
     short.file("JOURNAL").set_len(4 * PAGE);
     assert_eq!(reopen(missing).report.missing, ["JOURNAL"]);
@@ -175,7 +181,8 @@ fn the_journal_outlives_a_damaged_segment() {
 #[test]
 fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
     for seed in seed(0)..seed(0) + 60 {
-        let (mut driver, mut random) = (record(seed, 20), Random(seed));
+        let mut driver = record(seed, 20);
+        let mut random = Random(seed);
         for _ in 0..3 {
             let what = [What::Write, What::Sync, What::Names, What::Any][random.below(4) as usize];
             let error = [Error::Eio, Error::NoSpace][random.below(2) as usize];
@@ -249,7 +256,8 @@ fn a_commit_that_a_read_only_disk_has_refused_is_known_as_such_after_the_recover
 fn a_read_only_disk_serves_what_only_the_journal_has() {
     let (driver, queue) = with_messages(SimDisk::new(), 5);
     let view = View::to_serve(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
-    let (now, mut wants) = (Instant::now(), Vec::new());
+    let now = Instant::now();
+    let mut wants = Vec::new();
     let opened = Store::open_without_threads(Arc::new(view), small(), now, &mut |_, stored| {
         wants.push(Want { queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
     });

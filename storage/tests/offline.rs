@@ -70,7 +70,8 @@ fn fill(path: &Path, messages: u64) -> Found {
     let options = Options { budget_bytes: 64 << 20, ..Options::default() };
     let (store, ..) = open(path, &options);
     let mut draft = Draft::default();
-    let (a, b) = (define(&store, &mut draft, b"a"), define(&store, &mut draft, b"b"));
+    let a = define(&store, &mut draft, b"a");
+    let b = define(&store, &mut draft, b"b");
     draft.change(Change::Put { queue: a, key: b"k".as_slice().into(), value: vec![3; 1000].into() });
     let mut kept = Found::new();
     for position in 0..messages {

@@ -189,7 +189,8 @@ fn an_owner_that_takes_its_time_is_asked_once() {
 #[test]
 fn the_newest_of_a_larger_budget_stay() {
     let (mut driver, queue) = shrunk(true);
-    let (budget, before) = (small().budget_bytes, driver.model().queues[&queue].messages.len());
+    let budget = small().budget_bytes;
+    let before = driver.model().queues[&queue].messages.len();
     let end = Instant::now() + Duration::from_secs(20);
     while driver.store.figures().file_bytes > budget {
         assert!(Instant::now() < end, "{:?}", driver.store.figures());

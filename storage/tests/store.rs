@@ -73,7 +73,8 @@ fn what_was_submitted_is_there_after_a_stop() {
     let (store, state, report, found) = open(&place, &Options::default());
     assert_eq!((state.queues().count(), report.was_unclean, found.len()), (0, false, 0));
     let mut draft = Draft::default();
-    let (a, b) = (define(&store, &mut draft, b"a"), define(&store, &mut draft, b"b"));
+    let a = define(&store, &mut draft, b"a");
+    let b = define(&store, &mut draft, b"b");
     let large = vec![7; 300_000];
     let first = put(&mut draft, &[(a, 0), (b, 0)], b"both");
     let _second = put(&mut draft, &[(a, 1)], &large);
@@ -162,11 +163,14 @@ fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
     let options = Options { budget_bytes: 36 << 20, ..Options::default() };
     let (store, ..) = open(&place, &options);
     let mut draft = Draft::default();
-    let (flow, kept) = (define(&store, &mut draft, b"flow"), define(&store, &mut draft, b"kept"));
+    let flow = define(&store, &mut draft, b"flow");
+    let kept = define(&store, &mut draft, b"kept");
     store.submit(draft);
     let payload = vec![1; 4000];
     let mut waiting: std::collections::VecDeque<(u64, Arc<Ticket>)> = std::collections::VecDeque::new();
-    let (mut position, mut kept_position, mut peak) = (0, 0, 0);
+    let mut position = 0;
+    let mut kept_position = 0;
+    let mut peak = 0;
     while position < 10 * 9 * 1024 {
         let mut draft = Draft::default();
         for _ in 0..100 {
@@ -297,13 +301,16 @@ fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
 fn a_draining_backlog_is_not_copied_but_its_rest_is_in_a_quiet_time() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options { budget_bytes: 8 * BUDGET_BYTES_MIN, ..Options::default() });
-    let (mut draft, mut tickets) = (Draft::default(), Vec::new());
+    let mut draft = Draft::default();
+    let mut tickets = Vec::new();
     let queue = define(&store, &mut draft, b"q");
     while store.figures().segments < 4 {
         (0..20).for_each(|_| tickets.push(put(&mut draft, &[(queue, tickets.len() as u64)], &[7; 1_000])));
         assert!(wait(&store, store.submit(std::mem::take(&mut draft))));
     }
-    let (mut last, mut has_paused, mut position) = (Instant::now(), false, 0);
+    let mut last = Instant::now();
+    let mut has_paused = false;
+    let mut position = 0;
     let mut finish = |positions: std::ops::Range<u64>, floor: u64| {
         positions.for_each(|at| draft.change(gone(queue, at, floor, &tickets[at as usize])));
         assert!(wait(&store, store.submit(std::mem::take(&mut draft))));

@@ -151,7 +151,8 @@ fn a_delivery_that_is_late_is_written_and_one_slow_destination_ends_the_wait() {
 #[test]
 fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
     let mut quiet = Quiet::new(&small());
-    let (before, mut commits) = (quiet.driver.store.figures().written_bytes, Vec::new());
+    let before = quiet.driver.store.figures().written_bytes;
+    let mut commits = Vec::new();
     for number in 0_usize..6_000 {
         quiet.driver.message(&[quiet.queue], 50);
         quiet.driver.draft.set_patience(Patience::Patient);

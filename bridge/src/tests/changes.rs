@@ -16,7 +16,8 @@ async fn retained(site: &Site) -> BTreeMap<String, String> {
 #[test]
 fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects() {
     simulate(1, async |network| {
-        let (far, edge) = (Site::start(network, "far", json!({})), Site::start(network, "edge", json!({})));
+        let far = Site::start(network, "far", json!({}));
+        let edge = Site::start(network, "edge", json!({}));
         let mut writers = [edge.device(&[]).await, far.device(&[]).await];
         for number in 0..10_000 {
             writers[number % 2].publish(&format!("a/{number}"), "first", 1, true).await;
@@ -123,9 +124,10 @@ fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
 #[test]
 fn several_connections_share_the_topics_and_each_topic_keeps_its_order() {
     simulate(3, async |network| {
-        let (far, edge) =
-            (Site::start(network, "far", json!({})), edge(network, &json!({"connections": 3, "rate": 100})));
-        let (reader, mut sensor) = (far.device(&["a/#"]).await, edge.device(&[]).await);
+        let far = Site::start(network, "far", json!({}));
+        let edge = edge(network, &json!({"connections": 3, "rate": 100}));
+        let reader = far.device(&["a/#"]).await;
+        let mut sensor = edge.device(&[]).await;
         edge.await_connected().await;
         for number in 0..1_500 {
             sensor.publish(&format!("a/{}", number % 30), &(number / 30).to_string(), 1, false).await;
@@ -159,7 +161,8 @@ fn a_backlog_keeps_its_mapping_and_its_order_when_the_definition_changes() {
 #[test]
 fn retained_messages_that_have_changed_while_a_bridge_was_disabled_follow() {
     simulate(1, async |network| {
-        let (far, edge) = (Site::start(network, "far", json!({})), Site::start(network, "edge", json!({})));
+        let far = Site::start(network, "far", json!({}));
+        let edge = Site::start(network, "edge", json!({}));
         for (enabled, value) in [(true, "old"), (false, "new"), (true, "")] {
             let up = json!({"address": "mqtt://far", "enabled": enabled, "out": [{"topic": "a/#"}]});
             edge.bridges.reconfigure(definitions(json!({"up": up})));

@@ -68,7 +68,8 @@ impl Site {
     }
 
     fn start_with(network: &Network, host: &str, configured: Value, options: Options) -> Self {
-        let (options, mut bridges) = (Options { listeners: Vec::new(), ..options }, None);
+        let options = Options { listeners: Vec::new(), ..options };
+        let mut bridges = None;
         let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
             bridges =
                 Some(Bridges::start_with(bridging, definitions(configured), network.dialer(), network.below(1 << 60)));

@@ -89,12 +89,16 @@ impl Network {
         let mut state = self.0.lock();
         let host = state.hosts.get_mut(host).ok_or(Cable::Down)?;
         host.dials += 1;
-        let (mut cable, (near, near_end), (far, far_end)) = (host.cable.subscribe(), duplex(1 << 16), duplex(1 << 16));
+        let mut cable = host.cable.subscribe();
+        let (near, near_end) = duplex(1 << 16);
+        let (far, far_end) = duplex(1 << 16);
         if *cable.borrow() != Cable::Up {
             return Err(*cable.borrow());
         }
         (host.accept)(far);
-        let (network, mut near_end, mut far_end) = (self.clone(), split(near_end), split(far_end));
+        let network = self.clone();
+        let mut near_end = split(near_end);
+        let mut far_end = split(far_end);
         tokio::spawn(async move {
             let there = network.pass(&mut near_end.0, &mut far_end.1);
             let back = network.pass(&mut far_end.0, &mut near_end.1);
@@ -115,9 +119,11 @@ impl Network {
             for piece in [first, second] {
                 let byte_time = self.0.lock().byte_time;
                 sleep(byte_time * piece.len() as u32 + Duration::from_millis(self.below(11))).await;
-                let _the_reader_may_be_gone = to.write_all(piece).await;
+                // The reader may be gone.
+                let _ = to.write_all(piece).await;
             }
         }
-        let _the_reader_may_be_gone = to.shutdown().await;
+        // The reader may be gone.
+        let _ = to.shutdown().await;
     }
 }

@@ -43,7 +43,8 @@ fn three_days_away_lose_nothing_and_repeat_nothing() {
 
 /// Publishes 600 numbers at a site, while the cable to `far` breaks at random. Returns the number of breaks.
 async fn storm(network: &Network, sites: &[(&Site, &str)], qos: u8) -> usize {
-    let (mut breaks, mut devices) = (0, Vec::new());
+    let mut breaks = 0;
+    let mut devices = Vec::new();
     for (site, topic) in sites {
         devices.push((site.device(&[]).await, topic));
     }
@@ -74,7 +75,8 @@ fn hasty(version: &str, qos: u8) -> Value {
 
 /// Sends both ways between two Primers through a storm. Returns all that a replay has to repeat.
 async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], usize, u64) {
-    let (far, edge) = (Site::start(network, "far", json!({})), edge(network, &hasty(version, qos)));
+    let far = Site::start(network, "far", json!({}));
+    let edge = edge(network, &hasty(version, qos));
     let readers = [(far.device(&["a/#"]).await, "a/1"), (edge.device(&["b/#"]).await, "b/1")];
     edge.await_connected().await;
     let breaks = storm(network, &[(&edge, "a/1"), (&far, "b/1")], qos).await;
@@ -109,7 +111,8 @@ fn a_seed_replays_its_storm() {
 fn exchanges_stay_exact_through_cuts_while_identifiers_wrap_round() {
     for version in ["5.0", "3.1.1"] {
         simulate(8, async |network| {
-            let (remote, edge) = (Remote::start(network, "far"), edge(network, &hasty(version, 2)));
+            let remote = Remote::start(network, "far");
+            let edge = edge(network, &hasty(version, 2));
             storm(network, &[(&edge, "a/1")], 2).await;
             edge.await_drained(60).await;
             assert_eq!(repetitions(&remote.numbers("a/1"), 600), 0);
@@ -121,7 +124,8 @@ fn exchanges_stay_exact_through_cuts_while_identifiers_wrap_round() {
 fn a_link_that_goes_silent_or_only_answers_pings_is_replaced_within_the_ack_timeout() {
     for answers_pings in [false, true] {
         simulate(3, async |network| {
-            let (remote, edge) = (Remote::start(network, "far"), edge(network, &json!({"keep_alive": 5})));
+            let remote = Remote::start(network, "far");
+            let edge = edge(network, &json!({"keep_alive": 5}));
             edge.await_connected().await;
             if answers_pings {
                 remote.react(|_| Reaction::Discard);
@@ -144,7 +148,8 @@ fn a_link_that_goes_silent_or_only_answers_pings_is_replaced_within_the_ack_time
 fn a_remote_that_discards_above_its_rate_gets_all_with_and_without_a_limit() {
     for rate in [Some(90), None] {
         simulate(2, async |network| {
-            let (remote, mut second) = (Remote::start(network, "far"), std::collections::VecDeque::new());
+            let remote = Remote::start(network, "far");
+            let mut second = std::collections::VecDeque::new();
             remote.react(move |_| {
                 second.retain(|at: &Instant| at.elapsed() < SECOND);
                 let has_room = second.len() < 100;

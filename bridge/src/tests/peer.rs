@@ -28,18 +28,23 @@ pub(super) struct Device {
 
 impl Device {
     pub(super) async fn connect(stream: DuplexStream, filters: &[&str]) -> Self {
-        let ((mut stream, output), (answer, answers)) = (tokio::io::split(stream), mpsc::channel(8));
+        let (mut stream, output) = tokio::io::split(stream);
+        let (answer, answers) = mpsc::channel(8);
         let mut device = Self { output: Arc::new(output.into()), answers, messages: Arc::default() };
-        let (output, messages, mut input) = (Arc::clone(&device.output), Arc::clone(&device.messages), Vec::new());
+        let output = Arc::clone(&device.output);
+        let messages = Arc::clone(&device.messages);
+        let mut input = Vec::new();
         tokio::spawn(async move {
             while let Some(packet) = read(&mut stream, &mut input, true).await {
                 let Packet::Publish(message) = packet else {
-                    let _the_device_may_be_gone = answer.try_send(packet);
+                    // The device may be gone.
+                    let _ = answer.try_send(packet);
                     continue;
                 };
                 let ack = message.pid.map(wire::puback).unwrap_or_default();
                 messages.lock().push(message);
-                let _the_device_may_have_left = output.lock().await.write_all(&ack).await;
+                // The device may have left.
+                let _ = output.lock().await.write_all(&ack).await;
             }
         });
         device.ask(&wire::connect(Version::V5, "").keep_alive(0).build()).await;

@@ -25,7 +25,8 @@ fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on
             _ => Reaction::Accept,
         });
         let edge = edge(network, &json!({"in": [{"topic": "denied"}]}));
-        let (mut sensor, large) = (edge.device(&[]).await, "x".repeat(200));
+        let mut sensor = edge.device(&[]).await;
+        let large = "x".repeat(200);
         for (at, (topic, payload)) in (0..).zip([("a/denied", ""), ("a/large", &large), ("a/poison", "")]) {
             edge.publish("a/1", at * 25..at * 25 + 25, 1).await;
             sensor.publish(topic, payload, 1, false).await;
@@ -60,7 +61,8 @@ fn a_remote_over_its_quota_gets_the_messages_later_while_other_lanes_go_on() {
 #[test]
 fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
     simulate(1, async |network| {
-        let (remote, edge) = (Remote::start(network, "far"), edge(network, &json!({})));
+        let remote = Remote::start(network, "far");
+        let edge = edge(network, &json!({}));
         remote.react(|_| Reaction::HangUp);
         edge.publish("a/1", 0..100, 1).await;
         sleep(3_600 * SECOND).await;
@@ -82,7 +84,8 @@ fn a_full_lane_drops_its_oldest_or_tells_the_publisher() {
         assert_eq!(edge.device(&[]).await.publish("order", "10", 1, false).await, 0x97);
         let remote = Remote::start(network, "far");
         edge.await_drained(5).await;
-        let (kept, lanes) = (remote.numbers("a/1"), edge.status().await.lanes);
+        let kept = remote.numbers("a/1");
+        let lanes = edge.status().await.lanes;
         assert!(kept.len() >= 8 && kept.iter().copied().eq(100 - kept.len() as u32..100), "{kept:?}");
         assert_eq!([lanes[0].dropped, lanes[1].dropped], [1, 100 - kept.len() as u64]);
         assert_eq!(repetitions(&remote.numbers("order"), 10), 0);
@@ -112,12 +115,14 @@ fn large_messages_cross_a_slow_link_both_ways_and_an_oversized_one_blocks_nothin
     for version in ["5.0", "3.1.1"] {
         simulate(1, async |network| {
             let far = Site::start(network, "far", json!({}));
-            let (out, inward) = (json!([{"topic": "a/#"}]), json!([{"topic": "b/#"}]));
+            let out = json!([{"topic": "a/#"}]);
+            let inward = json!([{"topic": "b/#"}]);
             let up = json!({"address": "mqtt://far", "version": version, "out": out, "in": inward});
             let mut options = Options::default();
             options.protocol.packet_bytes_max = 3_000_000;
             let edge = Site::start_with(network, "edge", json!({"up": up}), options);
-            let (mut here, mut there) = (edge.device(&["b/#"]).await, far.device(&["a/#"]).await);
+            let mut here = edge.device(&["b/#"]).await;
+            let mut there = far.device(&["a/#"]).await;
             edge.await_connected().await;
             network.slow_down(8_000);
             for len in [2_900_000, 3_100_000, 1] {

@@ -62,8 +62,8 @@ impl Remote {
 async fn serve(script: Arc<Mutex<Script>>, mut stream: DuplexStream) -> Option<()> {
     let mut input = Vec::new();
     let Packet::Connect(connect) = peer::read(&mut stream, &mut input, false).await? else { return None };
-    let (is_v5, is_known) =
-        (connect.version.is_v5(), script.lock().is_modern || !connect.version.is_v5() && !connect.bridge);
+    let is_v5 = connect.version.is_v5();
+    let is_known = script.lock().is_modern || !connect.version.is_v5() && !connect.bridge;
     if !is_known {
         return stream.write_all(&[0x20, 2, 0, 1]).await.ok();
     }
@@ -116,7 +116,8 @@ impl Script {
     }
 
     fn take(&mut self, message: Publish) -> Option<Vec<u8>> {
-        let (kind, pid) = (if message.qos == 2 { Ack::Pubrec } else { Ack::Puback }, message.pid.unwrap_or(0));
+        let kind = if message.qos == 2 { Ack::Pubrec } else { Ack::Puback };
+        let pid = message.pid.unwrap_or(0);
         let times = match (self.react)(&message) {
             Reaction::Accept => usize::from(message.qos > 0),
             Reaction::AcknowledgeTwice => 2,

@@ -10,7 +10,8 @@ use super::{SECOND, Site, network::Network, outages::edge, remote::Remote, simul
 async fn graph(network: &Network, count: u64, edges: &[(u64, u64, &str)]) -> Vec<Site> {
     let start = |site| {
         let own = edges.iter().enumerate().filter(|(_, (from, ..))| *from == site).map(|(at, (_, to, version))| {
-            let (address, all) = (format!("mqtt://site{to}"), json!([{"topic": "t/#"}]));
+            let address = format!("mqtt://site{to}");
+            let all = json!([{"topic": "t/#"}]);
             (format!("edge{at}"), json!({"address": address, "version": version, "out": all, "in": all}))
         });
         Site::start(network, &format!("site{site}"), own.collect::<Map<_, _>>().into())
@@ -49,7 +50,8 @@ fn in_any_graph_everybody_gets_each_message_once() {
         // A leaf is attached by MQTT 3.1.1, which has no marks.
         let leaf = if network.below(2) == 0 { (count, 0) } else { (0, count) };
         edges.push((leaf.0, leaf.1, "3.1.1"));
-        let (sites, mut readers) = (graph(network, count + 1, &edges).await, Vec::new());
+        let sites = graph(network, count + 1, &edges).await;
+        let mut readers = Vec::new();
         for site in &sites {
             readers.push(site.device(&["t/#"]).await);
         }
@@ -107,11 +109,10 @@ fn a_remote_without_the_bridge_bit_has_its_echoes_dropped() {
 #[test]
 fn an_answer_that_copies_the_mark_of_its_request_gets_back() {
     simulate(1, async |network| {
-        let (far, edge) = (
-            Site::start(network, "far", json!({})),
-            edge(network, &json!({"in": [{"topic": "b/#"}, {"topic": "a/#"}]})),
-        );
-        let (mut responder, asker) = (far.device(&["a/#"]).await, edge.device(&["#"]).await);
+        let far = Site::start(network, "far", json!({}));
+        let edge = edge(network, &json!({"in": [{"topic": "b/#"}, {"topic": "a/#"}]}));
+        let mut responder = far.device(&["a/#"]).await;
+        let asker = edge.device(&["#"]).await;
         edge.await_connected().await;
         for (topic, payload) in [("b/other", "ok"), ("b/echo", "7"), ("a/1", "cooked")] {
             edge.publish("a/1", 7..8, 1).await;

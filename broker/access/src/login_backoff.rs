@@ -279,11 +279,14 @@ mod tests {
     #[test]
     fn a_password_that_was_right_has_a_lane_of_its_own() {
         let mut guesses = Guesses::default();
-        let (here, there) = (ip("192.0.2.1"), ip("192.0.2.2"));
-        let (right, wrong) = (guess(1, 7), guess(1, 8));
+        let here = ip("192.0.2.1");
+        let there = ip("192.0.2.2");
+        let right = guess(1, 7);
+        let wrong = guess(1, 8);
         guesses.succeeded(here, right, 0);
         fail(&mut guesses, here, 9, 1);
-        let (known, unknown) = (guesses.lane(here, right), guesses.lane(here, wrong));
+        let known = guesses.lane(here, right);
+        let unknown = guesses.lane(here, wrong);
         assert!(known.is_known() && !unknown.is_known());
         assert_eq!((guesses.wait_ms(known, 1), guesses.wait_ms(unknown, 1)), (0, 8000));
         assert_eq!(guesses.lane(there, right), known, "wherever it comes from");
@@ -299,7 +302,8 @@ mod tests {
     /// quick.
     #[test]
     fn a_guesser_cannot_tell_the_right_password_by_its_lane() {
-        let (mut guesses, right) = (Guesses::default(), guess(1, 7));
+        let mut guesses = Guesses::default();
+        let right = guess(1, 7);
         let [home, guesser, stale] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(ip);
         guesses.succeeded(home, right, 0);
         for wrong in 100..200 {

@@ -266,7 +266,8 @@ mod tests {
         let kinds = |passwords: &Passwords| -> Vec<Kind> {
             (0..64).filter_map(|n| passwords.decoy(&format!("nobody{n}")).map(Hash::kind)).collect()
         };
-        let (one, other) = (file(SHA512), file(&SHA512.replacen("XmIW", "XmIX", 1)));
+        let one = file(SHA512);
+        let other = file(&SHA512.replacen("XmIW", "XmIX", 1));
         assert_eq!(kinds(&one).len(), 64);
         assert_eq!(kinds(&one), kinds(&file(SHA512)));
         assert_ne!(kinds(&one), kinds(&other));

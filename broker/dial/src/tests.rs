@@ -158,7 +158,8 @@ async fn a_proxy_connects_us() {
     assert_eq!(say(&mut link, b"hello").await, b"hello");
     let mut server =
         proxy(vec![(b"\x05\x01\x00", b"\x05\x00"), (CONNECT, b"\x05\x00\x00\x01\x7f\x00\x00\x01\x00\x01")]).await;
-    (server.proxy.as_mut().unwrap().username, server.proxy.as_mut().unwrap().password) = (None, None);
+    server.proxy.as_mut().unwrap().username = None;
+    server.proxy.as_mut().unwrap().password = None;
     let mut link = open(&server, None).await.unwrap();
     assert_eq!(say(&mut link, b"hello").await, b"hello");
 }

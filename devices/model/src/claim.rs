@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_known_name_is_refused_unless_its_secret_was_never_used() {
-        let (names, groups) = ("*".to_owned(), Vec::new());
+        let names = "*".to_owned();
+        let groups = Vec::new();
         let claim = Claim { secret: [0; 32], names, count: 1, until_unix_ms: 10, groups, is_manual: false };
         let known = |stage, key: &str| Registration { stage, claim: Some(key.to_owned()), ..Registration::default() };
         assert_eq!(claim.judge(9, "k", 0, "a", None), Ok(Stage::Unused));

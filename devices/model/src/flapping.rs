@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn the_wait_of_a_clone_doubles_to_five_minutes_and_is_forgotten_when_the_clone_is_gone() {
         let mut addresses = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
-        let (mut flapping, mut turns) = (Flapping::default(), Vec::new());
+        let mut flapping = Flapping::default();
+        let mut turns = Vec::new();
         for second in 0..1_000 {
             if flapping.allows(second * 1_000, "pump", addresses[0], addresses[1]) {
                 addresses.reverse();

@@ -243,7 +243,8 @@ mod tests {
         };
         let metrics = vec![text("FW Version", "1.2"), text("OS Version", "9"), text("Hardware Model", &"€".repeat(99))];
         let payload = [BD_SEQ, &Payload { timestamp: Some(1), metrics }.encode_to_vec()].concat();
-        let (model, firmware) = (Some("€".repeat(42)), Some("1.2".to_owned()));
+        let model = Some("€".repeat(42));
+        let firmware = Some("1.2".to_owned());
         let expected = SparkplugFacts { bd_seq: Some(3), manufacturer: None, model, firmware };
         assert_eq!(SparkplugFacts::read(&payload), Some(expected));
         assert_eq!(SparkplugFacts::read(b"\x12\x05ab"), None);
@@ -251,7 +252,9 @@ mod tests {
 
     #[test]
     fn only_the_timestamp_of_a_death_changes() {
-        let (old, new, unknown): (&[u8], &[u8], &[u8]) = (b"\x08\x01", b"\x08\xac\x02", b"\x35abcd\x18\x80\x00");
+        let old: &[u8] = b"\x08\x01";
+        let new: &[u8] = b"\x08\xac\x02";
+        let unknown: &[u8] = b"\x35abcd\x18\x80\x00";
         for (before, after) in [
             ([old, BD_SEQ, unknown], [new, BD_SEQ, unknown]),
             ([BD_SEQ, old, unknown], [BD_SEQ, new, unknown]),

@@ -68,7 +68,8 @@ async fn forward(node: Node, mut producer: Producer<'_>) -> anyhow::Result<()> {
         if deliveries.is_empty() {
             return Ok(());
         }
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
         for delivery in deliveries {
             let bytes = delivery.topic().len() + delivery.payload().len();
             if bytes > REQUEST_BYTES_MAX {

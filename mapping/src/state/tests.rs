@@ -59,7 +59,9 @@ proptest! {
     fn the_state_is_a_map_that_can_be_taken_back(steps in collection::vec(step(), 1..60)) {
         let mut state = RuleState::new(5, 30);
         // Current state, state at the start of the call, and state after the last successful commit.
-        let (mut model, mut began, mut committed) = (Model::new(), Model::new(), Model::new());
+        let mut model = Model::new();
+        let mut began = Model::new();
+        let mut committed = Model::new();
         let mut batch: Vec<StateChange> = Vec::new();
         let mut calls = 0;
         state.begin();
@@ -143,7 +145,8 @@ proptest! {
             let within =
                 |length: u64| all.iter().filter(move |(time, _)| now - *time < length).map(|(_, value)| *value);
             // The oldest part may have expired together with all values that joined it.
-            let (most, least) = (within(length), within(length - length.div_ceil(PARTS_MAX) + 1));
+            let most = within(length);
+            let least = within(length - length.div_ceil(PARTS_MAX) + 1);
             assert!(window.count() <= most.count() as u64);
             assert!(window.count() >= least.clone().count() as u64);
             assert!(window.greatest() >= least.clone().fold(f64::NEG_INFINITY, f64::max));
@@ -175,7 +178,8 @@ proptest! {
 
 #[test]
 fn a_window_of_time_is_bounded() {
-    let (span, mut kept) = (Span::Ms(60_000), None::<Vec<u8>>);
+    let span = Span::Ms(60_000);
+    let mut kept = None::<Vec<u8>>;
     let mut count = 0;
     for at in 0..20_000_u64 {
         let mut window = Window::read(kept.as_deref(), span);

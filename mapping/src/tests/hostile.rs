@@ -162,7 +162,8 @@ fn what_closures_capture_is_freed() {
     ] {
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         for _ in 0..3 {
-            let _it_may_fail = call(&rules.rules()[0], &message("a", ""));
+            // It may fail.
+            let _ = call(&rules.rules()[0], &message("a", ""));
         }
         assert_eq!(ALIVE.load(Ordering::Relaxed), 0, "{script}");
     }

@@ -27,7 +27,8 @@ fn hear(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &
 fn a_topic_that_sends_nothing_is_told_once_with_its_last_message() {
     let rules =
         load(r#"silence("fridge", "t/+", "10m", |msg| { publish("silent/" + msg.level(1), msg.payload); ok });"#);
-    let (rule, mut state) = (&rules.rules()[0], RuleState::new(100, 10_000));
+    let rule = &rules.rules()[0];
+    let mut state = RuleState::new(100, 10_000);
     assert_eq!((rule.next_silence_ms(&state, 0), told(rule, &mut state, 99).len()), (None, 0), "nobody was heard yet");
     assert_eq!(hear(rule, &mut state, 100, "t/a", "1").outputs.len(), 0, "a message is no reason to call it");
     hear(rule, &mut state, 105, "t/a", "2");
@@ -48,7 +49,8 @@ fn returns_are_told_where_they_are_asked_for() {
             ok
         });"#,
     );
-    let (rule, mut state) = (&rules.rules()[0], RuleState::new(100, 10_000));
+    let rule = &rules.rules()[0];
+    let mut state = RuleState::new(100, 10_000);
     assert_eq!(text(&hear(rule, &mut state, 1, "t/a", "").outputs[0].message), "online");
     assert_eq!(hear(rule, &mut state, 2, "t/a", "").outputs.len(), 0);
     assert_eq!(told(rule, &mut state, 12), ["presence/a offline"]);
@@ -60,7 +62,8 @@ fn returns_are_told_where_they_are_asked_for() {
 fn a_call_that_fails_leaves_the_topic_due() {
     let rules =
         load(r#"silence("s", "t/+", "10m", |msg| { state.incr("calls"); publish("x", msg.json.celsius + 1); ok });"#);
-    let (rule, mut state) = (&rules.rules()[0], RuleState::new(100, 10_000));
+    let rule = &rules.rules()[0];
+    let mut state = RuleState::new(100, 10_000);
     hear(rule, &mut state, 0, "t/a", "no json");
     for minute in [10, 11] {
         let silent = rule.silent(&state, minute * MINUTE, 100);
@@ -75,7 +78,8 @@ fn a_call_that_fails_leaves_the_topic_due() {
 #[test]
 fn topics_beyond_the_bound_are_counted_and_the_others_are_noticed() {
     let rules = load(r#"silence("s", "t/+", "10m", #{ returns: true }, |msg| { publish("x", msg.topic); ok });"#);
-    let (rule, mut state) = (&rules.rules()[0], RuleState::new(2, 10_000));
+    let rule = &rules.rules()[0];
+    let mut state = RuleState::new(2, 10_000);
     hear(rule, &mut state, 0, "t/a", "");
     hear(rule, &mut state, 0, "t/b", "");
     let beyond = rule.call(&message("t/c", ""), &mut state, at(0));
@@ -91,7 +95,8 @@ fn topics_beyond_the_bound_are_counted_and_the_others_are_noticed() {
 #[test]
 fn a_restart_goes_on_where_the_rule_was() {
     let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
-    let (rule, mut before) = (&rules.rules()[0], RuleState::new(100, 10_000));
+    let rule = &rules.rules()[0];
+    let mut before = RuleState::new(100, 10_000);
     hear(rule, &mut before, 100, "t/a", "1");
     assert_eq!(before.running_ms(), 100 * MINUTE);
     assert_eq!(before.note_running(106 * MINUTE).len(), 1);

@@ -45,7 +45,8 @@ fn dedupe_forgets() {
 fn dead_letter(headers: &[u8]) -> Msg {
     let mut message = player::publish("orders/new", b"\xffsome order", player::BEGIN_MS);
     let content = message.content_mut();
-    (content.priority, content.key) = (Some(7), Some((*b"customer-3").into()));
+    content.priority = Some(7);
+    content.key = Some((*b"customer-3").into());
     content.properties = headers.into();
     let origin = Arc::make_mut(&mut content.origin);
     origin.queue = Some("$dead/orders".into());

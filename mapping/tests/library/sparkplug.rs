@@ -17,7 +17,8 @@ fn births_are_kept_as_they_came() {
         ("spBv1.0/plant/DBIRTH/gateway7/pump", "$sparkplug/certificates/spBv1.0/plant/DBIRTH/gateway7/pump"),
     ] {
         let mut message = player::publish(topic, BIRTH, BEGIN_MS);
-        (message.content_mut().qos, message.content_mut().ttl) = (0, Some(Duration::from_secs(5)));
+        message.content_mut().qos = 0;
+        message.content_mut().ttl = Some(Duration::from_secs(5));
         let outputs = player.try_message(&message).expect("ends well");
         assert_eq!(outputs.len(), 1);
         let content = outputs[0].message.content();

@@ -82,7 +82,8 @@ async fn check(folder: Folder, durable: usize, says: &str) {
         assert!(begun.elapsed() < Duration::from_secs(20), "{says}: the rules do not go on");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let (right, far) = (look(&node, "right").await, look(&node, "far").await);
+    let right = look(&node, "right").await;
+    let far = look(&node, "far").await;
     let twice = look(&node, "twice").await;
     assert!(twice.is_empty(), "{says}: came to the second rule twice: {twice:?}, of {far:?} and {right:?}");
     assert_eq!(right, far, "{says}");
@@ -96,11 +97,13 @@ async fn check(folder: Folder, durable: usize, says: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outputs_are_there_once_wherever_the_process_ends() {
-    let (mut cuts, mut all) = (0, 0);
+    let mut cuts = 0;
+    let mut all = 0;
     for life in 0..2 {
         let from = seed(90 + life);
         let Recorded { log, published } = record(from, 40).await;
-        let (mut crashes, mut random) = (Crashes::default(), Random(from));
+        let mut crashes = Crashes::default();
+        let mut random = Random(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(8) == 0 {
                 cuts += 1;

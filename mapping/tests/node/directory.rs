@@ -19,7 +19,8 @@ fn script(word: &str) -> String {
 
 #[tokio::test]
 async fn files_are_read_again_when_they_change() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     folder.replace("r.rhai", script("one"));
     folder.replace("notes.txt", "no script");
     let rules = start(&node, &folder);
@@ -45,7 +46,8 @@ async fn files_are_read_again_when_they_change() {
 
 #[tokio::test]
 async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     folder.replace("a.rhai", script("one"));
     folder.replace("wrong.rhai", "rule(\"w\", \"w\", |msg| {");
     let rules = start(&node, &folder);
@@ -79,7 +81,8 @@ async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
 
 #[tokio::test]
 async fn one_that_is_there_already_is_told_and_the_others_act() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     folder.replace("a.rhai", script("one"));
     folder.replace("b.rhai", script("two"));
     let rules = start(&node, &folder);
@@ -98,7 +101,8 @@ async fn one_that_is_there_already_is_told_and_the_others_act() {
 /// A file that is being written is not read: half of a script may be valid as well, but without the other rules.
 #[tokio::test]
 async fn a_file_that_is_being_written_is_let_alone() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     fs::write(folder.file("r.rhai"), script("one")).unwrap();
     let _rules = start(&node, &folder);
     let mut out = consumer(&node, "out");
@@ -115,7 +119,8 @@ async fn a_file_that_is_being_written_is_let_alone() {
 
 #[tokio::test]
 async fn a_directory_that_is_away_takes_no_rule_with_it() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     folder.replace("r.rhai", script("one"));
     let rules = start(&node, &folder);
     let away = folder.with_extension("away");
@@ -132,7 +137,8 @@ async fn a_directory_that_is_away_takes_no_rule_with_it() {
 
 #[tokio::test]
 async fn tables_beside_the_scripts_are_looked_up() {
-    let (node, folder) = (memory().await, ScratchDir::new("rules"));
+    let node = memory().await;
+    let folder = ScratchDir::new("rules");
     folder.replace("devices.csv", "id,room\n7,kitchen\n");
     folder.replace(
         "r.rhai",
@@ -163,7 +169,8 @@ async fn tables_beside_the_scripts_are_looked_up() {
 /// A rollback remains in effect after a restart, until the file changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_was_rolled_back_stays_so() {
-    let (disk, folder) = (SimDisk::new(), ScratchDir::new("rules"));
+    let disk = SimDisk::new();
+    let folder = ScratchDir::new("rules");
     let node = on(&disk).await;
     folder.replace("r.rhai", script("one"));
     let rules = start(&node, &folder);

@@ -273,7 +273,8 @@ mod tests {
     #[test]
     fn a_report_says_what_was_measured_and_no_more() {
         let mut outcome = Outcome { clients: 4, seconds: 2.0, connect_seconds: 0.5, ..Outcome::empty() };
-        (outcome.sent, outcome.received) = (10_000, 9_999);
+        outcome.sent = 10_000;
+        outcome.received = 9_999;
         for ms in [1, 2, 3, 4] {
             outcome.latencies.record(ms * 1_000_000).unwrap();
         }

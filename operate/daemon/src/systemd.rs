@@ -141,7 +141,9 @@ mod tests {
 
     #[test]
     fn a_given_socket_is_known_by_its_name_or_its_address() {
-        let ((by_name, _), (by_address, address), (other, _)) = (socket(), socket(), socket());
+        let (by_name, _) = socket();
+        let (by_address, address) = socket();
+        let (other, _) = socket();
         let mut listeners = vec![
             ListenerOptions::on("ssl:default", Bind::Tcp("127.0.0.1:8883".parse().unwrap())),
             ListenerOptions::on("tcp:plain", Bind::Tcp(address)),

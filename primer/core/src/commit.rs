@@ -348,7 +348,8 @@ mod tests {
     #[test]
     fn outcomes_leave_in_the_order_in_which_the_publishes_came() {
         let mut notifier = Notifier::default();
-        let (slow, fast) = (notifier.open(1), notifier.open(2));
+        let slow = notifier.open(1);
+        let fast = notifier.open(2);
         notifier.expect(slow);
         notifier.close(slow);
         notifier.record(fast, Ok(Accepted::new()));

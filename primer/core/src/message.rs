@@ -340,7 +340,8 @@ mod tests {
         for payload_len in [0, 1, 60, 2000, 5000] {
             let payload = vec![7; payload_len];
             let source = [&b"head"[..], "é/x".as_bytes(), b"??", b"abc", &payload, b"tail"].concat();
-            let (topic, properties) = (std::str::from_utf8(&source[4..8]).unwrap(), &source[10..13]);
+            let topic = std::str::from_utf8(&source[4..8]).unwrap();
+            let properties = &source[10..13];
             let inside = Parts { topic, properties, payload: &source[13..13 + payload_len], expires_at_ms: 5_000 };
             let mut run = Run::of(&source);
             let outside = Parts { topic: "é/x", properties: b"abc", payload: &payload, expires_at_ms: 5_000 };

@@ -163,7 +163,8 @@ mod tests {
         fn behaves_like_a_btree_map(
             steps in vec((vec(0..4_u8, 0..4), option::of(lengths())), 0..200),
         ) {
-            let (mut map, mut model) = (PackedMap::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+            let mut map = PackedMap::default();
+            let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
             for (step, (key, len)) in steps.into_iter().enumerate() {
                 match len.map(|len| vec![step as u8; len]) {
                     Some(value) => {

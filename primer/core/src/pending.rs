@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn values_leave_in_order_when_their_commits_have_ended() {
-        let (mut source, mut pending) = (Source::default(), Pending::default());
+        let mut source = Source::default();
+        let mut pending = Pending::default();
         pending.add(2, 'b');
         pending.add(1, 'a');
         pending.add(2, 'c');

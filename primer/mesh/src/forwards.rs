@@ -223,7 +223,8 @@ mod tests {
 
     #[test]
     fn messages_arrive_once_and_in_order_across_connections() {
-        let (mut outgoing, mut incoming) = (Outgoing::default(), Incoming::default());
+        let mut outgoing = Outgoing::default();
+        let mut incoming = Incoming::default();
         let [a, b, c] = ['a', 'b', 'c'].map(|content| push(&mut outgoing, content));
         assert_eq!(incoming.receive(&a), Arrival::New);
         assert_eq!(incoming.receive(&c), Arrival::Ignored, "the second is missing");
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn answers_are_remembered_until_the_sender_knows_them() {
-        let (mut outgoing, mut incoming) = (Outgoing::default(), Incoming::default());
+        let mut outgoing = Outgoing::default();
+        let mut incoming = Incoming::default();
         let first = push(&mut outgoing, 'a');
         incoming.receive(&first);
         incoming.answer(first.number, Err(0x97));

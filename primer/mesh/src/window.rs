@@ -69,8 +69,10 @@ mod tests {
     #[test]
     fn a_link_is_used_well_and_heartbeats_wait_briefly() {
         for (packet_ms, trip_ms) in [(60, 1), (8, 1), (8, 100), (1, 200)] {
-            let (mut window, mut flying, mut free_ms, mut arrived) =
-                (CongestionWindow::default(), VecDeque::new(), 0, 0);
+            let mut window = CongestionWindow::default();
+            let mut flying = VecDeque::new();
+            let mut free_ms = 0;
+            let mut arrived = 0;
             for now_ms in 0..60_000 {
                 while let Some((sent_ms, _)) = flying.pop_front_if(|(_, at_ms)| *at_ms <= now_ms) {
                     window.answer(now_ms, sent_ms, 1_000);

@@ -25,7 +25,10 @@ fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<Value<Text>, Text>> {
 
 /// Returns everything that a healthy node sends to another one within a second.
 fn conversation() -> Vec<u8> {
-    let (mut one, mut other, mut encoder, mut bytes) = (node(1), node(2), Encoder::default(), Vec::new());
+    let mut one = node(1);
+    let mut other = node(2);
+    let mut encoder = Encoder::default();
+    let mut bytes = Vec::new();
     one.handle_opened(1_000, CONNECTION, true, None);
     other.handle_opened(1_000, CONNECTION, false, None);
     for step in 0..20 {

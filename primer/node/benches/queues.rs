@@ -51,7 +51,8 @@ async fn run(node: &Node, messages: usize, workers: usize, batch: usize) -> (f64
     let name = format!("jobs-{workers}-{batch}");
     let definition = Definition { messages_max: 10_000_000, bytes_max: 4 << 30, ..Definition::default() };
     let queue = node.create_queue(&name, definition).expect("a queue");
-    let (begin, cpu) = (Instant::now(), cpu_s());
+    let begin = Instant::now();
+    let cpu = cpu_s();
     let each = messages / workers;
     let mut tasks = Vec::new();
     for _ in 0..workers {
@@ -66,7 +67,8 @@ async fn run(node: &Node, messages: usize, workers: usize, batch: usize) -> (f64
     }
     let done = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     for _ in 0..workers {
-        let (queue, done) = (queue.clone(), std::sync::Arc::clone(&done));
+        let queue = queue.clone();
+        let done = std::sync::Arc::clone(&done);
         tasks.push(tokio::spawn(async move {
             let mut consumer = queue.consume((batch * 4).max(16) as u32).expect("a consumer");
             let total = each / batch * batch * workers;
@@ -155,7 +157,8 @@ fn browse() {
         for is_browsed in [false, true] {
             let browser = queue.clone();
             let browsing = tokio::spawn(async move {
-                let (mut from, mut seen) = (Some(BrowseFrom::Oldest), 0_usize);
+                let mut from = Some(BrowseFrom::Oldest);
+                let mut seen = 0_usize;
                 while let Some(at) = from.filter(|_| is_browsed) {
                     let page = browser.browse(&Browse { from: at, messages_max: 1000, ..Browse::default() }).await;
                     seen += page.messages.len();
@@ -201,7 +204,8 @@ fn main() {
         let base = std::env::var_os("PRIMER_BENCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let directory = base.join(format!("primer-bench-{}", std::process::id()));
         throughput("durable", Some(&directory), 500_000);
-        let _it_is_gone = std::fs::remove_dir_all(&directory);
+        // It is gone.
+        let _ = std::fs::remove_dir_all(&directory);
     }
     if is("rest") {
         at_rest();

@@ -133,7 +133,8 @@ mod tests {
     #[test]
     fn a_charge_follows_its_owner_up_and_down() {
         let budget = Budget::new(100);
-        let (mut a, mut b) = (Charge::default(), Charge::default());
+        let mut a = Charge::default();
+        let mut b = Charge::default();
         a.set(&budget, 60);
         b.set(&budget, 50);
         assert!(budget.is_spent());

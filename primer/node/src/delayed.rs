@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn what_is_held_is_charged_until_it_leaves() {
-        let (store, budget) = (DelayedStore::new(9), Budget::new(1000));
+        let store = DelayedStore::new(9);
+        let budget = Budget::new(1000);
         let Ok((_accepted, true)) = store.hold(&budget, 5, 900, false, "later") else {
             panic!("the first is the first due")
         };

@@ -298,7 +298,8 @@ mod tests {
     /// Regression: deadlines of replaced, deleted and refused messages stayed, and no limit covered them.
     #[test]
     fn a_deadline_goes_with_its_message() {
-        let (store, budget) = (RetainedStore::new(1), Budget::new(10_000));
+        let store = RetainedStore::new(1);
+        let budget = Budget::new(10_000);
         let _ = publish(&store, &budget, message("a", "x", 5_000), None).unwrap();
         let _ = publish(&store, &budget, message("b", "x", 1), None).unwrap_err();
         assert_eq!(store.next_expiry_ms(), Some(5_001), "a refused message moved the deadline");
@@ -311,7 +312,8 @@ mod tests {
 
     #[test]
     fn what_was_refused_gives_its_place_back() {
-        let (store, budget) = (RetainedStore::new(9), Budget::new(10_000));
+        let store = RetainedStore::new(9);
+        let budget = Budget::new(10_000);
         let kept = |position| Some(journal::StoredMessage { position, at: primer_storage::Whereabouts::Nowhere });
         let old = |published: Published| published.replaced;
         assert!(old(publish(&store, &budget, message("a", "first", 5), kept(1)).unwrap()).is_none());
@@ -330,7 +332,8 @@ mod tests {
 
     #[test]
     fn what_has_expired_goes_by_time() {
-        let (store, budget) = (RetainedStore::new(9), Budget::new(10_000));
+        let store = RetainedStore::new(9);
+        let budget = Budget::new(10_000);
         for (topic, at) in [("a", 5), ("b", 5), ("c", 9)] {
             let _ = publish(&store, &budget, message(topic, "x", at), None).unwrap();
         }
@@ -343,11 +346,14 @@ mod tests {
 
     #[test]
     fn a_look_up_goes_on_where_it_stopped() {
-        let (store, budget) = (RetainedStore::new(99), Budget::new(1 << 20));
+        let store = RetainedStore::new(99);
+        let budget = Budget::new(1 << 20);
         for n in 0..50 {
             let _ = publish(&store, &budget, message(&format!("t/{n:02}"), "x", NEVER_MS), None).unwrap();
         }
-        let (mut seen, mut after, mut room) = (Vec::new(), None, 0);
+        let mut seen = Vec::new();
+        let mut after = None;
+        let mut room = 0;
         loop {
             room += 3;
             let page = store.look_up("t/#", after.as_deref(), &mut 4, 0, |kept| {

@@ -90,13 +90,15 @@ async fn groups_empty_a_cold_backlog_from_different_places() {
         let got = Got::default();
         all.push((name, wanted, Arc::clone(&got)));
         for _ in 0..workers {
-            let (jobs, got) = (jobs.clone(), Arc::clone(&got));
+            let jobs = jobs.clone();
+            let got = Arc::clone(&got);
             tasks.push(tokio::spawn(async move {
                 let mut worker = jobs.group(name).unwrap().consume(prefetch).unwrap();
                 while count(&got) < wanted {
                     let Ok(Some(job)) = timeout(Duration::from_millis(500), worker.next()).await else { continue };
                     note(&got, &job);
-                    let _once_has_nothing_to_say = job.ack();
+                    // Once has nothing to say.
+                    let _ = job.ack();
                 }
             }));
         }

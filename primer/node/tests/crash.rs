@@ -121,7 +121,9 @@ async fn record(from: u64, steps: usize) -> (Vec<Op>, Life) {
     let disk = SimDisk::new().record();
     let mut node = open(&disk).await;
     let (jobs, consumers) = consume(&node);
-    let (begun, confirmed, random) = (Vec::new(), Vec::new(), Random(from));
+    let begun = Vec::new();
+    let confirmed = Vec::new();
+    let random = Random(from);
     let mut life = Life { disk: disk.clone(), jobs, consumers, begun, confirmed, random, next: 0 };
     for step in 0..steps {
         if step == steps / 2 {
@@ -217,14 +219,16 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
     for life in 0..3 {
         let from = seed(40 + life);
         let (log, life) = record(from, 240).await;
-        let (mut crashes, mut random) = (Crashes::default(), Random(from));
+        let mut crashes = Crashes::default();
+        let mut random = Random(from);
         assert!(life.confirmed.len() > 100, "little happened");
         for (at, op) in log.iter().enumerate() {
             if random.below(12) == 0 {
                 cuts += 1;
                 let fate = random.next();
                 let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
-                let (begun, confirmed) = (&life.begun[..crashes.submitted], &life.confirmed[..crashes.durable]);
+                let begun = &life.begun[..crashes.submitted];
+                let confirmed = &life.confirmed[..crashes.durable];
                 check(crashes.cut(fate), begun, confirmed, &says).await;
             }
             crashes.pass(op);
@@ -241,7 +245,8 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
 async fn what_makes_room_is_in_one_of_two_places() {
     let disk = SimDisk::new().record();
     let definition = Definition { messages_max: 20, overflow: Full::DeadLetter, ..Definition::default() };
-    let (mut begun, mut confirmed) = (Vec::new(), Vec::new());
+    let mut begun = Vec::new();
+    let mut confirmed = Vec::new();
     for life in 0..3_u64 {
         let node = open(&disk).await;
         let jobs = node.create_queue("jobs", definition.clone()).unwrap();
@@ -264,7 +269,9 @@ async fn what_makes_room_is_in_one_of_two_places() {
         drop(group);
         node.shutdown(Duration::ZERO).await;
     }
-    let (mut crashes, mut random, mut dead_seen) = (Crashes::default(), Random(seed(3)), 0);
+    let mut crashes = Crashes::default();
+    let mut random = Random(seed(3));
+    let mut dead_seen = 0;
     let log = disk.log();
     for (at, op) in log.iter().enumerate() {
         if random.below(6) == 0 {

@@ -145,7 +145,8 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
         let cancelled = publisher.flush();
         let mut cancelled = std::pin::pin!(cancelled);
         let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
-        let _it_waits_for_the_disk = Future::poll(cancelled.as_mut(), cx);
+        // It waits for the disk.
+        let _pending = Future::poll(cancelled.as_mut(), cx);
     }
     publisher.flush().await.unwrap();
     assert_eq!(publisher.confirmed(), 10);
@@ -163,7 +164,8 @@ async fn what_cannot_be_moved_stays_where_it_was() {
     }
     let disk = SimDisk::new();
     let node = open(disk.clone()).await;
-    let (jobs, later) = (node.queue("jobs").unwrap(), node.queue("later").unwrap());
+    let jobs = node.queue("jobs").unwrap();
+    let later = node.queue("later").unwrap();
     let mut pushed = 0;
     while jobs.push(vec![b'x'; 60_000]).await.is_ok() {
         pushed += 1;
@@ -207,7 +209,8 @@ async fn no_message_gets_a_position_that_a_group_is_done_with() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
-    let (a, _b) = (jobs.group("a").unwrap(), jobs.group("b").unwrap());
+    let a = jobs.group("a").unwrap();
+    let _b = jobs.group("b").unwrap();
     jobs.push("first").await.unwrap();
     offer_and_forget(&jobs, "1");
     for delivery in a.pull(2, LONG).await.unwrap() {
@@ -253,7 +256,8 @@ async fn what_one_group_gives_up_stays_for_the_others() {
         let disk = SimDisk::new();
         let node = open(&disk).await;
         let jobs = node.queue("jobs").unwrap();
-        let (a, b) = (jobs.group("a").unwrap(), jobs.group("b").unwrap());
+        let a = jobs.group("a").unwrap();
+        let b = jobs.group("b").unwrap();
         jobs.push("bad").await.unwrap();
         jobs.push("good").await.unwrap();
         drop((a, b));
@@ -286,7 +290,8 @@ async fn what_one_group_gives_up_at_once_is_written_for_the_others() {
     let gather = journal::Options { gather: Duration::from_millis(300), ..journal::Options::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).store(gather).start().await.unwrap();
     let jobs = node.queue("jobs").unwrap();
-    let (a, _b) = (jobs.group("a").unwrap(), jobs.group("b").unwrap());
+    let a = jobs.group("a").unwrap();
+    let _b = jobs.group("b").unwrap();
     let mut worker = a.consume(1).unwrap();
     let pushing = tokio::spawn({
         let jobs = jobs.clone();

@@ -53,7 +53,8 @@ async fn a_consumer_that_waits_gets_an_end_when_its_group_is_removed() {
 async fn a_handle_of_a_removed_group_is_none_of_the_next_group() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
-    let (old, older) = (jobs.group("old").unwrap(), jobs.group("old").unwrap());
+    let old = jobs.group("old").unwrap();
+    let older = jobs.group("old").unwrap();
     jobs.group("old").unwrap().remove();
     let new = jobs.group("new").unwrap();
     push(&jobs, ["a"]).await;
@@ -102,7 +103,8 @@ async fn a_pull_that_is_cancelled_gives_everything_back() {
     let jobs = node.queue("jobs").unwrap();
     let group = jobs.group("g").unwrap();
     for _ in 0..100 {
-        let _it_is_cancelled = timeout(Duration::from_micros(50), group.pull(5, LONG)).await;
+        // The timeout cancels the pull.
+        let _pulled = timeout(Duration::from_micros(50), group.pull(5, LONG)).await;
         jobs.push("x").await.unwrap();
         let pulled = group.pull(5, LONG).await.unwrap();
         assert_eq!((pulled.len(), pulled[0].attempt()), (1, 1));
@@ -218,7 +220,8 @@ async fn handles_go_in_any_order() {
     let group = jobs.group("g").unwrap();
     let mut worker = group.consume(2).unwrap();
     push(&jobs, ["a", "b"]).await;
-    let (a, b) = (next(&mut worker).await, next(&mut worker).await);
+    let a = next(&mut worker).await;
+    let b = next(&mut worker).await;
     drop(group);
     drop(worker);
     drop(a); // its consumer is already dropped

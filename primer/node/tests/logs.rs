@@ -20,7 +20,8 @@ fn message(number: u64) -> Message {
 
 /// Returns the number of records, each of which has to have its offset as its payload.
 async fn count(log: &Log) -> u64 {
-    let (mut reader, mut count) = (log.read(Start::Earliest).await.unwrap(), 0);
+    let mut reader = log.read(Start::Earliest).await.unwrap();
+    let mut count = 0;
     while let Some(record) = reader.next().await.transpose().unwrap() {
         assert_eq!((record.offset, record.payload().trim_ascii()), (count, count.to_string().as_bytes()));
         count += 1;

@@ -38,7 +38,8 @@ async fn a_message_stays_until_it_is_acknowledged() {
     let jobs = node.queue("jobs").unwrap();
     push(&jobs, ["a", "b"]).await;
     let mut worker = jobs.consume(10).unwrap();
-    let (a, b) = (next(&mut worker).await, next(&mut worker).await);
+    let a = next(&mut worker).await;
+    let b = next(&mut worker).await;
     assert_eq!((a.text(), b.text(), a.attempt(), a.topic()), (Some("a"), Some("b"), 1, "$queue/jobs"));
     b.ack().unwrap();
     drop(a); // a handler that returns early or panics
@@ -52,7 +53,8 @@ async fn a_message_stays_until_it_is_acknowledged() {
 async fn groups_get_everything_and_their_consumers_share() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
-    let (first, second) = (jobs.group("first").unwrap(), jobs.group("second").unwrap());
+    let first = jobs.group("first").unwrap();
+    let second = jobs.group("second").unwrap();
     let mut workers = [first.consume(10).unwrap(), first.consume(10).unwrap(), second.consume(10).unwrap()];
     push(&jobs, ["1", "2", "3", "4"]).await;
     let mut got = Vec::new();
@@ -254,7 +256,8 @@ async fn browsing_changes_nothing_and_finds() {
     }
     let mut worker = jobs.consume(1).unwrap();
     let held = next(&mut worker).await;
-    let (mut from, mut all) = (Some(BrowseFrom::Oldest), Vec::new());
+    let mut from = Some(BrowseFrom::Oldest);
+    let mut all = Vec::new();
     while let Some(at) = from {
         let page = jobs.browse(&Browse { from: at, messages_max: 7, ..Browse::default() }).await;
         assert!(page.messages.len() <= 7);
@@ -343,7 +346,8 @@ async fn a_consumer_that_goes_gives_back_what_it_has_not_looked_at() {
     let held = next(&mut first).await;
     drop(first);
     let mut second = jobs.consume(10).unwrap();
-    let (b, c) = (next(&mut second).await, next(&mut second).await);
+    let b = next(&mut second).await;
+    let c = next(&mut second).await;
     assert_eq!((b.text(), b.attempt(), c.text()), (Some("b"), 1, Some("c")), "nobody had looked at them");
     held.ack().unwrap();
     b.ack().unwrap();
@@ -374,7 +378,8 @@ async fn what_a_consumer_was_given_once_and_has_not_taken_is_counted() {
 async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
     let node = Node::builder().queue("jobs", Definition { deliveries_max: 1, ..Definition::default() }).start();
     let node = node.await.unwrap();
-    let (jobs, dead) = (node.queue("jobs").unwrap(), node.dead_letters("jobs").unwrap());
+    let jobs = node.queue("jobs").unwrap();
+    let dead = node.dead_letters("jobs").unwrap();
     let mut worker = jobs.consume(10).unwrap();
     jobs.push("7 pumps").await.unwrap();
     worker.next().await.unwrap().reject(format_args!("no such article: {}", "pumps")).unwrap();

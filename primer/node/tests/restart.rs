@@ -37,7 +37,8 @@ async fn messages_groups_and_what_they_are_done_with_are_found() {
     let folder = ScratchDir::new("groups");
     let node = open(&folder).await;
     let jobs = node.queue("jobs").unwrap();
-    let (a, b) = (jobs.group("a").unwrap(), jobs.group("b").unwrap());
+    let a = jobs.group("a").unwrap();
+    let b = jobs.group("b").unwrap();
     for n in 0..6 {
         jobs.push(Message::new(n.to_string()).header("n", "x").priority(4)).await.unwrap();
     }

@@ -70,9 +70,11 @@ async fn record(from: u64, steps: usize) -> Recorded {
     let disk = SimDisk::new().record();
     let mut node = open(&disk).await;
     let mut random = Random(from);
-    let (mut pushed, mut number) = (Vec::new(), 0);
+    let mut pushed = Vec::new();
+    let mut number = 0;
     for life in 0..2 {
-        let (source, left) = (node.queue("in").unwrap(), node.queue("left").unwrap());
+        let source = node.queue("in").unwrap();
+        let left = node.queue("left").unwrap();
         let mut first = source.group("rule").unwrap().consume(7).unwrap();
         let _other = source.group("other").unwrap();
         let mut second = left.group("rule").unwrap().consume(7).unwrap();
@@ -105,14 +107,16 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
     let node = open(&SimDisk::of(folder)).await;
     let count = node.table("counts").get("done").map_or(0, |value| String::from_utf8(value).unwrap().parse().unwrap());
     let source = drain(&node, "in", "rule").await;
-    let (left, far) = (drain(&node, "left", "rule").await, drain(&node, "far", "rule").await);
+    let left = drain(&node, "left", "rule").await;
+    let far = drain(&node, "far", "rule").await;
     let right = drain(&node, "right", "rule").await;
     for queue in [&source, &left, &right, &far] {
         assert!(queue.windows(2).all(|pair| pair[0] < pair[1]), "{says}: twice, or out of order: {queue:?}");
     }
     assert_eq!(right.len(), count, "{says}: the count goes with the messages");
     for number in confirmed {
-        let (in_source, in_right) = (source.contains(number), right.contains(number));
+        let in_source = source.contains(number);
+        let in_right = right.contains(number);
         let behind = [left.contains(number), far.contains(number)];
         assert!(in_source != in_right, "{says}: {number} is in the source: {in_source}, in its output: {in_right}");
         assert!(in_source || behind[0] != behind[1], "{says}: {number} is in left and far: {behind:?}");
@@ -123,11 +127,13 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_anywhere_leaves_each_message_before_or_behind_a_transaction() {
-    let (mut cuts, mut processed) = (0, 0);
+    let mut cuts = 0;
+    let mut processed = 0;
     for life in 0..3 {
         let from = seed(70 + life);
         let Recorded { log, pushed } = record(from, 120).await;
-        let (mut crashes, mut random) = (Crashes::default(), Random(from));
+        let mut crashes = Crashes::default();
+        let mut random = Random(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(10) == 0 {
                 cuts += 1;
@@ -150,7 +156,8 @@ fn break_disk(disk: &SimDisk) {
 async fn a_disk_that_fails_takes_the_whole_transaction_back() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
-    let (source, out) = (node.queue("in").unwrap(), node.queue("out").unwrap());
+    let source = node.queue("in").unwrap();
+    let out = node.queue("out").unwrap();
     source.push("1").await.unwrap();
     let mut worker = source.consume(1).unwrap();
     let delivery = next(&mut worker).await;
@@ -216,7 +223,8 @@ async fn a_queue_that_refuses_takes_its_call_back_and_no_other() {
 async fn without_a_commit_nothing_has_happened() {
     let disk = SimDisk::new();
     for node in [open(&disk).await, Node::builder().start().await.unwrap()] {
-        let (source, out) = (node.queue("in").unwrap(), node.queue("out").unwrap());
+        let source = node.queue("in").unwrap();
+        let out = node.queue("out").unwrap();
         source.push("1").await.unwrap();
         let mut worker = source.consume(1).unwrap();
         let mut screen = node.subscribe("alarms/+", 10).unwrap();
@@ -343,7 +351,8 @@ async fn tables_outlive_the_process_and_have_bounds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_pushed_is_not_delivered_before_it_is_handed_over() {
     let node = open(&SimDisk::new()).await;
-    let (source, left) = (node.queue("in").unwrap(), node.queue("left").unwrap());
+    let source = node.queue("in").unwrap();
+    let left = node.queue("left").unwrap();
     let mut consumer = left.group("rule").unwrap().consume(7).unwrap();
     source.push("1").await.unwrap();
     left.push("0").await.unwrap();
@@ -374,16 +383,19 @@ async fn what_is_pushed_is_not_delivered_before_it_is_handed_over() {
 /// crash, both were repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_comes_of_a_message_is_not_there_without_it() {
-    let (mut cuts, mut moved) = (0, 0);
+    let mut cuts = 0;
+    let mut moved = 0;
     for life in 0..3 {
         let disk = SimDisk::new().record();
         let node = open(&disk).await;
-        let (source, left) = (node.queue("in").unwrap(), node.queue("left").unwrap());
+        let source = node.queue("in").unwrap();
+        let left = node.queue("left").unwrap();
         let mut first = source.group("rule").unwrap().consume(50).unwrap();
         let mut second = left.group("rule").unwrap().consume(50).unwrap();
         let messages: Vec<Message> = (0..200_u64).map(|number| number.to_string().into()).collect();
         source.push_all(&messages).await.into_iter().for_each(|receipt| assert!(receipt.is_ok()));
-        let (its, far) = (node.clone(), node.clone());
+        let its = node.clone();
+        let far = node.clone();
         let one = tokio::spawn(async move {
             for _ in 0..100 {
                 step(&its, &mut first, &["left"], false).await;
@@ -398,7 +410,8 @@ async fn what_comes_of_a_message_is_not_there_without_it() {
         two.await.unwrap();
         let log = disk.log();
         node.shutdown(Duration::ZERO).await;
-        let (mut crashes, mut random) = (Crashes::default(), Random(seed(60 + life)));
+        let mut crashes = Crashes::default();
+        let mut random = Random(seed(60 + life));
         for (at, op) in log.iter().enumerate() {
             if random.below(12) == 0 {
                 let node = open(&SimDisk::of(crashes.cut(random.next()))).await;
@@ -409,7 +422,8 @@ async fn what_comes_of_a_message_is_not_there_without_it() {
                 let says = format!("life {life}, before operation {at}: {rest:?}, {left:?}, {far:?}");
                 assert_eq!(all, (0..all.len() as u64).collect::<Vec<_>>(), "{says}");
                 node.shutdown(Duration::ZERO).await;
-                (cuts, moved) = (cuts + 1, moved + far.len());
+                cuts += 1;
+                moved += far.len();
             }
             crashes.pass(op);
         }

@@ -32,7 +32,8 @@ struct Seen {
 impl Seen {
     fn add(&mut self, text: &str) {
         let (key, number) = text.split_once(' ').unwrap();
-        let (key, number) = (key.parse().unwrap(), number.parse().unwrap());
+        let key = key.parse().unwrap();
+        let number = number.parse().unwrap();
         self.all.insert((key, number));
         self.is_out_of_order |= self.last.insert(key, number).is_some_and(|before| before > number);
     }
@@ -89,8 +90,10 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
         extra.remove();
         drop(pulled);
         let other = node.queue("other").unwrap();
-        let _it_may_be_deleted = other.push("x").await;
-        let _it_is_there = node.delete_queue("other");
+        // It may be deleted.
+        let _ = other.push("x").await;
+        // It is there.
+        let _ = node.delete_queue("other");
         drop(node.infos());
         tokio::time::sleep(Duration::from_millis(1)).await;
         rounds += 1;

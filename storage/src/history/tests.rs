@@ -39,7 +39,8 @@ fn any_flipped_bit_costs_one_block_at_most_and_can_be_repaired() {
     for (number, file) in written(7).files {
         for position in 0..file.len {
             let history = written(7);
-            let (file, mut byte) = (history.disk.open(&history.name(number), false).expect("a file"), [0]);
+            let file = history.disk.open(&history.name(number), false).expect("a file");
+            let mut byte = [0];
             file.read(position, &mut byte).and_then(|()| file.write(position, &[byte[0] ^ 4])).expect("flipped");
             let mut history = open(&history.disk);
             let lost = missing(&mut history, 7);
@@ -53,7 +54,8 @@ fn any_flipped_bit_costs_one_block_at_most_and_can_be_repaired() {
 /// The store lets go of the records that the files claim to have.
 #[test]
 fn a_torn_write_claims_no_record_that_it_lacks() {
-    let (synced, whole) = (written(1).bytes(), written(3).bytes());
+    let synced = written(1).bytes();
+    let whole = written(3).bytes();
     for (position, is_cut) in (synced..whole).flat_map(|position| [(position, true), (position, false)]) {
         let history = written(3);
         let file = history.disk.open(&history.name(1), false).expect("a file");

@@ -66,7 +66,8 @@ pub fn identify(bytes: &[u8]) -> What {
 
 pub fn open(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
     let mut messages: BTreeMap<(u32, u64), Vec<_>> = BTreeMap::new();
-    let (mut sequences, mut order) = (Vec::new(), BTreeMap::<u32, Vec<u64>>::new());
+    let mut sequences = Vec::new();
+    let mut order = BTreeMap::<u32, Vec<u64>>::new();
     let mut visit = |_: &StoreState, stored: Stored<'_>| {
         assert_eq!(stored.note, b"note");
         messages.entry((stored.queue.0, stored.position)).or_default().push(identify(stored.content));
@@ -416,12 +417,14 @@ impl Driver {
                 if random.below(2) == 0 { self.gone(*id, *position) } else { self.lease(*id, *position, 7) }
             }
         }
-        let (from, to) = (ids[1], ids[2]);
+        let from = ids[1];
+        let to = ids[2];
         let last = self.model.queues[&from].messages.keys().next_back().copied();
         if let Some(position) = last.filter(|_| random.below(3) == 0) {
             self.move_on(from, position, to);
         }
-        let (id, key) = (ids[random.below(ids.len() as u64) as usize], [random.below(5) as u8]);
+        let id = ids[random.below(ids.len() as u64) as usize];
+        let key = [random.below(5) as u8];
         if random.below(4) == 0 { self.remove(id, &key) } else { self.put(id, &key, &random.next().to_le_bytes()) }
     }
 }

@@ -44,7 +44,8 @@ impl Pages {
                 Some(page) => now.copy_from_slice(&page[inside..inside + size]),
                 None => now.fill(0),
             }
-            (out, at) = (later, at + size);
+            out = later;
+            at += size;
         }
         Ok(())
     }
@@ -55,13 +56,15 @@ impl Pages {
         if end > self.len {
             self.set_len(end);
         }
-        let (mut at, mut data) = (offset as usize, data);
+        let mut at = offset as usize;
+        let mut data = data;
         while !data.is_empty() {
             let inside = at % PAGE;
             let size = (PAGE - inside).min(data.len());
             let page = self.pages[at / PAGE].get_or_insert_with(|| Arc::new([0; PAGE]));
             Arc::make_mut(page)[inside..inside + size].copy_from_slice(&data[..size]);
-            (data, at) = (&data[size..], at + size);
+            data = &data[size..];
+            at += size;
         }
     }
 

@@ -177,7 +177,8 @@ impl SimDisk {
     /// Starts the log.
     pub fn record(self) -> Self {
         let mut inner = self.0.lock();
-        (inner.log, inner.before_log) = (Some(Vec::new()), inner.folder.clone());
+        inner.log = Some(Vec::new());
+        inner.before_log = inner.folder.clone();
         drop(inner);
         self
     }
@@ -229,7 +230,8 @@ impl SimDisk {
 
     pub fn set_fault(&self, fault: Option<Fault>) {
         let mut inner = self.0.lock();
-        (inner.fault, inner.failed) = (fault, 0);
+        inner.fault = fault;
+        inner.failed = 0;
     }
 
     /// Returns the number of failed operations since the fault was set.
@@ -525,11 +527,13 @@ impl Folder {
             }
             Op::SetLen { file, len } => self.of(*file).set_len(*len),
             Op::Create { file, name } => {
-                let _there_it_is = self.of(*file);
+                // Creates the file if it is not there.
+                let _ = self.of(*file);
                 self.names.insert(name.clone(), *file);
             }
             Op::Rename { file, from, to } => {
-                let _there_it_is = self.of(*file);
+                // Creates the file if it is not there.
+                let _ = self.of(*file);
                 self.names.remove(from);
                 self.names.insert(to.clone(), *file);
             }

@@ -376,7 +376,9 @@ impl Sample {
     pub fn packet(&self) -> Packet<'_> {
         let properties = self.properties.as_properties();
         let [flag, retain, clean_start] = self.flags;
-        let (packet_id, reason, filters) = (self.packet_id, self.reason, self.filters.as_filters());
+        let packet_id = self.packet_id;
+        let reason = self.reason;
+        let filters = self.filters.as_filters();
         let ack = Ack { packet_id, reason, properties };
         let answer = SubAck { packet_id, properties, codes: &self.codes };
         let outcome = Outcome { reason, properties };

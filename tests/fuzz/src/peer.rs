@@ -42,7 +42,9 @@ pub fn node(id: u64) -> Mesh<Text, Text> {
 /// on or reports an error.
 pub fn peer(data: &[u8]) {
     const CONNECTION: ConnectionId = ConnectionId(1);
-    let (mut mesh, mut decoder, mut now_ms) = (node(1), Decoder::default(), 1_000);
+    let mut mesh = node(1);
+    let mut decoder = Decoder::default();
+    let mut now_ms = 1_000;
     mesh.handle_opened(now_ms, CONNECTION, true, None);
     for bytes in data.chunks(200) {
         let mut frames = Vec::new();

@@ -86,12 +86,14 @@ impl Http {
     pub fn open(&self, request: &str) -> BufReader<TcpStream> {
         let (method, rest) = request.split_once(' ').expect("a method");
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        let (root, headers, length) = (if path.starts_with('/') { "" } else { "/api/v5/" }, &self.headers, body.len());
+        let root = if path.starts_with('/') { "" } else { "/api/v5/" };
+        let headers = &self.headers;
+        let length = body.len();
         let mut stream = TcpStream::connect(self.address).expect("the server listens");
         stream.set_read_timeout(Some(4 * TIMEOUT)).expect("a socket");
         let head = format!("{method} {root}{path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
-        let _a_refusal_can_come_early =
-            stream.write_all(format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes());
+        // A refusal can come early.
+        let _ = stream.write_all(format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes());
         BufReader::new(stream)
     }
 
@@ -100,7 +102,8 @@ impl Http {
     #[track_caller]
     pub fn send(&self, request: &str) -> Reply {
         let mut bytes = Vec::new();
-        let _a_reset_can_follow = self.open(request).read_to_end(&mut bytes);
+        // A reset can follow.
+        let _ = self.open(request).read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
         Reply {

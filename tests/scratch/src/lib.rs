@@ -24,7 +24,8 @@ impl ScratchDir {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("primer-{name}-{}-{number}", std::process::id()));
         // Removes the directory of an older process with the same id.
-        let _there_was_none = fs::remove_dir_all(&path);
+        // There was none.
+        let _ = fs::remove_dir_all(&path);
         or_panic(&path, fs::create_dir_all(&path));
         Self(path)
     }
@@ -81,7 +82,8 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            let _it_may_be_gone = fs::remove_dir_all(&self.0);
+            // It may be gone.
+            let _ = fs::remove_dir_all(&self.0);
         }
     }
 }
@@ -111,7 +113,8 @@ mod tests {
 
     #[test]
     fn directories_are_empty_distinct_and_removed() {
-        let (one, other) = (ScratchDir::new("same"), ScratchDir::new("same"));
+        let one = ScratchDir::new("same");
+        let other = ScratchDir::new("same");
         assert!(one.path() != other.path() && one.arg("").contains("same"));
         assert_eq!(fs::read_dir(&one).map(Iterator::count).ok(), Some(0));
         let file = one.write("a/b", "first");

@@ -61,7 +61,8 @@ const STRICTER: Reader = ("c1/x", Some("bob"), &["mine/bob", "all"]);
 
 /// Writes the files and returns the names of the password file and the ACL file.
 fn files(place: &Place) -> (String, String) {
-    let (passwords, rules) = (place.path("users"), place.path("acl"));
+    let passwords = place.path("users");
+    let rules = place.path("acl");
     for user in ["alice", "bob", "writer"] {
         let create = if user == "alice" { "-cb" } else { "-b" };
         let arguments = ["passwd", create, "-H", "sha512-pbkdf2", "-I", "101", &passwords, user, user];
@@ -112,7 +113,8 @@ fn hold(port: u16, readers: &[Reader]) -> Option<()> {
 fn mosquitto_does_what_is_held_here() {
     let Some(mosquitto) = Launch::mosquitto() else { return };
     let place = Place::new();
-    let ((passwords, rules), config) = (files(&place), place.path("conf"));
+    let (passwords, rules) = files(&place);
+    let config = place.path("conf");
     let text = format!("password_file {passwords}\nacl_file {rules}\nallow_anonymous true\n");
     fs::write(&config, text).expect("a file");
     let broker = mosquitto.args(&["-c", &config]).start();

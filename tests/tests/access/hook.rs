@@ -32,7 +32,8 @@ fn pump(broker: &Broker) -> u8 {
 
 #[test]
 fn the_service_gets_the_login_and_its_answer_decides() {
-    let (place, service) = (Place::new(), Service::start(allow("a")));
+    let place = Place::new();
+    let service = Service::start(allow("a"));
     write(&place, "acl", "group pumps\ntopic g\n");
     let rest = "authorization = 'Bearer key-of-the-broker'\n[access]\nacl_file = 'acl'\n[log]\nlevel = 'trace'";
     let broker = start(&place, &config(&service, rest));
@@ -78,10 +79,12 @@ fn the_service_gets_the_login_and_its_answer_decides() {
 
 #[test]
 fn the_hook_is_asked_last() {
-    let (place, service) = (Place::new(), Service::start(allow("a")));
+    let place = Place::new();
+    let service = Service::start(allow("a"));
     let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
     let broker = start(&place, &config(&service, &format!("[jwt]\nsecret = '{SECRET}'\n[access]\nusers = ['root:r']")));
-    let (valid, expired) = (signer.token(&json!({})), signer.token(&json!({"exp": 1})));
+    let valid = signer.token(&json!({}));
+    let expired = signer.token(&json!({"exp": 1}));
     let logins = [("root", "r"), ("root", "wrong"), ("pump", &valid), ("pump", &expired)];
     assert_eq!(
         logins.map(|(user, password)| code(&broker, &login("c", user, password))),
@@ -94,7 +97,8 @@ fn the_hook_is_asked_last() {
 
 #[test]
 fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away() {
-    let (place, service) = (Place::new(), Service::start(allow("wide")));
+    let place = Place::new();
+    let service = Service::start(allow("wide"));
     let mut broker = start(&place, &config(&service, "timeout = '1s'"));
     assert_eq!(pump(&broker), 0);
     service.set(allow("narrow"));
@@ -129,7 +133,8 @@ fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away
 
 #[test]
 fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
-    let (place, service) = (Place::new(), Service::start(allow("a")));
+    let place = Place::new();
+    let service = Service::start(allow("a"));
     let mut broker = start(&place, &config(&service, ""));
     let steps = |broker: &Broker, steps: &[(&Reply, &str, u8)]| {
         for (index, (reply, password, wanted)) in steps.iter().enumerate() {
@@ -137,7 +142,9 @@ fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
             assert_eq!(code(broker, &login("c", "pump", password)), *wanted, "step {index}");
         }
     };
-    let (yes, no, away) = (&allow("a"), &answer(&json!({"result": "deny"})), &Reply::Hangup);
+    let yes = &allow("a");
+    let no = &answer(&json!({"result": "deny"}));
+    let away = &Reply::Hangup;
     steps(&broker, &[(yes, "old", 0), (no, "a guess", WRONG), (away, "old", 0)]);
     steps(&broker, &[(yes, "new", 0), (away, "old", WRONG), (away, "new", 0)]);
     steps(&broker, &[(no, "new", WRONG), (away, "new", UNAVAILABLE), (yes, "new", 0)]);
@@ -153,7 +160,8 @@ fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
 
 #[test]
 fn a_silent_service_gets_a_bounded_number_of_requests_and_delays_no_listed_user() {
-    let (place, service) = (Place::new(), Service::start(Reply::Silence));
+    let place = Place::new();
+    let service = Service::start(Reply::Silence);
     let mut broker = start(&place, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
     let address = broker.addr();
     let comes = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
@@ -167,7 +175,8 @@ fn a_silent_service_gets_a_bounded_number_of_requests_and_delays_no_listed_user(
 
 #[test]
 fn a_service_for_go_auth_is_understood() {
-    let (place, service) = (Place::new(), Service::start(Reply::With(200, String::new())));
+    let place = Place::new();
+    let service = Service::start(Reply::With(200, String::new()));
     let mut broker = start(&place, &config(&service, "style = 'go-auth'"));
     assert_eq!(pump(&broker), 0);
     let body: Value = serde_json::from_str(&service.requests()[0].1).expect("JSON");

@@ -57,7 +57,8 @@ fn a_file_that_begins_anew_says_how_many_users_it_had() {
 #[test]
 fn a_link_stays_one_and_its_file_is_changed() {
     let place = Place::new();
-    let (file, link) = (place.path("users"), place.path("link"));
+    let file = place.path("users");
+    let link = place.path("link");
     fs::write(&file, "").expect("a file");
     std::os::unix::fs::symlink("users", &link).expect("a link");
     passwd(&["-b", "-H", "sha512", &link, "alice", "x"], "").text();
@@ -138,7 +139,8 @@ fn a_file_of_mosquittos_program_is_read_and_changed() {
 fn mosquitto_lets_in_by_a_file_of_ours() {
     let place = Place::new();
     let Some(mosquitto) = Launch::mosquitto() else { return };
-    let (file, config) = (place.path("users"), place.path("conf"));
+    let file = place.path("users");
+    let config = place.path("conf");
     passwd(&["-c", "-b", "-H", "sha512-pbkdf2", "-I", "1000", &file, "alice", "secret"], "").text();
     passwd(&["-b", "-H", "sha512", &file, "bob", "secret"], "").text();
     fs::set_permissions(&place.0, PermissionsExt::from_mode(0o755)).expect("its mode");

@@ -53,7 +53,8 @@ fn guests_are_disconnected_when_guests_are_not_let_in_any_more() {
     let place = Place::new();
     write(&place, "allow_anonymous = true\n", &[line("alice", "1")]);
     let mut broker = Launch::new().args(&["--config", &place.path("primer.toml")]).start();
-    let (mut guest, mut alice) = (Client::v5(broker.addr(), "guest"), connect(&broker, "alice", "1"));
+    let mut guest = Client::v5(broker.addr(), "guest");
+    let mut alice = connect(&broker, "alice", "1");
     write(&place, "allow_anonymous = false\n", &[line("alice", "1")]);
     broker.hang_up_and_wait("Reloaded; 1 users");
     assert_eq!(guest.expect_closed(), Some(0x87));

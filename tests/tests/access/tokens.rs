@@ -48,7 +48,8 @@ fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
         reload(&place, &mut broker, &format!("[jwt]\n{source}"));
         assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the secret is gone");
         for signer in &signers {
-            let (token, other) = (signer.token(&claims), signer.token(&json!({"sub": source})));
+            let token = signer.token(&claims);
+            let other = signer.token(&json!({"sub": source}));
             assert_eq!(code_of(&broker, &token), 0, "{source}");
             let parts = token.rsplit_once('.').zip(other.rsplit_once('.')).expect("tokens");
             assert_eq!(code_of(&broker, &format!("{}.{}", parts.0.0, parts.1.1)), WRONG, "{source}");
@@ -186,7 +187,8 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
     broker.restart();
     publish(&broker, "restarted");
     stop(&mut broker);
-    let (dump, restored) = (place.path("dump"), place.path("restored"));
+    let dump = place.path("dump");
+    let restored = place.path("restored");
     ran::run(&["dump", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
     ran::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
     let broker = Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &restored]).start();
@@ -210,7 +212,8 @@ fn the_rights_of_a_token_bind_the_replica_at_another_node() {
     let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
     write(&place, "primer.toml", &with_secret(ROOT));
     let binds = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
-    let (config, join) = (place.path("primer.toml"), format!("a secret for the tests@{}", binds.join(",")));
+    let config = place.path("primer.toml");
+    let join = format!("a secret for the tests@{}", binds.join(","));
     let [mut first, second] = [0, 1].map(|at| {
         Broker::with_args(&["-c", &config, "--join", &join, "--cluster-bind", &binds[at], "--node", &format!("n{at}")])
     });
@@ -258,7 +261,8 @@ fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
     let Some(_) = Signer::with_secret(&place, SECRET) else { return };
     let [old, new] = ["old", "new"].map(|name| Signer::generate(&place, name, "EdDSA"));
     let token = |signer: &Signer, kid: &str| signer.token_with(json!({"kid": kid}), &json!({"sub": "pump"}));
-    let (old_token, new_token) = (token(&old, "old"), token(&new, "new"));
+    let old_token = token(&old, "old");
+    let new_token = token(&new, "new");
     let service = Service::start(Reply::With(503, String::new()));
     let config = format!("[jwt]\njwks_url = '{}'\n", service.url());
     let mut broker = start(&place, &config);

@@ -26,7 +26,8 @@ fn the_odd_broker_itself_keeps_its_promises() {
 #[test]
 fn lost_messages_are_counted_and_do_not_stop_the_run() {
     let report = against(Oddity::DropsTenth, "p2p -c 1 --rate 1000").faulty();
-    let (sent, lost) = (count(&report, "sent"), count(&report, "lost"));
+    let sent = count(&report, "sent");
+    let lost = count(&report, "lost");
     assert!(lost >= 20 && lost <= sent / 10 + 10, "one in ten of 300: {report}");
     assert_eq!((count(&report, "doubled"), count(&report, "reordered")), (0, 0), "{report}");
     // A closed loop must continue. Lost messages must not fill its window of 10, which would happen after 100 messages.
@@ -39,7 +40,8 @@ fn doubled_messages_are_counted_and_not_received_twice() {
     let report = against(Oddity::DoublesTenth, "p2p -c 1 --rate 1000").faulty();
     assert!(count(&report, "doubled") >= 20, "{report}");
     assert_eq!((count(&report, "lost"), count(&report, "reordered")), (0, 0), "{report}");
-    let (sent, received) = (count(&report, "sent"), count(&report, "received"));
+    let sent = count(&report, "sent");
+    let received = count(&report, "received");
     assert!(received < sent + count(&report, "doubled"), "{report}");
 }
 
@@ -132,7 +134,8 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
     let broker = Launch::new().args(&["--max-queued-messages", "100"]).start();
     let words = format!("backlog -n 1000 -c 2 -d 1 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
-    let (received, lost) = (count(&report, "received"), count(&report, "lost"));
+    let received = count(&report, "received");
+    let lost = count(&report, "lost");
     assert!(received > 0 && received < 1000 && received + lost == 1000, "{report}");
     // Refused messages are not lost: the broker reports the refusal to the publisher, and the publisher continues.
     // The queue is far shorter than the window of 100, so that even the fastest subscriber causes refusals.

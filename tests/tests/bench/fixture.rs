@@ -76,7 +76,8 @@ impl Running {
         let mut text = |pipe: fn(&mut Self) -> &mut Option<JoinHandle<String>>| {
             pipe(&mut self).take().expect("a pipe").join().expect("its text")
         };
-        let (stdout, stderr) = (text(|run| &mut run.stdout), text(|run| &mut run.stderr));
+        let stdout = text(|run| &mut run.stdout);
+        let stderr = text(|run| &mut run.stderr);
         Ran { code: status.code(), stdout, stderr, words: std::mem::take(&mut self.words) }
     }
 }

@@ -63,7 +63,8 @@ fn fans_and_groups_of_several_threads() {
         }
     }
     let report = run(&broker, "fan-out -c 5");
-    let (sent, received) = (count(&report, "sent"), count(&report, "received"));
+    let sent = count(&report, "sent");
+    let received = count(&report, "received");
     assert!(received > sent, "five get each message: {report}");
 }
 

@@ -120,7 +120,8 @@ impl State {
 
     fn publish(&mut self, first: u8, body: &[u8]) {
         self.messages += 1;
-        let (is_tenth, is_hundredth) = (self.messages % 10 == 5, self.messages == 100);
+        let is_tenth = self.messages % 10 == 5;
+        let is_hundredth = self.messages == 100;
         let topic = body[2..2 + usize::from(body[1])].to_vec();
         let mut bytes = vec![first, u8::try_from(body.len()).expect("a small packet")];
         bytes.extend_from_slice(body);

@@ -62,20 +62,24 @@ fn acknowledge(raw: &mut Raw, tally: &mut Tally, held: &mut BTreeSet<u16>, until
             }
             other => panic!("{other:?}"),
         };
-        let _the_edge_may_be_dead = raw.try_send(&answer);
+        // The edge may be dead.
+        let _ = raw.try_send(&answer);
     }
 }
 
 /// Drains a backlog to a remote that knows no marks. Returns the repetitions after each kill of the edge.
-fn kill_the_edge((count, kills): (u32, u32), qos: u8) -> Vec<u32> {
+fn kill_the_edge(count: u32, kills: u32, qos: u8) -> Vec<u32> {
     let port = free_port();
     let mut edge = Edge::to(port, &format!("out = [{{ topic = \"a/#\", qos = {qos} }}]"));
     publish_numbers(edge.addr(), "a/1", 0..count, qos);
     edge.broker.restart();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the port");
-    let (mut tally, mut held, mut repetitions) = (Tally::default(), BTreeSet::new(), Vec::new());
+    let mut tally = Tally::default();
+    let mut held = BTreeSet::new();
+    let mut repetitions = Vec::new();
     for life in 1..=kills + 1 {
-        let (mut raw, before) = (Raw::over(listener.accept().expect("the bridge").0), tally.twice);
+        let mut raw = Raw::over(listener.accept().expect("the bridge").0);
+        let before = tally.twice;
         let until = (u64::from(count) * u64::from(life) / u64::from(kills + 1)).try_into().expect("a count");
         acknowledge(&mut raw, &mut tally, &mut held, until);
         edge.broker.kill9();
@@ -94,14 +98,15 @@ fn kill_the_edge((count, kills): (u32, u32), qos: u8) -> Vec<u32> {
 
 #[test]
 fn a_killed_edge_loses_nothing_and_repeats_one_window_at_most() {
-    let repetitions = kill_the_edge(size(), 1);
+    let (count, kills) = size();
+    let repetitions = kill_the_edge(count, kills, 1);
     assert!(repetitions.iter().all(|twice| *twice <= WINDOW), "{repetitions:?}");
 }
 
 #[test]
 fn a_killed_edge_repeats_nothing_at_qos_2() {
     let (count, kills) = size();
-    assert_eq!(kill_the_edge((count / 10, kills), 2).iter().sum::<u32>(), 0);
+    assert_eq!(kill_the_edge(count / 10, kills, 2).iter().sum::<u32>(), 0);
 }
 
 fn resume(broker: &Broker) -> Client {
@@ -109,7 +114,7 @@ fn resume(broker: &Broker) -> Client {
 }
 
 /// Drains a backlog from one Primer to another, and kills either. Returns the number of repetitions.
-fn kill_either((count, kills): (u32, u32), is_inward: bool, qos: u8) -> u32 {
+fn kill_either(count: u32, kills: u32, is_inward: bool, qos: u8) -> u32 {
     let port = free_port();
     let mut far =
         Launch::new().port(port).args(&["--data", "data"]).env("PRIMER_SESSIONS__MAX_QUEUED_BYTES", "1G").start();
@@ -130,7 +135,8 @@ fn kill_either((count, kills): (u32, u32), is_inward: bool, qos: u8) -> u32 {
             if life % 2 == 0 { source.restart() } else { target.restart() }
         }
     }
-    let (mut archive, mut tally) = (resume(target), Tally::default());
+    let mut archive = resume(target);
+    let mut tally = Tally::default();
     while tally.next < count {
         tally.count(&archive.recv().payload);
     }
@@ -142,7 +148,8 @@ fn kill_either((count, kills): (u32, u32), is_inward: bool, qos: u8) -> u32 {
 #[test]
 fn two_primers_lose_nothing_when_either_is_killed() {
     for is_inward in [false, true] {
-        assert!(kill_either(size(), is_inward, 1) <= size().1 * WINDOW);
+        let (count, kills) = size();
+        assert!(kill_either(count, kills, is_inward, 1) <= kills * WINDOW);
     }
 }
 
@@ -150,6 +157,6 @@ fn two_primers_lose_nothing_when_either_is_killed() {
 fn two_primers_repeat_nothing_at_qos_2_when_either_is_killed() {
     let (count, kills) = size();
     for is_inward in [false, true] {
-        assert_eq!(kill_either((count / 10, kills), is_inward, 2), 0);
+        assert_eq!(kill_either(count / 10, kills, is_inward, 2), 0);
     }
 }

@@ -75,7 +75,8 @@ pub(crate) fn publish_numbers(address: SocketAddr, topic: &str, numbers: Range<u
     let mut client = Client::v311(address, "numbers");
     // mosquitto drops what exceeds its 20 open exchanges.
     for some in numbers.collect::<Vec<_>>().chunks(if qos == 2 { 10 } else { 1_000 }) {
-        let (version, pids) = (client.version(), || (1..).take(some.len()));
+        let version = client.version();
+        let pids = || (1..).take(some.len());
         let packet =
             |(number, pid)| wire::publish(version, topic, format!("{number:200}").as_bytes()).qos(qos, pid).build();
         client.send(&some.iter().zip(pids()).flat_map(packet).collect::<Vec<_>>());

@@ -35,7 +35,8 @@ fn read_posts(stream: &TcpStream, posts: &Sender<Post>) -> io::Result<()> {
     loop {
         let lines: Vec<String> =
             (&mut input).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        let (head, mut body) = (lines.join("\n").to_lowercase(), String::new());
+        let head = lines.join("\n").to_lowercase();
+        let mut body = String::new();
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         (&mut input).take(len.ok_or(io::ErrorKind::UnexpectedEof)?).read_to_string(&mut body)?;
         posts.send(Post { head, body, stream: stream.try_clone()? }).map_err(io::Error::other)?;
@@ -44,7 +45,8 @@ fn read_posts(stream: &TcpStream, posts: &Sender<Post>) -> io::Result<()> {
 
 /// Starts a service, and a broker whose bridge to that service is paused.
 fn start(keys: &str) -> (Edge, Receiver<Post>) {
-    let (listener, (sender, posts)) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"), mpsc::channel());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let (sender, posts) = mpsc::channel();
     let address = format!("address = \"http://{}/write?db=plant\"", listener.local_addr().expect("an address"));
     thread::spawn(move || {
         for (stream, sender) in listener.incoming().map_while(Result::ok).zip(std::iter::repeat(sender)).take(100) {
@@ -89,7 +91,8 @@ fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
 
 #[test]
 fn only_the_bad_line_of_a_batch_becomes_a_dead_letter() {
-    let ((edge, posts), mut taken) = (start("body = \"lines\""), Vec::new());
+    let (edge, posts) = start("body = \"lines\"");
+    let mut taken = Vec::new();
     publish_numbers(edge.addr(), "a/1", 0..20, 1);
     against(&edge.broker, "bridge resume up").text();
     while taken.len() < 19 {
@@ -128,7 +131,8 @@ fn a_time_out_halves_the_batch_and_a_body_without_an_end_does_not_undo_a_200() {
     let (edge, posts) = start("body = \"lines\"\nbatch = 8\nack_timeout = \"2s\"");
     publish_numbers(edge.addr(), "a/1", 0..8, 1);
     against(&edge.broker, "bridge resume up").text();
-    let (_too_slow, mut second) = (next(&posts), next(&posts));
+    let _too_slow = next(&posts);
+    let mut second = next(&posts);
     assert_eq!(second.lines(), ["0", "1", "2", "3"]);
     write!(second.stream, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").expect("the bridge waits");
     assert_eq!(next(&posts).lines()[0], "4");

@@ -48,13 +48,15 @@ fn with_input(broker: &Broker, words: &str, input: &str) -> Ran {
 
 #[test]
 fn a_bridge_is_created_changed_and_removed_by_commands() {
-    let (mut edge, remote) = (Broker::with_args(&["--data", "data"]), Broker::start());
+    let mut edge = Broker::with_args(&["--data", "data"]);
+    let remote = Broker::start();
     against(&edge, "bridge ls").printed(0, &["there are no bridges"]);
     let create = format!("bridge create up {} --out a/#=site/a/# --in do/# client_id=17 password=4711", url(&remote));
     against(&edge, &create).printed(0, &["\"up\" is created"]);
     against(&edge, &create).printed(0, &["\"up\" is created"]);
     await_state(&edge, "up", "connected");
-    let (mut there, mut here) = (subscriber(&remote, "site/#"), subscriber(&edge, "do/#"));
+    let mut there = subscriber(&remote, "site/#");
+    let mut here = subscriber(&edge, "do/#");
     Client::v5(edge.addr(), "sensor").publish("a/1", "up", 1);
     assert_next(&mut there, "site/a/1", "up");
     there.publish("do/it", "down", 1);
@@ -79,8 +81,10 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
 
 #[test]
 fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
-    let (edge, remote) = (Broker::start(), Broker::start());
-    let (mut sensor, mut there) = (Client::v5(edge.addr(), "sensor"), subscriber(&remote, "a/#"));
+    let edge = Broker::start();
+    let remote = Broker::start();
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    let mut there = subscriber(&remote, "a/#");
     against(&edge, &format!("bridge create up {} --out a/#", url(&remote))).text();
     await_state(&edge, "up", "connected");
     against(&edge, "bridge pause up").printed(0, &["is paused"]);
@@ -96,7 +100,8 @@ fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
 
 #[test]
 fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() {
-    let (edge, port) = (Broker::start(), free_port());
+    let edge = Broker::start();
+    let port = free_port();
     against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# retry=[3600]")).text();
     await_state(&edge, "up", "disconnected");
     let mut sensor = Client::v5(edge.addr(), "sensor");
@@ -116,7 +121,8 @@ fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() 
 
 #[test]
 fn the_messages_of_a_removed_bridge_wait_for_its_successor() {
-    let (edge, remote) = (Broker::start(), Broker::start());
+    let edge = Broker::start();
+    let remote = Broker::start();
     against(&edge, &format!("bridge create up mqtt://127.0.0.1:{} --out a/#", free_port())).text();
     Client::v5(edge.addr(), "sensor").publish("a/1", "x", 1);
     against(&edge, "bridge rm up").printed(0, &["`primer queue rm bridge/up`"]);
@@ -127,7 +133,8 @@ fn the_messages_of_a_removed_bridge_wait_for_its_successor() {
 
 #[test]
 fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
-    let (edge, folder) = (Broker::start(), ScratchDir::new("bridge"));
+    let edge = Broker::start();
+    let folder = ScratchDir::new("bridge");
     let toml = "[bridges.up]\naddress = \"mqtts://127.0.0.1:1\"\ncafile = \"ca.crt\"\nrate = 5\nenabled = false";
     let file = certificates::write(&folder, "up.toml", toml);
     let created = against(&edge, &format!("bridge create up --file {} rate=7 --json", text_of(&file))).json();
@@ -152,13 +159,15 @@ fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
 
 #[test]
 fn a_configured_bridge_follows_its_file_and_no_command() {
-    let (remote, folder) = (Broker::start(), ScratchDir::new("bridge"));
+    let remote = Broker::start();
+    let folder = ScratchDir::new("bridge");
     let config = |to: &str| {
         let text = format!("[bridges.up]\naddress = \"{}\"\nout = [{{ topic = \"a\", to = \"{to}\" }}]", url(&remote));
         certificates::write(&folder, "primer.toml", &text)
     };
     let mut edge = Broker::with_args(&["-c", text_of(&config("old"))]);
-    let (mut sensor, mut there) = (Client::v5(edge.addr(), "sensor"), subscriber(&remote, "#"));
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    let mut there = subscriber(&remote, "#");
     sensor.publish("a", "1", 1);
     assert_next(&mut there, "old", "1");
     against(&edge, "bridge update up rate=5").failed(1, &["is in the configuration"]);
@@ -197,7 +206,8 @@ fn an_imported_bridge_runs_against_mosquitto() {
         free_port(),
         remote.addr()
     );
-    let (conf, toml) = (certificates::write(&folder, "mosquitto.conf", &conf), folder.join("primer.toml"));
+    let conf = certificates::write(&folder, "mosquitto.conf", &conf);
+    let toml = folder.join("primer.toml");
     ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["the bridge is named head-office"]);
     assert!(fs::read_to_string(&toml).expect("the new file").contains("[[bridges.head-office.in]]"));
     ran::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
@@ -206,7 +216,8 @@ fn an_imported_bridge_runs_against_mosquitto() {
     assert_next(&mut there, "site/online", "1");
     await_state(&edge, "head-office", "connected");
     let mut here = subscriber(&edge, "#");
-    let (mut sensor, mut office) = (Client::v5(edge.addr(), "sensor"), Client::v5(remote.addr(), "office"));
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    let mut office = Client::v5(remote.addr(), "office");
     for (is_local, topic_here, topic_there) in [
         (true, "sensors/t", "site/sensors/t"),
         (true, "chat", "site/chat"),

@@ -22,9 +22,11 @@ fn payload_on_disk(edge: &Edge) -> u64 {
 #[test]
 fn a_healthy_link_writes_no_payload_for_qos_0_or_with_hold() {
     let far = Broker::start();
-    let (edge, mut there) = (Edge::to(far.port(), &format!("hold = \"5s\"\n{OUT}")), reader(far.addr(), "a/#"));
+    let edge = Edge::to(far.port(), &format!("hold = \"5s\"\n{OUT}"));
+    let mut there = reader(far.addr(), "a/#");
     edge.await_status("state", "connected");
-    let (before, mut sensor) = (payload_on_disk(&edge), Client::v5(edge.addr(), ""));
+    let before = payload_on_disk(&edge);
+    let mut sensor = Client::v5(edge.addr(), "");
     for number in 0..100 {
         sensor.publish("a/1", format!("{number:1000}"), u8::from(number % 2 == 0));
         expect_numbers(&mut there, "a/1", number..number + 1);
@@ -74,7 +76,8 @@ fn a_full_queue_here_leaves_the_messages_at_the_remote_until_there_is_room() {
     edge.await_status("state", "connected");
     publish_numbers(far.addr(), "jobs", 0..25, 1);
     primer_harness::eventually("a refusal", || edge.status()["counters"]["refused_here"] != serde_json::json!({}));
-    let (mut worker, mut next) = (Client::v5(edge.addr(), ""), 0);
+    let mut worker = Client::v5(edge.addr(), "");
+    let mut next = 0;
     worker.subscribe("$queue/jobs", 1);
     while next < 25 {
         let number = number_of(&worker.recv().payload);
@@ -85,7 +88,8 @@ fn a_full_queue_here_leaves_the_messages_at_the_remote_until_there_is_room() {
 
 #[test]
 fn a_rule_fills_the_outbox_and_the_acl_limits_the_bridge() {
-    let (far, files) = (Broker::start(), ScratchDir::new("edge"));
+    let far = Broker::start();
+    let files = ScratchDir::new("edge");
     fs::create_dir(files.join("rules")).expect("a folder");
     let rule = "rule(\"loud\", \"raw/#\", |msg| { msg.set_level(0, \"a\"); enqueue(\"bridge/up\", msg); ok });";
     fs::write(files.join("rules/loud.rhai"), rule).expect("a file");
@@ -95,7 +99,8 @@ fn a_rule_fills_the_outbox_and_the_acl_limits_the_bridge() {
     let rest = "[rules]\ndirectory = \"rules\"\n[access]\nallow_anonymous = true\nacl_file = \"acl\"";
     let edge = Edge::start(files, &format!("address = \"mqtt://{}\"\n{mappings}\n{rest}", far.addr()));
     edge.await_status("state", "connected");
-    let (mut here, mut there) = (reader(edge.addr(), "do/#"), reader(far.addr(), "site/#"));
+    let mut here = reader(edge.addr(), "do/#");
+    let mut there = reader(far.addr(), "site/#");
     for topic in ["a/secret", "a/open", "raw/1"] {
         publish_numbers(edge.addr(), topic, 0..1, 1);
     }
@@ -128,7 +133,8 @@ fn large_messages_for_a_remote_that_does_not_read_wait_on_the_disk_and_not_in_me
     let edge = Edge::to(far.port(), &format!("{OUT}\n[node]\nmemory_limit = \"128M\""));
     edge.await_status("state", "connected");
     far.pause();
-    let (mut sensor, payload) = (Client::v5(edge.addr(), ""), vec![0; 1 << 20]);
+    let mut sensor = Client::v5(edge.addr(), "");
+    let payload = vec![0; 1 << 20];
     for number in 0..150 {
         assert_eq!(sensor.publish("a/1", &payload, 1), 0, "message {number}");
     }
@@ -143,7 +149,8 @@ fn a_forged_count_of_rules_does_not_get_a_message_past_the_ingress() {
     )
     .expect("a file");
     let broker = Broker::with_args(&["--rules", &files.display().to_string()]);
-    let (mut here, mut forger) = (reader(broker.addr(), "a/#"), Client::v5(broker.addr(), ""));
+    let mut here = reader(broker.addr(), "a/#");
+    let mut forger = Client::v5(broker.addr(), "");
     for count in [255, 40] {
         let mark = format!("aaaaaaaa.{count};{count}");
         forger.publish_with("a/1", "secret", 1, &[primer_harness::wire::prop::user_property("primer-via", &mark)]);

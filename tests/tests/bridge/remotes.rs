@@ -9,7 +9,8 @@ use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};
 
 /// Starts mosquitto with further lines of configuration.
 fn mosquitto(port: u16, lines: &str) -> Option<Broker> {
-    let (files, head) = (ScratchDir::new("mosquitto"), "allow_anonymous true\nmax_queued_messages 100000");
+    let files = ScratchDir::new("mosquitto");
+    let head = "allow_anonymous true\nmax_queued_messages 100000";
     let path = files.join("mosquitto.conf");
     fs::write(&path, format!("{head}\n{lines}\n")).expect("a file");
     Some(Launch::mosquitto()?.port(port).args(&["-c", &path.display().to_string()]).start())
@@ -29,7 +30,8 @@ fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
         let inward = format!("in = [{{ topic = \"site/a/#\", to = \"a/#\", qos = {qos} }}]");
         let edge = Edge::to(far.port(), &format!("version = \"{version}\"\n{out}\n{inward}"));
         edge.await_status("state", "connected");
-        let (mut here, mut there) = (reader(edge.addr(), "a/#"), v311_reader(far.addr(), "reader", "site/#"));
+        let mut here = reader(edge.addr(), "a/#");
+        let mut there = v311_reader(far.addr(), "reader", "site/#");
         publish_numbers(edge.addr(), "a/debug", 0..1, 1);
         expect_numbers(&mut here, "a/debug", 0..1);
         for (address, topic, numbers) in [(edge.addr(), "a", 0..100), (far.addr(), "site/a", 100..200)] {
@@ -89,7 +91,8 @@ fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_r
 #[test]
 fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
     for (version, times_max) in [("mqttv50", 1), ("mqttv311", 64)] {
-        let (office, port) = (Broker::start(), free_port());
+        let office = Broker::start();
+        let port = free_port();
         let lines =
             format!("connection up\naddress {}\nbridge_protocol_version {version}\ntopic t/# both 1", office.addr());
         let Some(middle) = mosquitto(port, &lines) else { return };
@@ -122,7 +125,8 @@ fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
     let edge = Edge::to(address.port(), "out = [{ topic = \"a/#\" }]\nin = [{ topic = \"a/#\" }]");
     edge.await_status("state", "connected");
     assert_eq!(edge.status()["version"], "3.1.1");
-    let (mut here, mut there) = (reader(edge.addr(), "a/#"), v311_reader(address, "reader", "a/#"));
+    let mut here = reader(edge.addr(), "a/#");
+    let mut there = v311_reader(address, "reader", "a/#");
     for (address, numbers) in [(edge.addr(), 0..500), (address, 500..600)] {
         publish_numbers(address, "a/1", numbers.clone(), 1);
         expect_numbers(&mut there, "a/1", numbers.clone());
@@ -133,7 +137,8 @@ fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
 
 #[test]
 fn two_clones_of_one_card_get_each_others_messages() {
-    let (office, all) = (Broker::start(), "out = [{ topic = \"t/#\" }]");
+    let office = Broker::start();
+    let all = "out = [{ topic = \"t/#\" }]";
     let mut first = Edge::to(office.port(), all);
     first.await_status("state", "connected");
     first.broker.terminate();

@@ -25,7 +25,9 @@ fn start_remote(files: &ScratchDir, config: &str) -> Broker {
 #[test]
 fn a_renewed_certificate_counts_at_the_next_attempt_over_tls_and_websocket() {
     for (scheme, kind, path) in [("mqtts", "ssl", ""), ("wss", "wss", "/mqtt")] {
-        let (files, mut authority, port) = (ScratchDir::new("edge"), Authority::new("fleet"), free_port());
+        let files = ScratchDir::new("edge");
+        let mut authority = Authority::new("fleet");
+        let port = free_port();
         let _path = certificates::write(&files, "ca.crt", &authority.certificate_pem);
         let _paths = authority.server(&["localhost"]).write(&files, "far");
         let _paths = authority.expired_client("van").write(&files, "van");
@@ -71,17 +73,23 @@ fn grant(stream: &mut TcpStream, is_socks: bool) -> io::Result<String> {
 #[test]
 fn a_proxy_resolves_the_name_and_carries_the_bridge() {
     for (proxy, asked) in [("http://van:secret@", "Basic dmFuOnNlY3JldA=="), ("socks5h://", "office.invalid")] {
-        let (far, listener) = (Broker::start(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
-        let (address, target, (tell, told)) = (listener.local_addr().expect("an address"), far.addr(), mpsc::channel());
+        let far = Broker::start();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let target = far.addr();
+        let (tell, told) = mpsc::channel();
         thread::spawn(move || -> io::Result<()> {
-            let (mut near, mut far) = (listener.accept()?.0, TcpStream::connect(target)?);
+            let mut near = listener.accept()?.0;
+            let mut far = TcpStream::connect(target)?;
             tell.send(grant(&mut near, proxy.starts_with("socks"))?).expect("the test waits");
-            let (mut from, mut to) = (far.try_clone()?, near.try_clone()?);
+            let mut from = far.try_clone()?;
+            let mut to = near.try_clone()?;
             thread::spawn(move || io::copy(&mut from, &mut to));
             io::copy(&mut near, &mut far).and(far.shutdown(Shutdown::Both))
         });
         let keys = format!("address = \"mqtt://office.invalid\"\nproxy = \"{proxy}{address}\"\n{OUT}");
-        let (edge, mut there) = (Edge::start(ScratchDir::new("edge"), &keys), reader(far.addr(), "a/#"));
+        let edge = Edge::start(ScratchDir::new("edge"), &keys);
+        let mut there = reader(far.addr(), "a/#");
         publish_numbers(edge.addr(), "a/1", 0..10, 1);
         expect_numbers(&mut there, "a/1", 0..10);
         let request = told.recv_timeout(TIMEOUT).expect("a request");

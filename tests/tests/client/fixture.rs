@@ -96,7 +96,8 @@ pub(crate) fn publish(broker: &Broker, args: &[&str]) {
 /// messages it does not print. Publishing to this topic with MQTT 5.0 returns 0x10 until the subscription exists.
 #[track_caller]
 pub(crate) fn subscribe(broker: &Broker, args: &[&str]) -> Child {
-    let (ready, mut args) = (ready_topic(), args.to_vec());
+    let ready = ready_topic();
+    let mut args = args.to_vec();
     args.extend(["-t", &ready, "-T", &ready]);
     let child = start(&mut ours(broker.port(), "sub", &args));
     await_subscription(broker, &ready);

@@ -23,7 +23,8 @@ fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {
 
 #[test]
 fn the_messages_of_all_nodes_cross_one_connection_once() {
-    let (cluster, far) = (Cluster::start(3), Broker::start());
+    let cluster = Cluster::start(3);
+    let far = Broker::start();
     create(&cluster.nodes, &far, &[]);
     let mut there = worker(&far, "a/#");
     for node in &cluster.nodes {
@@ -38,14 +39,18 @@ fn the_messages_of_all_nodes_cross_one_connection_once() {
 
 #[test]
 fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
-    let (mut cluster, far) = (Cluster::start_with(2, DATA), Broker::start());
+    let mut cluster = Cluster::start_with(2, DATA);
+    let far = Broker::start();
     // MQTT 3.1.1 has no marks, by which the remote would drop the repetitions.
     let first = create(&cluster.nodes, &far, &["version=3.1.1", "receive_maximum=50", "rate=1000"]);
-    let (mut there, mut here) = (worker(&far, "a/#"), worker(&cluster.nodes[1 - first], "do/#"));
+    let mut there = worker(&far, "a/#");
+    let mut here = worker(&cluster.nodes[1 - first], "do/#");
     publish_numbers(&cluster.nodes[first], "a/1", 0..3_000);
     expect_numbers(&mut there, 0..1_000);
     cluster.nodes[first].pause();
-    let (silent_since, mut next, mut twice) = (Instant::now(), 1_000, 0);
+    let silent_since = Instant::now();
+    let mut next = 1_000;
+    let mut twice = 0;
     publish_numbers(&far, "do/1", 0..100);
     eventually("the take-over", || json(&cluster.nodes[1 - first], &["bridge", "show", "up"])["state"] == "connected");
     let took = silent_since.elapsed();
@@ -63,7 +68,8 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
 /// Regression: the node that won the election after the heal sat out its pause of up to a minute.
 #[test]
 fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
-    let (sites, far) = (Sites::start(2), Broker::start());
+    let sites = Sites::start(2);
+    let far = Broker::start();
     let first = create(&sites.nodes, &far, &["retry=[1,600]"]);
     let is = |at: usize, state: &str| json(&sites.nodes[at], &["bridge", "show", "up"])["state"] == state;
     let mut there = worker(&far, "a/#");

@@ -28,7 +28,8 @@ fn fails(node: &Broker, arguments: &[&str], word: &str) {
 
 #[test]
 fn brokers_join_and_leave_while_they_run() {
-    let ((mut one, _), (mut two, _)) = (alone("one"), alone("two"));
+    let (mut one, _) = alone("one");
+    let (mut two, _) = alone("two");
     fails(&two, &["cluster", "status"], "alone");
     let created = json(&one, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
@@ -64,7 +65,8 @@ fn brokers_join_and_leave_while_they_run() {
 #[test]
 fn a_broker_remembers_the_cluster_that_it_was_started_for() {
     let port = free_port();
-    let (first, seed) = (cluster_args("first", port), format!("{SECRET}@127.0.0.1:{port}"));
+    let first = cluster_args("first", port);
+    let seed = format!("{SECRET}@127.0.0.1:{port}");
     let args: Vec<&str> = first.iter().map(String::as_str).chain(["--join", &seed]).collect();
     let first = Broker::with_args(&args);
     let (mut second, args) = alone("second");

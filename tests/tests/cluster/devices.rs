@@ -85,7 +85,8 @@ fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_aga
     let Pair { nodes, relays } = pair(&["--config", &folder.arg("devices.toml")]);
     let desire = |node: usize, state: &str| json(&nodes[node], &["device", "twin", "pump", "--desired", state]);
     let desired = |node: usize| json(&nodes[node], &["device", "twin", "pump"])["state"]["desired"].clone();
-    let (mut watcher, mut pump) = (watch(&nodes[1], "$device/#"), Client::v5(nodes[0].addr(), "pump"));
+    let mut watcher = watch(&nodes[1], "$device/#");
+    let mut pump = Client::v5(nodes[0].addr(), "pump");
     assert_eq!(next(&mut watcher), json!(["pump", true, 1, "connected"]));
     pump.subscribe("$aws/things/pump/shadow/update/delta", 1);
     desire(1, r#"{"gone":0,"both":0}"#);

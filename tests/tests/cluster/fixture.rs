@@ -122,7 +122,8 @@ impl Relay {
                 let Ok(from) = stream else { continue };
                 let Ok(to) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) else { continue };
                 for (way, (from, to)) in [(&from, &to), (&to, &from)].into_iter().enumerate() {
-                    let (from, to) = (from.try_clone().expect("a socket"), to.try_clone().expect("a socket"));
+                    let from = from.try_clone().expect("a socket");
+                    let to = to.try_clone().expect("a socket");
                     let ways = Arc::clone(&ways);
                     thread::spawn(move || pass(&ways, way, from, to));
                 }
@@ -178,7 +179,8 @@ fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
             _ => break,
         }
     }
-    let _both_may_be_gone = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+    // Both may be gone.
+    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }
 
 /// Two nodes that reach each other through relays only.
@@ -191,8 +193,10 @@ pub(crate) fn pair(more: &[&str]) -> Pair {
     let ports = [free_port(), free_port()];
     let relays = ports.map(Relay::to);
     let start = |at: usize| {
-        let (join, bind) = (format!("{SECRET}@127.0.0.1:{}", relays[1 - at].port), format!("127.0.0.1:{}", ports[at]));
-        let (own, name) = (format!("127.0.0.1:{}", relays[at].port), format!("node{at}"));
+        let join = format!("{SECRET}@127.0.0.1:{}", relays[1 - at].port);
+        let bind = format!("127.0.0.1:{}", ports[at]);
+        let own = format!("127.0.0.1:{}", relays[at].port);
+        let name = format!("node{at}");
         let args = ["--join", &join, "--cluster-bind", &bind, "--advertise", &own, "--node", &name];
         Broker::with_args(&[&args, more].concat())
     };
@@ -309,7 +313,8 @@ impl Sites {
         let relays: Vec<Vec<Relay>> = (0..count).map(|_| ports.iter().copied().map(Relay::to).collect()).collect();
         let start = |at: usize| {
             let seeds: Vec<String> = relays[at].iter().map(|relay| format!("127.0.0.1:{}", relay.port)).collect();
-            let (own, join) = (cluster_args(&format!("node{at}"), ports[at]), format!("{SECRET}@{}", seeds.join(",")));
+            let own = cluster_args(&format!("node{at}"), ports[at]);
+            let join = format!("{SECRET}@{}", seeds.join(","));
             // Nobody listens at the advertised address, which leaves the seeds.
             let args =
                 own.iter().map(String::as_str).chain(["--join", &join, "--advertise", "127.0.0.1:1", "--data", "data"]);

@@ -31,7 +31,8 @@ fn churn(node: &Broker, round: usize, payload: &[u8]) {
 
 #[test]
 fn a_node_keeps_little_in_memory_for_a_sleeping_node() {
-    let (rounds, payload) = (80, vec![7; 50_000]);
+    let rounds = 80;
+    let payload = vec![7; 50_000];
     let mut cluster = Cluster::start_with(2, &[DATA, &["--disk-limit", "2G"]].concat());
     apply(&cluster.nodes, r#"rule("r", "rule", |msg| { enqueue("mapped", msg); ok });"#);
     let [node, sleeper] = &mut cluster.nodes[..] else { unreachable!() };
@@ -47,7 +48,8 @@ fn a_node_keeps_little_in_memory_for_a_sleeping_node() {
     let mut consumers = PATHS.map(|(_, filter)| filter.map(consumer));
     sleeper.pause();
     eventually("the node is lost", || status_of(node, 1)["state"] == "lost");
-    let (mut publisher, mut sizes) = (worker(node, "nothing"), Vec::new());
+    let mut publisher = worker(node, "nothing");
+    let mut sizes = Vec::new();
     for round in 0..rounds {
         for ((topic, _), consumer) in PATHS.into_iter().zip(&mut consumers) {
             let packet = |pid| wire::publish(Version::V5, topic, &payload).qos(1, pid).build();

@@ -42,7 +42,8 @@ fn a_client_that_hops_under_load_gets_each_message_once_and_in_order() {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         for at in 0..3 {
-            let (mut publisher, is_over) = (cluster.client(at, ""), &is_over);
+            let mut publisher = cluster.client(at, "");
+            let is_over = &is_over;
             let numbers = (0..5_000).take_while(|_| !is_over.load(Ordering::Relaxed));
             scope.spawn(move || {
                 numbers.for_each(|n| assert_eq!(publisher.publish(&format!("from/{at}"), n.to_string(), 1), 0));
@@ -67,7 +68,8 @@ fn a_client_that_hops_under_load_gets_each_message_once_and_in_order() {
 /// Leaves one exchange at QoS 2 in each phase at node 0, and checks that node 1 completes them after `between`.
 pub(crate) fn exchanges_go_on(between: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::start_with(2, DATA);
-    let (mut van, mut office) = (resume(&cluster.nodes[0], "van"), cluster.client(1, "office"));
+    let mut van = resume(&cluster.nodes[0], "van");
+    let mut office = cluster.client(1, "office");
     van.manual_ack();
     van.subscribe("orders", 2);
     office.subscribe("bills", 2);

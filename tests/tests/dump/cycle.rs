@@ -146,7 +146,9 @@ fn find(broker: &Broker, left: &Left) {
 #[test]
 fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     let place = ScratchDir::new("dump");
-    let (first, second, third) = (place.arg("first"), place.arg("second"), place.arg("third"));
+    let first = place.arg("first");
+    let second = place.arg("second");
+    let third = place.arg("third");
     let broker = serve(&first);
     let left = fill(&broker);
     stop(broker);
@@ -178,7 +180,8 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
 #[test]
 fn what_comes_after_a_restore_is_kept_beside_it() {
     let place = ScratchDir::new("dump");
-    let (first, second) = (place.arg("first"), place.arg("second"));
+    let first = place.arg("first");
+    let second = place.arg("second");
     let broker = serve(&first);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("old/0", "old", 1);

@@ -17,7 +17,8 @@ fn dumped(place: &ScratchDir) -> Vec<u8> {
 /// Checks that a restore into a new directory fails, from a file and from a stream, and leaves no files.
 #[track_caller]
 pub(crate) fn refused(place: &ScratchDir, dump: &[u8], texts: &[&str]) {
-    let (file, target) = (place.arg("bad"), place.arg("target"));
+    let file = place.arg("bad");
+    let target = place.arg("target");
     fs::write(&file, dump).expect("a file");
     primer(&["restore", "--data", &target, &file]).failed_with(texts);
     assert!(files_of(&place.file("target")).is_empty(), "something was written");

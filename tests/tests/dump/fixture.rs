@@ -59,7 +59,8 @@ pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
         // The program may stop reading before the end of the input.
-        let _it_may_not_want_all = stdin.write_all(&input);
+        // It may not want all.
+        let _ = stdin.write_all(&input);
     });
     let output = child.wait_with_output().expect("the program ends");
     writer.join().expect("the writer");

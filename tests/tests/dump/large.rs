@@ -101,7 +101,9 @@ fn size() -> (u64, usize) {
 fn memory_does_not_follow_the_payloads() {
     let (messages, payload_bytes) = size();
     let place = ScratchDir::new("dump");
-    let (first, second, data) = (place.arg("first"), place.arg("second"), place.arg("data"));
+    let first = place.arg("first");
+    let second = place.arg("second");
+    let data = place.arg("data");
     write_dump(&place.file("first"), messages, payload_bytes);
     let file_kib = fs::metadata(&first).expect("the dump").len() >> 10;
     println!("{messages} messages of {payload_bytes} bytes, {file_kib} KiB as a dump");
@@ -127,7 +129,8 @@ fn memory_does_not_follow_the_payloads() {
 fn a_dump_that_does_not_fit_the_disk_limit_is_refused() {
     let place = ScratchDir::new("dump");
     write_dump(&place.file("dump"), 12_000, 6_000);
-    let (dump, data) = (place.arg("dump"), place.arg("data"));
+    let dump = place.arg("dump");
+    let data = place.arg("data");
     let args = ["restore", "--data", &data, "--disk-limit", "40M", &dump];
     primer(&args).failed_with(&["nothing was restored", "--disk-limit"]);
     assert!(files(&place.file("data")).iter().all(|(path, _)| path.extension().is_none()), "something was left");

@@ -7,7 +7,8 @@ use crate::dump::fixture::{durable, primer, primer_with, serve, small_store, sto
 #[test]
 fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_all_else() {
     let place = ScratchDir::new("dump");
-    let (from, into) = (place.arg("from"), place.arg("into"));
+    let from = place.arg("from");
+    let into = place.arg("into");
     small_store(&from, "both", 3);
     let dump = primer(&["dump", "--data", &from]).good().stdout;
     let broker = serve(&into);

@@ -63,7 +63,8 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
         refused(&place, &made_up(2, &lines, r#""sessions":0,"queues":0,"messages":0"#), &texts);
     }
-    let (wrong, none) = (r#""sessions":0,"queues":2,"messages":0"#, r#""sessions":0,"messages":0"#);
+    let wrong = r#""sessions":0,"queues":2,"messages":0"#;
+    let none = r#""sessions":0,"messages":0"#;
     refused(&place, &made_up(2, &[jobs], wrong), &["altered", "1 queues", "says 2"]);
     refused(&place, &made_up(2, &[jobs], none), &["line 3", "missing field `queues`"]);
     refused(&place, &made_up(1, &[jobs], none), &["line 2", "a queue in a dump of format 1"]);
@@ -104,10 +105,12 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
         let place = format!(r#""name":"q","position":{position},"priority":0,"published_unix_ms":5{more}"#);
         format!(r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{{"queue":{{{place}}}}}]}}}}"#)
     };
-    let (third, sixth) = (message(3, ""), message(6, r#","id":"a""#));
+    let third = message(3, "");
+    let sixth = message(6, r#","id":"a""#);
     let fifth = message(5, r#","key":{"base64":"/w=="}"#);
     let dump = made_up(2, &[queue, &third, &sixth, &fifth], r#""sessions":0,"queues":1,"messages":3"#);
-    let (data, other) = (place.arg("data"), place.arg("other"));
+    let data = place.arg("data");
+    let other = place.arg("other");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     let again = primer(&["dump", "--data", &data]).good().stdout;
     assert_eq!(content(&again), content(&dump));

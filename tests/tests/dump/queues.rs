@@ -103,7 +103,9 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         let name = name.trim_matches('"');
         let info = queue(broker, &format!("info {name}"));
         let groups = info["groups"].as_array().expect("groups").iter().map(Value::to_string);
-        let (definition, is_paused, messages) = (&info["definition"], &info["is_paused"], &info["messages"]);
+        let definition = &info["definition"];
+        let is_paused = &info["is_paused"];
+        let messages = &info["messages"];
         told.push(format!("{name}: {messages}, {is_paused}, {definition}"));
         told.extend(groups);
         for mut message in seen(broker, name) {
@@ -157,7 +159,8 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
 #[test]
 fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done() {
     let place = ScratchDir::new("dump");
-    let (first, second) = (place.arg("first"), place.arg("second"));
+    let first = place.arg("first");
+    let second = place.arg("second");
     let mut broker = serve(&first);
     let delayed_since = fill(&broker);
     broker.kill9();
@@ -231,7 +234,8 @@ fn half_done(broker: &Broker, other_group: &str, of: &str) {
 #[test]
 fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     let place = ScratchDir::new("dump");
-    let (from, into) = (place.arg("from"), place.arg("into"));
+    let from = place.arg("from");
+    let into = place.arg("into");
     let broker = serve(&from);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 7");
     half_done(&broker, "backup", "dump");

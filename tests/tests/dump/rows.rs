@@ -42,7 +42,8 @@ fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
 #[test]
 fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
     let place = ScratchDir::new("dump");
-    let (first, second) = (place.arg("first"), place.arg("second"));
+    let first = place.arg("first");
+    let second = place.arg("second");
     let broker = serve(&first);
     let added = device(&broker, "add", "pump-7");
     let secret = added["devices"][0]["secret"].as_str().expect("a secret");
@@ -70,10 +71,12 @@ fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
 fn a_merge_replaces_rows_one_by_one() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
-    let (kept, other) = (row("t", "kept", "AAAA"), row("u", "both", ""));
+    let kept = row("t", "kept", "AAAA");
+    let other = row("u", "both", "");
     let there = dump_of(&[row("t", "both", "b2xk"), kept.clone(), other.clone()]);
     primer_with(&["restore", "--data", &data, "-"], &there).good();
-    let (replacing, added) = (row("t", "both", "bmV3"), row("t", "added", ""));
+    let replacing = row("t", "both", "bmV3");
+    let added = row("t", "added", "");
     let dump = dump_of(&[replacing.clone(), added.clone()]);
     primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 rows", "0 messages", "--merge"]);
     primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).good();
@@ -90,7 +93,8 @@ fn a_merge_replaces_rows_one_by_one() {
 #[test]
 fn what_is_wrong_with_a_row_is_told_with_its_line() {
     let place = ScratchDir::new("dump");
-    let (good, longest) = (row("t", "k", "dg=="), "A".repeat(1_398_100));
+    let good = row("t", "k", "dg==");
+    let longest = "A".repeat(1_398_100);
     for (lines, texts) in [
         (vec![good.clone(), good.clone()], ["line 3", "the row \"k\" of the table \"t\"", "once in a table"]),
         (vec![row(&"t".repeat(256), "k", "")], ["line 2", "256 bytes", "255 bytes at most"]),

@@ -27,7 +27,8 @@ fn counting(output: &str) -> String {
 /// Starts a broker whose rules directory contains the script.
 fn serve_rules(place: &ScratchDir, data: &str, name: &str, script: &str) -> Broker {
     let rules = place.file("rules");
-    let _none_was_left = fs::remove_dir_all(&rules);
+    // None was left.
+    let _ = fs::remove_dir_all(&rules);
     fs::create_dir_all(&rules).expect("a directory");
     fs::write(rules.join(name), script).expect("a script");
     Launch::new().args(&["--rules", &place.arg("rules"), "--data", data, "--drain-timeout", "0"]).start()
@@ -64,7 +65,8 @@ fn table(name: &str, entries: &[(&str, &str)]) -> String {
 #[test]
 fn a_rule_goes_on_counting_where_it_is_restored() {
     let place = ScratchDir::new("dump");
-    let (first, second) = (place.arg("first"), place.arg("second"));
+    let first = place.arg("first");
+    let second = place.arg("second");
     let broker = serve_rules(&place, &first, "count.rhai", &counting("out"));
     assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
@@ -95,7 +97,8 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
 #[test]
 fn a_merge_replaces_tables_as_a_whole() {
     let place = ScratchDir::new("dump");
-    let (from, into) = (place.arg("from"), place.arg("into"));
+    let from = place.arg("from");
+    let into = place.arg("into");
     let broker = serve_rules(&place, &from, "count.rhai", &counting("out"));
     assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
@@ -146,7 +149,8 @@ fn a_table_without_entries_is_none() {
 fn what_is_wrong_with_a_table_is_told_with_its_line() {
     let place = ScratchDir::new("dump");
     let good = table("t", &[("k", "dg==")]);
-    let (long, longest) = ("k".repeat(1_025), "A".repeat(699_052));
+    let long = "k".repeat(1_025);
+    let longest = "A".repeat(699_052);
     let too_long = format!("{}AA==", &longest[..699_048]); // 524,287 bytes
     for (lines, texts) in [
         (vec![good.clone(), good.clone()], vec!["line 3", "the table \"t\" was there before", "once in a dump"]),
@@ -181,7 +185,9 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
 #[test]
 fn the_largest_tables_are_restored() {
     let place = ScratchDir::new("dump");
-    let (file, data, other) = (place.arg("dump"), place.arg("data"), place.arg("other"));
+    let file = place.arg("dump");
+    let data = place.arg("data");
+    let other = place.arg("other");
     let value = "A".repeat(699_048) + "AAA="; // 524,288 bytes
     let last = "A".repeat(699_000); // 524,250
     let keys: Vec<String> = (0..16).map(|n| format!("{n:02}")).collect();
@@ -217,7 +223,8 @@ fn stats_name_tables() {
     for (name, number) in [("named_tables", 2), ("in_named_tables", 3), ("table_bytes", 12), ("records_damaged", 0)] {
         assert_eq!(stats[name], number, "{name} in {stats}");
     }
-    let (large, small) = (("large", 1, 9), ("small", 2, 3));
+    let large = ("large", 1, 9);
+    let small = ("small", 2, 3);
     let told = |(name, entries, bytes): (&str, u64, u64)| json!({ "name": name, "entries": entries, "bytes": bytes });
     assert_eq!(stats["tables"], json!([told(large), told(small)]));
     let by = ["store", "stats", "--json", "--by", "messages", "--top", "1", "--data", &data];

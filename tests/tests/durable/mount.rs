@@ -58,7 +58,8 @@ impl Mount {
     /// Mounts the image that the command returned by `make` writes.
     fn card_from(make: impl FnOnce(&Path) -> Command) -> Option<Self> {
         let mount = Self::tmpfs("size=128m")?;
-        let (image, path) = (mount.path.join("image"), mount.path.join("card"));
+        let image = mount.path.join("image");
+        let path = mount.path.join("card");
         std::fs::create_dir_all(&path).expect("a place to mount on");
         let mut loop_mount = Command::new("mount");
         loop_mount.args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path);

@@ -21,7 +21,8 @@ fn messages_for_a_client_that_is_away_are_there_after_a_restart() {
         let wanted: Vec<String> = (0..40).map(|number: u32| number.to_string()).collect();
         assert_eq!(texts(&messages), wanted);
         for (number, message) in messages.iter().enumerate() {
-            let (topic, qos) = (format!("offline/{}", number % 3), 1 + number % 2);
+            let topic = format!("offline/{}", number % 3);
+            let qos = 1 + number % 2;
             assert_eq!((&message.topic, usize::from(message.qos), message.dup), (&topic, qos, false));
             assert!(!message.retain);
         }

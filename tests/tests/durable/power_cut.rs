@@ -26,7 +26,7 @@ fn broker_on(card: &Mount) -> Broker {
 }
 
 /// Publishes numbered messages, as many shares as are `allowed`, until that is 0. Counts the acknowledged ones.
-fn publish(addr: SocketAddr, (topic, len): (&str, usize), acknowledged: &AtomicU64, allowed: &AtomicU64) {
+fn publish(addr: SocketAddr, topic: &str, len: usize, acknowledged: &AtomicU64, allowed: &AtomicU64) {
     let mut client = Client::v5(addr, &format!("publisher-{len}"));
     while let limit @ 1.. = allowed.load(Ordering::Acquire) {
         let number = acknowledged.load(Ordering::Relaxed);
@@ -68,14 +68,17 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
         let mut broker = broker_on(&card);
         sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
         assert!(against(&broker, "log create cut --json").json().is_object());
-        let (acknowledged, allowed) = (LOADS.map(|_| AtomicU64::new(0)), AtomicU64::new(1));
+        let acknowledged = LOADS.map(|_| AtomicU64::new(0));
+        let allowed = AtomicU64::new(1);
         let counts = || acknowledged.each_ref().map(|count| count.load(Ordering::Acquire));
         std::thread::scope(|scope| {
-            for (load, count) in LOADS.into_iter().zip(&acknowledged) {
-                let (addr, allowed) = (broker.addr(), &allowed);
-                scope.spawn(move || publish(addr, load, count, allowed));
+            for ((topic, len), count) in LOADS.into_iter().zip(&acknowledged) {
+                let addr = broker.addr();
+                let allowed = &allowed;
+                scope.spawn(move || publish(addr, topic, len, count, allowed));
             }
-            let _ends_the_publishers = Ending(&allowed);
+            // Ends the publishers, also after a panic.
+            let _ending = Ending(&allowed);
             for cut in 1..=CUTS_PER_CARD {
                 // Each cut comes at another moment of its share of the load.
                 allowed.store(cut, Ordering::Release);
@@ -83,7 +86,8 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
                 await_that("the load goes on", Duration::from_secs(60), || counts()[0] >= due);
                 // A copy takes time, and has to show one moment.
                 broker.pause();
-                let (copy, before) = (card.copy_of_card(), counts());
+                let copy = card.copy_of_card();
+                let before = counts();
                 broker.resume();
                 check(&copy, before);
                 total += before.iter().sum::<u64>();

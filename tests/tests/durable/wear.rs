@@ -156,7 +156,8 @@ fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
     let mut broker = broker(&[]);
     assert!(against(&broker, "log create records --json").json().is_object());
     settle(&broker);
-    let (before, mut publisher) = (synced_bytes(&broker), Client::v5(broker.addr(), "publisher"));
+    let before = synced_bytes(&broker);
+    let mut publisher = Client::v5(broker.addr(), "publisher");
     for number in 0..MESSAGES {
         publisher.publish_retained("state", number.to_string(), 0);
         publisher.publish("$log/records", number.to_string(), 0);

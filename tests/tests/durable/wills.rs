@@ -56,7 +56,8 @@ fn the_will_of_a_clean_session_is_due_when_the_process_is_gone() {
             client.publish_retained(&format!("state/{id}"), "online", 1);
             client
         };
-        let (stays, _returns) = (open("stays"), open("returns"));
+        let stays = open("stays");
+        let _returns = open("returns");
         open("polite").disconnect();
         settle(&broker);
         bounce(&mut broker, stop);

@@ -59,15 +59,18 @@ struct Running(Child);
 
 impl Running {
     fn stop(&mut self) {
-        let _it_is_told = Command::new("kill").arg(self.0.id().to_string()).status();
+        // It is told.
+        let _ = Command::new("kill").arg(self.0.id().to_string()).status();
         assert!(self.0.wait().expect("its end").success());
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let _it_may_have_ended = self.0.kill();
-        let _it_may_have_ended = self.0.wait();
+        // It may have ended.
+        let _ = self.0.kill();
+        // It may have ended.
+        let _ = self.0.wait();
     }
 }
 

@@ -33,7 +33,8 @@ fn unfinished_connects_take_their_share_and_no_more() {
     connect.resize(300_000, 0);
     let mut strangers: Vec<Raw> = (0..300).map(|_| Raw::connect(broker.addr())).collect();
     for stranger in &mut strangers {
-        let _it_may_be_sent_away = stranger.try_send(&connect);
+        // It may be sent away.
+        let _ = stranger.try_send(&connect);
     }
     let mut newcomer = Client::v5(broker.addr(), "newcomer");
     newcomer.ping();

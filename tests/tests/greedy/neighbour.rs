@@ -29,11 +29,13 @@ impl Neighbour {
 
     fn new(broker: &Broker, work: fn(&mut Client)) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
-        let (address, stop) = (broker.addr(), Arc::clone(&is_over));
+        let address = broker.addr();
+        let stop = Arc::clone(&is_over);
         let thread = thread::spawn(move || {
             let mut client = Client::v5(address, "neighbour");
             assert_eq!(client.subscribe("neighbour", 1), 1);
-            let (mut rounds, mut longest) = (0, Duration::ZERO);
+            let mut rounds = 0;
+            let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
                 let begun = Instant::now();
                 work(&mut client);

@@ -14,7 +14,8 @@ fn come(broker: &Broker, from: &str, client_id: &str, user: &str, password: &str
     let mut raw = Raw::connect(broker.addr());
     let header = format!("PROXY TCP4 {from} 10.0.0.1 40000 1883\r\n").into_bytes();
     let connect = connect(Version::V5, client_id).user(user).password(password.as_bytes()).build();
-    let _the_broker_may_have_enough = raw.try_send(&[header, connect].concat());
+    // The broker may have enough.
+    let _ = raw.try_send(&[header, connect].concat());
     raw
 }
 
@@ -42,7 +43,8 @@ fn guesses_keep_nobody_out() {
     // Milliseconds between two guesses. At first more guesses arrive than the broker can check. 0 ends the guessing.
     let pause = Arc::new(AtomicU64::new(5));
     let guesser = {
-        let (broker, pause) = (Arc::clone(&broker), Arc::clone(&pause));
+        let broker = Arc::clone(&broker);
+        let pause = Arc::clone(&pause);
         thread::spawn(move || {
             let mut open = VecDeque::new();
             for number in 0_u32.. {
@@ -75,7 +77,8 @@ fn guesses_keep_nobody_out() {
     thread::sleep(Duration::from_secs(3));
     for n in 0..5 {
         let from = if n % 2 == 0 { "10.1.0.2" } else { "10.3.0.1" };
-        let (user, password) = (format!("new{n}"), format!("right{n}"));
+        let user = format!("new{n}");
+        let password = format!("right{n}");
         let tries = (1..=5).find(|_| is_let_in(&broker, from, &user, &password));
         println!("{user} was let in from {from} with try {}", tries.expect("it gets in"));
     }

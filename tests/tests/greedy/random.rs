@@ -73,7 +73,8 @@ fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
     if random.one_in(3) {
         packet = packet.will(wire::Will::new("a/b", &vec![b'w'; random.below(3_000)]).qos(1));
     }
-    let _it_may_be_sent_away = client.try_send(&packet.build());
+    // It may be sent away.
+    let _ = client.try_send(&packet.build());
     client
 }
 

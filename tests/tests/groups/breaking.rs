@@ -432,7 +432,8 @@ fn publish_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
 fn consume_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
     let filter = if number.is_multiple_of(2) { JOBS } else { "$share/g/$queue/jobs" };
     let qos = 1 + number / 2;
-    let (mut count, mut step) = (0, number);
+    let mut count = 0;
+    let mut step = number;
     while Instant::now() < end {
         let mut client = Client::v5(addr, &format!("c{number}"));
         client.manual_ack();
@@ -442,7 +443,7 @@ fn consume_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
         for _ in 0..50 {
             step = step.wrapping_add(1);
             let Some(message) = client.recv_publish(Duration::from_millis(30)) else { break };
-            if step % 7 > 0 {
+            if !step.is_multiple_of(7) {
                 client.ack(&message);
                 count += 1;
             }

@@ -99,7 +99,8 @@ fn a_delayed_publish_into_a_queue_is_the_queue_s() {
 fn a_will_may_go_into_a_queue() {
     let broker = Broker::start();
     let client = Client::v5_with(broker.addr(), "mortal", |c| {
-        let (topic, payload) = ("$queue/deaths".to_owned(), b"it was me".to_vec());
+        let topic = "$queue/deaths".to_owned();
+        let payload = b"it was me".to_vec();
         c.will(Will { topic, payload, qos: 1, retain: false, props: Vec::new() })
     });
     client.abort();

@@ -39,11 +39,12 @@ fn every_route_is_tried_with_every_role() {
     let broker = Broker::start();
     let [viewer, operator, administrator, publisher] =
         ["viewer", "operator", "administrator", "publisher"].map(|role| Http::as_role(&broker, role));
-    let (callers, mut tried) = ([Http::of(&broker), viewer, operator, administrator], 0);
+    let callers = [Http::of(&broker), viewer, operator, administrator];
+    let mut tried = 0;
     for (path, item) in callers[0].get("/api-docs")["paths"].as_object().expect("paths") {
         for method in item.as_object().expect("methods").keys() {
-            let (request, needed) =
-                (format!("{} {}?watch=", method.to_uppercase(), path.replace(['{', '}'], "")), rank(method, path));
+            let request = format!("{} {}?watch=", method.to_uppercase(), path.replace(['{', '}'], ""));
+            let needed = rank(method, path);
             for (role, caller) in callers.iter().enumerate() {
                 let refusal = Some(caller.send(&request).status).filter(|status| !matches!(status, 200..=400 | 404));
                 assert_eq!(
@@ -66,7 +67,8 @@ fn every_route_is_tried_with_every_role() {
 fn no_answer_shows_a_payload_to_a_viewer() {
     let (broker, http) = start_with_twin();
     bridge_to_nowhere(&http);
-    let (viewer, mut client) = (Http::as_role(&broker, "viewer"), fill(&broker, &http));
+    let viewer = Http::as_role(&broker, "viewer");
+    let mut client = fill(&broker, &http);
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { throw msg.text; });"#);
     let _sampling = http.get("overview");
     client.publish("x", "secret", 1);

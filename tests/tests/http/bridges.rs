@@ -12,8 +12,10 @@ fn create(http: &Http, name: &str, definition: &Value) -> String {
 
 #[test]
 fn a_backlog_is_shown_and_drains_after_resume() {
-    let ((broker, http), remote) = (start(), Broker::start());
-    let (mut here, mut there) = (Client::v5(broker.addr(), "here"), Client::v5(remote.addr(), "there"));
+    let (broker, http) = start();
+    let remote = Broker::start();
+    let mut here = Client::v5(broker.addr(), "here");
+    let mut there = Client::v5(remote.addr(), "there");
     there.subscribe("site/#", 1);
     assert_eq!(http.get("bridges"), json!([]));
     let out = json!([{"topic": "t/#", "to": "site/#"}]);
@@ -72,7 +74,8 @@ fn no_answer_has_a_secret_of_a_bridge() {
                 out = [{ topic = 'x' }]";
     let broker = configured(file, &[]);
     let [http, operator] = ["administrator", "operator"].map(|role| Http::as_role(&broker, role));
-    let (out, headers) = (json!([{"topic": "x"}]), json!({"Authorization": "Token hush"}));
+    let out = json!([{"topic": "x"}]);
+    let headers = json!({"Authorization": "Token hush"});
     let proxy = "http://me:hush@127.0.0.1:1";
     let mut answers = vec![
         create(&http, "web", &json!({"address": "http://127.0.0.1:1/hush?key=hush", "headers": headers, "out": out})),

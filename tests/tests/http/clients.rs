@@ -8,7 +8,8 @@ use crate::http::fixture::{configured, resume, start};
 #[test]
 fn clients_are_filtered_and_paged() {
     let (broker, http) = start();
-    let (_old, _new) = (Client::v311(broker.addr(), "plc/1"), Client::v5(broker.addr(), "plc/2"));
+    let _old = Client::v311(broker.addr(), "plc/1");
+    let _new = Client::v5(broker.addr(), "plc/2");
     resume(&broker, "plc/3").disconnect();
     http.await_words("clients/plc%2F3", &[r#""connected":false"#]);
     let page = |query: &str| http.get(&format!("clients_v2?like_clientid=plc&fields=clientid&{query}"));
@@ -38,7 +39,8 @@ fn clients_are_filtered_and_paged() {
 #[test]
 fn a_session_is_subscribed_read_and_ended_from_outside() {
     let (mut broker, http) = start();
-    let (mut client, mut sensor) = (resume(&broker, "c"), Client::v5(broker.addr(), "sensor"));
+    let mut client = resume(&broker, "c");
+    let mut sensor = Client::v5(broker.addr(), "sensor");
     client.manual_ack();
     sensor.publish_retained("t/0", "sent", 1);
     http.expect(r#"POST clients/c/subscribe {"topic":"t/+","qos":1}"#, 200, &[]);
@@ -74,7 +76,8 @@ fn a_session_is_subscribed_read_and_ended_from_outside() {
 #[test]
 fn a_subscription_from_outside_has_the_limits_of_the_client() {
     let broker = configured("[access]\nacl_file = 'acl'", &[("acl", "topic readwrite $CONTROL/#\ntopic read a/#")]);
-    let (http, _client) = (Http::as_role(&broker, "operator"), resume(&broker, "c"));
+    let http = Http::as_role(&broker, "operator");
+    let _client = resume(&broker, "c");
     for filter in ["b", "a/#/b", "$share/g", "$browse/q", &"a/".repeat(300)] {
         http.expect(&format!(r#"POST clients/c/subscribe {{"topic":"{filter}"}}"#), 400, &["the filter"]);
     }
@@ -84,7 +87,8 @@ fn a_subscription_from_outside_has_the_limits_of_the_client() {
 #[test]
 fn a_ban_disconnects_outlives_a_restart_and_ends() {
     let (mut broker, http) = start();
-    let (mut pest, address) = (Client::v5(broker.addr(), "pest"), broker.addr());
+    let mut pest = Client::v5(broker.addr(), "pest");
+    let address = broker.addr();
     let may_connect = |id| Client::try_open(address, &wire::connect(Version::V5, id)).is_ok();
     let ban = r#"POST banned {"as":"clientid","who":"pest"}"#;
     http.expect(ban, 200, &["infinity"]);

@@ -34,7 +34,8 @@ fn a_device_is_added_found_changed_banned_and_removed() {
     let old = &added["devices"][0]["secret"];
     http.expect(r#"POST devices {"ids":["b"]}"#, 400, &["exists already"]);
     http.expect(r#"PUT devices/b {"groups":[],"tags":{"floor":"2"}}"#, 200, &[r#""secret":null"#]);
-    let (_device, _guest) = (sign_in(&broker, "a/1", old).expect("a login"), Client::v5(broker.addr(), "guest"));
+    let _device = sign_in(&broker, "a/1", old).expect("a login");
+    let _guest = Client::v5(broker.addr(), "guest");
     viewer.await_words("devices/guest", &[r#""online":true"#, r#""enrolment":"seen""#]);
     viewer.expect("GET devices/a%2F1", 200, &[r#""online":true"#, r#""connects":1"#]);
     viewer.expect("GET devices_count", 200, &[r#""registered":3"#, r#""has_twins":false"#]);

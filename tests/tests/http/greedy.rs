@@ -74,7 +74,8 @@ fn of_10_000_guesses_few_are_answered() {
 #[test]
 fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
     let broker = Broker::start();
-    let (http, mut client) = (Http::as_role(&broker, "operator"), Client::v5(broker.addr(), "c"));
+    let http = Http::as_role(&broker, "operator");
+    let mut client = Client::v5(broker.addr(), "c");
     for at in 0..100_000 {
         client.publish_retained(&format!("t/{at}"), "x", u8::from(at % 1_000 == 999));
     }
@@ -97,7 +98,8 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
 fn two_hundred_persistent_connections_are_all_served() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "viewer");
-    let (address, request) = (http.address, format!("HEAD /api/v5/me HTTP/1.1\r\n{}\r\n", http.headers));
+    let address = http.address;
+    let request = format!("HEAD /api/v5/me HTTP/1.1\r\n{}\r\n", http.headers);
     let ask = || {
         let mut kept = None;
         for _ in 0..5 {
@@ -132,7 +134,8 @@ fn unfinished_publishes_leave_room_for_other_requests() {
 #[test]
 fn a_huge_name_is_cut_and_can_be_banned() {
     let broker = Broker::start();
-    let (http, mut client) = (Http::as_role(&broker, "administrator"), Client::v5(broker.addr(), &"x".repeat(65_000)));
+    let http = Http::as_role(&broker, "administrator");
+    let mut client = Client::v5(broker.addr(), &"x".repeat(65_000));
     client.subscribe(&"y".repeat(65_000), 0);
     let page = http.get("subscriptions");
     assert!(page.to_string().len() < 3_000);

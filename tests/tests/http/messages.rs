@@ -8,7 +8,8 @@ use crate::http::fixture::{apply, fill, resume, start};
 #[test]
 fn the_answer_to_a_publish_is_a_proof() {
     let mut broker = Broker::with_args(&["--data", "data", "--gather", "500"]);
-    let (http, mut client) = (Http::as_role(&broker, "publisher"), resume(&broker, "c"));
+    let http = Http::as_role(&broker, "publisher");
+    let mut client = resume(&broker, "c");
     client.subscribe("t", 2);
     client.disconnect();
     let properties = json!({"user_properties": {"unit": "°C"}});

@@ -62,7 +62,8 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
     bridge_to_nowhere(&http);
     let _client = fill(&broker, &http);
     http.await_words("/metrics", &["queue=\"x\"", "bridge=\"x\""]);
-    let (text, board) = (http.send("GET /metrics").body, include_str!("../../../packaging/grafana/primer.json"));
+    let text = http.send("GET /metrics").body;
+    let board = include_str!("../../../packaging/grafana/primer.json");
     let files = [board, include_str!("../../../packaging/prometheus/alerts.yml")].concat();
     for name in files
         .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')

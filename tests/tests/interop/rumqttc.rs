@@ -86,7 +86,8 @@ macro_rules! peer {
             }
 
             fn subscribe(&self, filter: &str, qos: u8) {
-                let (client, filter) = (self.client.clone(), filter.to_owned());
+                let client = self.client.clone();
+                let filter = filter.to_owned();
                 let qos = $root::$($path::)*mqttbytes::qos(qos).expect("a QoS");
                 tokio::spawn(async move { client.subscribe(filter, qos).await });
             }
@@ -159,7 +160,8 @@ async fn a_subscriber_comes_back<P: Peer>() {
     let mut taker: P = subscribed(&broker, "taker", 1).await;
     let sending = publish_all(P::open(&broker, "sender"), 1, &[]);
     let taking = async {
-        let (mut wanted, mut received) = (0, 0);
+        let mut wanted = 0;
+        let mut received = 0;
         while wanted < COUNT {
             match taker.next().await {
                 Heard::Message { number, .. } => {

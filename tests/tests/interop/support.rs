@@ -54,7 +54,8 @@ impl Program {
                 break status;
             }
             if Instant::now() >= deadline {
-                let (out, err) = (self.stdout_lossy(), self.read_lossy("err"));
+                let out = self.stdout_lossy();
+                let err = self.read_lossy("err");
                 panic!("{} still runs after {timeout:?}\n{}\n{}", self.name, tail(&out), tail(&err));
             }
             std::thread::sleep(Duration::from_millis(5));

@@ -51,7 +51,8 @@ const RIGHTS: &str = "# Everybody, with or without a name\n\
 
 impl Place {
     fn new() -> Option<Self> {
-        let _it_is_there = peers::mosquitto("mosquitto")?;
+        // It is there.
+        let _ = peers::mosquitto("mosquitto")?;
         let folder = ScratchDir::new("migration");
         let mut authority = Authority::new("plant");
         let _path = write(&folder, "ca.crt", &authority.certificate_pem);
@@ -153,8 +154,10 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let _it_may_be_over = self.0.kill();
-        let _it_is_over = self.0.wait();
+        // It may be over.
+        let _ = self.0.kill();
+        // It is over.
+        let _ = self.0.wait();
     }
 }
 
@@ -188,8 +191,8 @@ fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> A
     let (_, code, _) = client("mosquitto_pub", &[publish, &["-V", "5", "-q", "1", "-t", topic, "-m", "x"]].concat());
     // A subscriber that may not read the message gets this one instead.
     let mark = ["-p", publish[1], "-u", "marker", "-P", "marks"];
-    let _ends_the_subscriber =
-        client("mosquitto_pub", &[&mark[..], &["-q", "1", "-t", "public/mark", "-m", ""]].concat());
+    // The subscriber ends when this is dropped.
+    let _subscriber = client("mosquitto_pub", &[&mark[..], &["-q", "1", "-t", "public/mark", "-m", ""]].concat());
     let output = sub.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let got = text.lines().filter(|line| !line.starts_with("Client ") && !line.starts_with("Subscribed"));
@@ -200,8 +203,11 @@ fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> A
 /// Runs all clients of the plant and returns their results.
 fn day_of_the_plant(place: &Place) -> Vec<Answer> {
     let [plain, secure, certified] = [place.plain, place.secure, place.certified].map(|port| port.to_string());
-    let (ca, van, key) = (place.arg("ca.crt"), place.arg("van7.pem"), place.arg("van7.key"));
-    let (forged, forged_key) = (place.arg("forged.pem"), place.arg("forged.key"));
+    let ca = place.arg("ca.crt");
+    let van = place.arg("van7.pem");
+    let key = place.arg("van7.key");
+    let forged = place.arg("forged.pem");
+    let forged_key = place.arg("forged.key");
     let plain = ["-p", &*plain];
     let boiler = [&plain[..], &["-i", "b1", "-u", "boiler", "-P", "hot"]].concat();
     let reader = [&plain[..], &["-i", "r1", "-u", "reader", "-P", "all of it"]].concat();

@@ -64,7 +64,8 @@ fn retained_messages_come_along_with_all_that_they_have() {
     client.disconnect();
 
     // Import over TLS, as a user who may read everything.
-    let (data, ca) = (place.arg("primer-data"), place.arg("ca.crt"));
+    let data = place.arg("primer-data");
+    let ca = place.arg("ca.crt");
     let from = format!("mqtts://localhost:{}", place.secure);
     let words = ["import", "--from", &from, "--cafile", &ca, "-u", "reader", "-P", "all of it", "--data", &data];
     let ran = ran::run(&words, b"");

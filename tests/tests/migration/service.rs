@@ -31,7 +31,8 @@ fn an_imported_site_is_a_service_s_and_its_operator_s() {
     // The configuration names the system folders of the service; replace them with folders of the test.
     let config = read("primer.toml");
     assert!(config.contains("\"/var/lib/primer\"") && config.contains("\"/run/primer/primer.sock\""), "{config}");
-    let (socket, data) = (place.arg("primer.sock"), place.arg("data"));
+    let socket = place.arg("primer.sock");
+    let data = place.arg("data");
     let config = config.replace("/run/primer/primer.sock", &socket).replace("/var/lib/primer", &data);
     fs::write(etc.join("primer.toml"), config).unwrap();
     let mut primer = program::command();

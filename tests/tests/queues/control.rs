@@ -117,7 +117,8 @@ fn lists_come_page_by_page() {
     let mut client = Client::v5(broker.addr(), "c");
     let make = |number: u32| json!({"command": "createQueue", "name": format!("q/{number:02}")});
     ask(&mut client, &Value::Array((0..25).map(make).collect()));
-    let (mut after, mut names) = (Value::Null, Vec::new());
+    let mut after = Value::Null;
+    let mut names = Vec::new();
     loop {
         let all = ask(&mut client, &json!([{"command": "listQueues", "after": after, "limit": 10}]));
         let page = &all[0]["data"];
@@ -140,7 +141,8 @@ fn commands_of_others_are_refused() {
         socket.local_addr().ok().filter(|own| !own.ip().is_loopback() && !own.ip().is_unspecified())
     };
     let Some(own) = outward() else { return };
-    let (ip, broker) = (own.ip().to_string(), Broker::with_args(&["--bind", &own.ip().to_string()]));
+    let ip = own.ip().to_string();
+    let broker = Broker::with_args(&["--bind", &own.ip().to_string()]);
     let port = broker.port().to_string();
     let refused = run(&["ls", "-h", &ip, "-p", &port], b"");
     refused.failed(1, &["from its own machine alone", "127.0.0.1", "not authorized"]);

@@ -33,7 +33,8 @@ fn what_is_said_of_a_message_reaches_queue_and_consumer() {
     queue(&broker, options, &[]).text(); // the same identifier
     let seen = queue(&broker, "browse q --json", &[]).json();
     assert_eq!(texts(&seen["messages"]), ["late", "low", "high"]);
-    let (late, high) = (&seen["messages"][0], &seen["messages"][2]);
+    let late = &seen["messages"][0];
+    let high = &seen["messages"][2];
     assert_eq!(late["state"], "waiting");
     assert_eq!((&high["key"], &high["id"], &high["topic"]), (&json!("k"), &json!("i"), &json!("plant/7")));
     assert_eq!((&high["priority"], &high["content_type"]), (&json!(9), &json!("text/plain")));

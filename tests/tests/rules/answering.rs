@@ -24,10 +24,12 @@ impl Answering {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let (heard, answers) = (Arc::clone(&asked), Arc::new(answers));
+        let heard = Arc::clone(&asked);
+        let answers = Arc::new(answers);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (heard, answers) = (Arc::clone(&heard), Arc::clone(&answers));
+                let heard = Arc::clone(&heard);
+                let answers = Arc::clone(&answers);
                 thread::spawn(move || serve(stream, &heard, &answers));
             }
         });

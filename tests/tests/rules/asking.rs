@@ -22,7 +22,8 @@ fn ask(broker: &Broker, words: &[&str]) -> Ran {
 
 #[test]
 fn a_script_is_applied_watched_changed_and_ended() {
-    let (broker, place) = (Broker::start(), Place::new());
+    let broker = Broker::start();
+    let place = Place::new();
     let first = place.file("heat.rhai", HEAT);
     assert_eq!(ask(&broker, &["ls"]).code, Some(0));
     let applied = ask(&broker, &["apply", &first]);

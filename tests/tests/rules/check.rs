@@ -46,7 +46,8 @@ fn what_is_wrong_is_shown_where_it_is() {
         // The dry run reports the same errors.
         rules(&["test", &file, "--stdin"], "").said(1, words);
     }
-    let (one, two) = (place.arg("syntax.rhai"), place.arg("unknown.rhai"));
+    let one = place.arg("syntax.rhai");
+    let two = place.arg("unknown.rhai");
     rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:7", "unknown.rhai:2:3", "2 things are wrong"]);
     let twice = place.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     let again = place.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");

@@ -35,7 +35,8 @@ rule("second", "chain", #{ stage: "ingress" }, |msg| { msg.text += "2"; enqueue(
 
 #[test]
 fn a_publish_is_rewritten_before_anybody_sees_it() {
-    let (folder, mut at) = (Place::with("rules.rhai", RULES), Vec::new());
+    let folder = Place::with("rules.rhai", RULES);
+    let mut at = Vec::new();
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("#", 2);
@@ -220,7 +221,8 @@ fn what_a_rule_remembers_of_a_refused_publish_is_forgotten() {
         if state.seen("ids", "the same", "1h") { return drop; }
         ok
     });"#;
-    let (folder, data) = (Place::with("rules.rhai", RULE), Place::new());
+    let folder = Place::with("rules.rhai", RULE);
+    let data = Place::new();
     let broker = Launch::new().args(&["--rules", folder.path(), "--data", data.path(), "--disk-limit", "36M"]).start();
     let queue = |broker: &primer_harness::Broker, words: &[&str]| {
         let port = broker.port().to_string();

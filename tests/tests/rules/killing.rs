@@ -99,15 +99,19 @@ fn counted(texts: &[String]) -> BTreeMap<&str, usize> {
 
 #[test]
 fn outputs_are_there_once_after_kills() {
-    let (rounds, seed) = (env("PRIMER_KILL_ROUNDS", 15), env("PRIMER_KILL_SEED", 11));
-    let (folder, data) = (Place::with("rules.rhai", RULES), Place::new());
+    let rounds = env("PRIMER_KILL_ROUNDS", 15);
+    let seed = env("PRIMER_KILL_SEED", 11);
+    let folder = Place::with("rules.rhai", RULES);
+    let data = Place::new();
     let mut broker = Launch::new().args(&["--rules", folder.path(), "--data", data.path()]).start();
-    let (is_over, acknowledged) = (AtomicBool::new(false), Mutex::new(BTreeSet::new()));
+    let is_over = AtomicBool::new(false);
+    let acknowledged = Mutex::new(BTreeSet::new());
     let addr = broker.addr();
     let begun = Instant::now();
     std::thread::scope(|scope| {
         for id in ["a", "b", "c"] {
-            let (is_over, acknowledged) = (&is_over, &acknowledged);
+            let is_over = &is_over;
+            let acknowledged = &acknowledged;
             scope.spawn(move || publish(addr, id, is_over, acknowledged));
         }
         let mut random = seed;
@@ -122,7 +126,8 @@ fn outputs_are_there_once_after_kills() {
     let killed = begun.elapsed();
     for rule in ["split", "on"] {
         // On a busy machine the rules need a while. The test only fails if they make no progress.
-        let (mut last, mut since) = (u64::MAX, Instant::now());
+        let mut last = u64::MAX;
+        let mut since = Instant::now();
         loop {
             let waiting = stats(&mut control, rule)["waiting"].as_u64().expect("a number");
             match waiting {
@@ -135,7 +140,9 @@ fn outputs_are_there_once_after_kills() {
     }
     println!("the kills took {killed:?}, and the rules {:?} after that", begun.elapsed() - killed);
     let acknowledged = acknowledged.into_inner().expect("no panic");
-    let (right, far, gate) = (drain(&broker, "right"), drain(&broker, "far"), drain(&broker, "gate"));
+    let right = drain(&broker, "right");
+    let far = drain(&broker, "far");
+    let gate = drain(&broker, "gate");
     println!(
         "{rounds} kills, {} acknowledged, {} in right, {} in far, {} in gate, {:.1} s",
         acknowledged.len(),
@@ -153,7 +160,8 @@ fn outputs_are_there_once_after_kills() {
     let bare = |texts: &[String]| -> Vec<String> {
         texts.iter().map(|text| text.split_once(' ').expect("a number").1.to_owned()).collect()
     };
-    let (right, far) = (bare(&right), bare(&far));
+    let right = bare(&right);
+    let far = bare(&far);
     for (name, texts) in [("right", &right), ("far", &far), ("gate", &gate)] {
         let all = counted(texts);
         let twice: Vec<&&str> = all.iter().filter(|(_, count)| **count > 1).map(|(text, _)| text).collect();

@@ -34,7 +34,8 @@ fn publish(addr: std::net::SocketAddr, id: &str, sent: &AtomicU64, is_over: &Ato
 }
 
 fn reloads(change: impl Fn(u64, &Place, &mut Client), is_durable: bool) {
-    let (folder, data) = (Place::with("stamp.rhai", &script(0)), Place::new());
+    let folder = Place::with("stamp.rhai", &script(0));
+    let data = Place::new();
     let broker = if is_durable {
         Launch::new().args(&["--rules", folder.path(), "--data", data.path()]).start()
     } else {
@@ -76,7 +77,8 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), is_durable: bool) {
         let (next, versions) = last.entry(words[0]).or_default();
         assert_eq!(number, *next, "lost, twice or out of order: {text}");
         assert!(guard >= versions[0] && stamp >= versions[1], "an old script came again: {text}");
-        (*next, *versions) = (number + 1, [guard, stamp]);
+        *next = number + 1;
+        *versions = [guard, stamp];
     }
     for (id, count) in &published {
         assert_eq!(last[id].0, *count, "{id}");

@@ -40,7 +40,8 @@ fn a_dry_run_lets_time_pass_between_messages_and_after_them() {
 /// The gateway loses its power just after the sensor: the alarm still comes.
 #[test]
 fn a_silence_is_told_though_the_broker_was_killed_in_it() {
-    let (place, data) = (Place::new(), Place::new());
+    let place = Place::new();
+    let data = Place::new();
     place.put("quiet.rhai", &RULE.replace("10m", "3s"));
     let mut broker = Launch::new().args(&["--rules", place.path(), "--data", data.path()]).start();
     let mut client = Client::v5(broker.addr(), "sensor");

@@ -44,8 +44,10 @@ fn payloads(data: &Value, rule: &str) -> Vec<Value> {
 #[test]
 fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
     let place = Place::new();
-    let (data, file) = (filled(&place), place.file("r.rhai", RULES));
-    let (plain, packed) = (place.arg("dump.jsonl"), place.arg("dump.jsonl.gz"));
+    let data = filled(&place);
+    let file = place.file("r.rhai", RULES);
+    let plain = place.arg("dump.jsonl");
+    let packed = place.arg("dump.jsonl.gz");
     for dump in [&plain, &packed] {
         assert_eq!(run(&["dump", "--data", &data, dump], b"").code, Some(0));
         let json = rules(&["test", &file, "--dump", dump, "--json"], "").json_with(0);
@@ -72,7 +74,8 @@ fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
 
 #[test]
 fn what_is_published_while_it_lasts_is_tried() {
-    let (place, broker) = (Place::new(), Broker::start());
+    let place = Place::new();
+    let broker = Broker::start();
     let file = place.file("r.rhai", RULES);
     let mut client = Client::v5(broker.addr(), "publisher");
     client.publish_retained("state/old", "before", 1);

@@ -112,7 +112,8 @@ fn noise_is_closed_on_every_transport() {
     for (name, address, _) in beginnings(&broker) {
         for length in [1, 2, 7, 100, 20_000] {
             let mut stream = TcpStream::connect(address).unwrap();
-            let _it_may_be_closed_already = stream.write_all(&noise(length));
+            // It may be closed already.
+            let _ = stream.write_all(&noise(length));
             assert!(closes(&mut stream, TIMEOUT), "{name}: {length} bytes");
         }
     }
@@ -158,7 +159,8 @@ fn what_is_claimed_costs_nothing() {
     }
     let mut endless = TcpStream::connect(ws).unwrap();
     let line = [b"X-Filler: ".as_slice(), &[b'x'; 1000], b"\r\n"].concat();
-    let _until_it_is_closed = endless.write_all(b"GET /mqtt HTTP/1.1\r\n");
+    // The broker may have closed the connection.
+    let _ = endless.write_all(b"GET /mqtt HTTP/1.1\r\n");
     for _ in 0..1000 {
         if endless.write_all(&line).is_err() {
             break;

@@ -59,7 +59,8 @@ fn a_storm_of_clones_does_not_fill_the_log() {
         last = Client::v311(broker.addr(), "clone");
     }
     last.ping();
-    let _marks_the_end = Client::v311(broker.addr(), "other");
+    // This client marks the end.
+    let _marker = Client::v311(broker.addr(), "other");
     let _line = broker.wait_for_line("as other");
     // Ten lines a minute; the test may span two minutes.
     assert!((10..=20).contains(&lines(&broker, "as clone (")), "{}", broker.stderr());

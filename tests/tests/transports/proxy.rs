@@ -60,11 +60,15 @@ fn the_header_stands_before_tls() {
         let (client, _) = outer.accept().unwrap();
         let mut server = std::net::TcpStream::connect(inner).unwrap();
         server.write_all(b"PROXY TCP4 198.51.100.3 192.0.2.1 5 8883\r\n").unwrap();
-        let (mut a, mut b) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+        let mut a = client.try_clone().unwrap();
+        let mut b = server.try_clone().unwrap();
         let up = std::thread::spawn(move || drop(std::io::copy(&mut a, &mut b)));
-        let (mut a, mut b) = (client, server);
-        let _until_it_closes = std::io::copy(&mut b, &mut a);
-        let _it_is_over = a.shutdown(std::net::Shutdown::Both);
+        let mut a = client;
+        let mut b = server;
+        // Copies until the connection closes.
+        let _ = std::io::copy(&mut b, &mut a);
+        // It is over.
+        let _ = a.shutdown(std::net::Shutdown::Both);
         up.join().unwrap();
     });
     crate::transports::fixture::goes_through(

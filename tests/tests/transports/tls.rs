@@ -15,7 +15,8 @@ const PLAIN: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = '
 fn clients_come_in_by_tls_of_both_versions() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
-    let (port, authority) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let authority = place.arg("ca.pem");
     for version in ["tlsv1.2", "tlsv1.3"] {
         goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", version]);
     }
@@ -29,7 +30,8 @@ fn clients_come_in_by_tls_of_both_versions() {
 fn only_tls_1_3_where_that_is_said() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}tls_version = '1.3'\n"));
-    let (port, authority) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let authority = place.arg("ca.pem");
     goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority]);
     stays_out(&["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", "tlsv1.2"]);
 }
@@ -38,7 +40,8 @@ fn only_tls_1_3_where_that_is_said() {
 fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_identity_as_username = true\n"));
-    let (port, authority) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let authority = place.arg("ca.pem");
     let certified = ["--cert", &*place.arg("van.pem"), "--key", &*place.arg("van.key")].map(str::to_owned);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("m/#", 1);
@@ -57,8 +60,10 @@ fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
 fn commands_go_over_tls_with_a_client_certificate() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
-    let (port, authority) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
-    let (cert, key) = (place.arg("van.pem"), place.arg("van.key"));
+    let port = port(&broker, "ssl:default");
+    let authority = place.arg("ca.pem");
+    let cert = place.arg("van.pem");
+    let key = place.arg("van.key");
     let over_tls = |words: &[&str], more: &[&str]| {
         run(&[words, &["-h", "localhost", "-p", &port, "--cafile", &authority], more].concat())
     };
@@ -86,7 +91,8 @@ fn a_certificate_says_who_a_client_is() {
     );
     let _path = write(place.path(), "acl", "user sub\ntopic #\nuser van7\ntopic through/#\n");
     let broker = place.serve(&config);
-    let (port, ca) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let ca = place.arg("ca.pem");
     let base = ["-V", "5", "-h", "localhost", "-p", &*port, "--cafile", &*ca];
     let certified = |name: &str| {
         [&base[..], &["--cert", &*place.arg(&format!("{name}.pem")), "--key", &*place.arg(&format!("{name}.key"))]]
@@ -115,8 +121,10 @@ fn a_certificate_says_who_a_client_is() {
 fn the_whole_subject_can_be_the_user_name() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_subject_as_username = true\n"));
-    let (port, ca) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
-    let (cert, key) = (place.arg("van.pem"), place.arg("van.key"));
+    let port = port(&broker, "ssl:default");
+    let ca = place.arg("ca.pem");
+    let cert = place.arg("van.pem");
+    let key = place.arg("van.key");
     goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--key", &key]);
     let _line = broker.wait_for_line("u'CN=van7,O=Vans'");
 }
@@ -124,12 +132,14 @@ fn the_whole_subject_can_be_the_user_name() {
 #[test]
 fn a_revoked_certificate_counts_no_more() {
     let (place, mut authority) = Place::with_certificates();
-    let (good, bad) = (authority.client("good", None), authority.client("bad", None));
+    let good = authority.client("good", None);
+    let bad = authority.client("bad", None);
     let _paths = (good.write(place.path(), "good"), bad.write(place.path(), "bad"));
     let _path = write(place.path(), "revoked.pem", &authority.revoke(&[&bad]));
     let config = format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\ncrlfile = 'revoked.pem'\n");
     let broker = place.serve(&config);
-    let (port, ca) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let ca = place.arg("ca.pem");
     let base = ["-h", "localhost", "-p", &*port, "--cafile", &*ca];
     let with = |name: &str| {
         ["--cert", &*place.arg(&format!("{name}.pem")), "--key", &*place.arg(&format!("{name}.key"))].map(str::to_owned)
@@ -166,7 +176,8 @@ fn server_names_have_certificates_of_their_own() {
 fn large_messages_go_through_tls() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
-    let (port, ca) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let ca = place.arg("ca.pem");
     let payload: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(place.path().join("payload"), &payload).unwrap();
     let mut keeper = Client::v5(broker.addr(), "keeper");
@@ -200,15 +211,18 @@ fn nobody_is_somebody_by_saying_so() {
     let _paths = authority.client("", Some("Vans")).write(place.path(), "nameless");
     let config = "cafile = 'ca.pem'\nuse_identity_as_username = true\n[access]\nacl_file = 'acl'\n";
     let broker = place.serve(&format!("{PLAIN}{config}"));
-    let (port, ca) = (port(&broker, "ssl:default"), place.arg("ca.pem"));
+    let port = port(&broker, "ssl:default");
+    let ca = place.arg("ca.pem");
     let base = ["-V", "5", "-h", "localhost", "-p", &*port, "--cafile", &*ca, "-q", "1", "-m", "x"];
     let publish = |more: &[&str]| run(&[&["pub"][..], &base, more].concat());
-    let (cert, key) = (place.arg("van.pem"), place.arg("van.key"));
+    let cert = place.arg("van.pem");
+    let key = place.arg("van.key");
     let with_certificate = publish(&["-t", "vans/van7", "--cert", &cert, "--key", &key]);
     assert_eq!((with_certificate.code, &*with_certificate.stderr), (Some(0), ""));
     let liar = publish(&["-t", "vans/van7", "-u", "van7", "-P", "x"]);
     assert!(liar.stderr.to_lowercase().contains("not authori"), "{liar:?}");
-    let (cert, key) = (place.arg("nameless.pem"), place.arg("nameless.key"));
+    let cert = place.arg("nameless.pem");
+    let key = place.arg("nameless.key");
     let nameless = publish(&["-t", "through/1", "-u", "van7", "--cert", &cert, "--key", &key]);
     assert_ne!(nameless.code, Some(0), "{nameless:?}");
     let _line = broker.wait_for_line("has no name");
@@ -231,7 +245,8 @@ fn records_are_no_larger_than_a_small_device_takes() {
     let mut device = openssl.spawn().unwrap();
     let packets = [connect(Version::V311, "device").build(), subscribe(Version::V311, 1, &[("kept/#", 0)])].concat();
     device.stdin.as_mut().unwrap().write_all(&packets).unwrap();
-    let (mut output, mut stdout) = (Vec::new(), device.stdout.take().unwrap());
+    let mut output = Vec::new();
+    let mut stdout = device.stdout.take().unwrap();
     while !output.windows(7).any(|text| text == b"kept/19") {
         let mut some = [0; 4096];
         let n = stdout.read(&mut some).unwrap();

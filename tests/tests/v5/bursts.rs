@@ -88,8 +88,10 @@ fn kind(number: usize) -> (usize, u8) {
 
 /// Returns publishes of all sizes, QoS and properties to two alternating topics, by name and by alias.
 fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
-    let (mut bytes, mut sent) = (Vec::new(), Payloads::new());
-    let (mut pid, mut known) = (0, [false; 2]);
+    let mut bytes = Vec::new();
+    let mut sent = Payloads::new();
+    let mut pid = 0;
+    let mut known = [false; 2];
     for number in 0..count {
         let (which, qos) = kind(number);
         let mut payload = format!("{number}:").into_bytes();
@@ -167,7 +169,8 @@ fn what_is_routed_together_arrives_as_if_it_came_alone() {
         let mut publisher = Client::v5(broker.addr(), &format!("{id}-pub"));
         bytes.chunks(piece).for_each(|piece| publisher.send(piece));
         for (reader, client) in readers.iter_mut().enumerate() {
-            let (mut got, mut alias) = (Payloads::new(), String::new());
+            let mut got = Payloads::new();
+            let mut alias = String::new();
             for mut message in client.recv_publishes(count) {
                 if message.topic.is_empty() {
                     message.topic.clone_from(&alias);

@@ -151,7 +151,8 @@ fn a_pubrec_is_answered_by_pubrel_with_the_same_identifier() {
     let (mut subscriber, mut publisher) = pair("release", broker.addr());
     publisher.publish("release/t", "x", 2);
     publisher.publish("release/t", "y", 2);
-    let (first, second) = (pid(&subscriber.recv()), pid(&subscriber.recv()));
+    let first = pid(&subscriber.recv());
+    let second = pid(&subscriber.recv());
     subscriber.send(&pubrec(first));
     assert_eq!(subscriber.await_ack(Ack::Pubrel, first), 0);
     subscriber.send(&pubrec(first));

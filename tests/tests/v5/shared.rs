@@ -201,7 +201,8 @@ fn a_qos_2_delivery_cut_short_is_finished_with_the_same_member() {
     let mut publisher = Client::v5(broker.addr(), "cut-pub");
     publisher.publish("cut", "sent", 2);
     publisher.publish("cut", "received", 2);
-    let (sent, received) = (first.recv(), first.recv());
+    let sent = first.recv();
+    let received = first.recv();
     let received_pid = received.pid.unwrap_or_default();
     first.send_ack(Ack::Pubrec, received_pid);
     assert_eq!(first.await_ack(Ack::Pubrel, received_pid), 0);

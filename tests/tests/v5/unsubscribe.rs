@@ -85,7 +85,8 @@ fn deliveries_that_had_begun_are_brought_to_their_end() {
     let mut publisher = Client::v5(broker.addr(), "unsubmid-pub");
     publisher.publish("unsubmid/t", "one", 1);
     publisher.publish("unsubmid/t", "two", 2);
-    let (one, two) = (client.recv(), client.recv());
+    let one = client.recv();
+    let two = client.recv();
     assert_eq!(client.unsubscribe("unsubmid/t"), 0);
     client.send_ack(Ack::Pubrec, two.pid.unwrap_or_default());
     assert_eq!(client.await_ack(Ack::Pubrel, two.pid.unwrap_or_default()), 0);

@@ -46,7 +46,8 @@ fn a_maximum_qos_is_told_and_held() {
         }
         for qos in 0..=2 {
             let mut packet = publish(V, "qos/u", b"x");
-            (packet.qos, packet.pid) = (qos, (qos > 0).then_some(1));
+            packet.qos = qos;
+            packet.pid = (qos > 0).then_some(1);
             assert_eq!(breach(&broker, &packet.build()), (qos > maximum).then_some(QOS_NOT_SUPPORTED));
             let with_will = connect(V, "qos-will").will(Will::new("qos/will", b"x").qos(qos));
             if qos > maximum {

@@ -69,7 +69,8 @@ fn strings_of_connect_are_utf8_without_null() {
         assert_not_let_in(broker.addr(), &props.build(), &[MALFORMED]);
     }
     for text in ["é", "€", "\u{10fffd}", "\u{d7ff}\u{e000}"] {
-        let (text, plain) = (text.as_bytes(), b"text-good");
+        let text = text.as_bytes();
+        let plain = b"text-good";
         for packet in [
             connect_with(text, b"text/will", b"user"),
             connect_with(plain, text, b"user"),

@@ -57,7 +57,8 @@ fn work() {
     let setting = |name| std::env::var(name).expect(name);
     let ledger = std::fs::File::options().create(true).append(true).open(ledger).expect("the ledger");
     let note = |line: String| (&ledger).write_all(line.as_bytes()).expect("a line");
-    let (port, filters) = (setting("PORT").parse().expect("a port"), setting("FILTERS"));
+    let port = setting("PORT").parse().expect("a port");
+    let filters = setting("FILTERS");
     if setting("VERSION") == "5" {
         let qos = rumqttc::v5::mqttbytes::QoS::AtLeastOnce;
         run!(rumqttc::v5, rumqttc::v5::mqttbytes::v5::Packet, qos, port, filters.split(' '), note);

@@ -118,8 +118,10 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        let _it_may_have_ended = self.child.kill();
-        let _it_has_ended = self.child.wait();
+        // It may have ended.
+        let _ = self.child.kill();
+        // It has ended.
+        let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("output of a worker:\n{}", self.output());
         }

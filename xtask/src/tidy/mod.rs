@@ -68,10 +68,10 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
         let source = RustSource::new(&workspace.read(file)?);
         findings.extend(names::check(file));
         findings.extend(words::check(file, &source));
+        findings.extend(packing::check(file, &source));
         if is_shipped(file) {
             findings.extend(sizes.check(file, source.code_lines()));
             findings.extend(language::check(file, &source));
-            findings.extend(packing::check(file, &source));
             findings.extend(replay::check(file, &source));
             rings.read(file, &source);
         }

@@ -7,7 +7,7 @@ use crate::rust_source::RustSource;
 const UNUSED_NAME_WORDS_MAX: usize = 2;
 
 pub(super) fn check(file: &str, source: &RustSource) -> Vec<Finding> {
-    let lines: Vec<_> = source.lines().filter(|(_, line)| !line.is_test).collect();
+    let lines: Vec<_> = source.lines().collect();
     let mut findings = Vec::new();
     for (index, (number, line)) in lines.iter().enumerate() {
         let code = line.code.trim_start();

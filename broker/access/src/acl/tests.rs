@@ -213,7 +213,8 @@ fn topics() -> Vec<String> {
     let longer = |short: &[String]| -> Vec<String> {
         short.iter().flat_map(|it| level.iter().map(move |level| format!("{it}/{level}"))).collect()
     };
-    let (two, three) = (longer(&one), longer(&longer(&one)));
+    let two = longer(&one);
+    let three = longer(&longer(&one));
     let all = one.into_iter().chain(two).chain(three);
     all.filter(|topic| topic::check_topic(topic).is_ok()).collect()
 }

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn all_else_stays_as_it_is() {
-        let (one, two) = (hash(b"1").unwrap(), hash(b"2").unwrap());
+        let one = hash(b"1").unwrap();
+        let two = hash(b"2").unwrap();
         let file = format!("# users\r\n\nbob:{one}\r\n# the next one\nalice:{one}");
         let set_bob = set(&file, "bob", &two).unwrap();
         assert_eq!(set_bob, format!("# users\r\n\nbob:{two}\n# the next one\nalice:{one}"));

@@ -34,7 +34,8 @@ fn the_first_matching_rule_of_a_list_decides_and_the_file_decides_the_rest() {
         rule("allow", "all", "vault"),
     ]}));
     let acl = Acl::parse(b"user alice\ntopic t/2\ntopic t/3\ntopic deny vault").unwrap();
-    let (both, alone) = (rights(&grant, Some(&acl)), rights(&grant, None));
+    let both = rights(&grant, Some(&acl));
+    let alone = rights(&grant, None);
     for (topic, qos, retain, with_file, without) in [
         ("t/c7", 2, true, true, true),
         ("t/c8", 0, false, false, false),

@@ -171,7 +171,8 @@ async fn a_self_signed_certificate_of_the_cafile_is_taken() {
 
 #[tokio::test]
 async fn a_self_signed_certificate_that_is_not_in_the_cafile_is_refused() {
-    let (mut rig, other) = (alone("unknown", |_| ()).await, alone("known", |_| ()).await);
+    let mut rig = alone("unknown", |_| ()).await;
+    let other = alone("known", |_| ()).await;
     rig.server.tls.cafile = Some(other.folder.file("server.pem"));
     for insecure in [false, true] {
         rig.server.tls.insecure = insecure;

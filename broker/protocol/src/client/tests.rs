@@ -48,7 +48,9 @@ impl Given {
     }
 
     fn message(&self, topic: &str, payload: impl Into<Vec<u8>>, retain: bool) -> Outgoing {
-        let (topic, payload, properties) = (topic.to_owned(), payload.into(), self.properties.clone());
+        let topic = topic.to_owned();
+        let payload = payload.into();
+        let properties = self.properties.clone();
         Outgoing { topic, payload, qos: self.qos, retain, properties }
     }
 }
@@ -68,7 +70,8 @@ fn sent(session: &mut Session) -> Vec<String> {
         list.push(match packet {
             Packet::Connect(connect) => format!("connect clean={}", connect.clean_start),
             Packet::Publish(publish) => {
-                let (id, dup) = (publish.packet_id.map_or(0, PacketId::get), u8::from(publish.dup));
+                let id = publish.packet_id.map_or(0, PacketId::get);
+                let dup = u8::from(publish.dup);
                 format!("publish {id} dup={dup} {:?} {}", publish.topic, String::from_utf8_lossy(publish.payload))
             }
             Packet::PubAck(ack) => format!("puback {}", ack.packet_id),

@@ -159,7 +159,8 @@ mod tests {
         for (seed, window) in [(1_u64, 1), (2, 10), (3, 512), (4, 60_000)] {
             let mut table = ByPacketId::default();
             let mut model: BTreeMap<PacketId, u64> = BTreeMap::new();
-            let (mut last, mut random) = (u16::try_from(60_000 + seed).unwrap(), seed);
+            let mut last = u16::try_from(60_000 + seed).unwrap();
+            let mut random = seed;
             for turn in 0..300_000_u64 {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 if model.len() < window && random >> 62 > 0 {

@@ -198,7 +198,8 @@ fn what_has_no_encoding_is_an_error_and_appends_nothing() {
         forwards_unchanged: true,
         payload: b"",
     };
-    let (v4, v5) = (Version::V311, Version::V5);
+    let v4 = Version::V311;
+    let v5 = Version::V5;
     for (packet, version, error) in [
         (connect(None, None, long.as_str()), v4, EncodeError::FieldTooLong),
         (connect(None, Some(&b"p"[..]), "c"), v4, EncodeError::NotInVersion),

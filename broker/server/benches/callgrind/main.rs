@@ -64,7 +64,8 @@ fn chosen(args: &[String]) -> Option<(Path, u64)> {
 async fn run(path: Path, messages: u64) {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
     let broker = Broker::start(options, Anonymous, Open).expect("a broker without listeners starts");
-    let (subscribed, delivered) = (Countdown::new(path.subscribers), Countdown::new(messages * path.subscribers));
+    let subscribed = Countdown::new(path.subscribers);
+    let delivered = Countdown::new(messages * path.subscribers);
     for number in 0..path.subscribers {
         broker.serve_stream(Subscriber::new(number, path.qos, &subscribed, &delivered), PEER);
     }

@@ -344,10 +344,13 @@ mod tests {
     fn commands_are_taken_from_this_machine_alone() {
         let may = |peer: &str, topic: &str| {
             let peer: SocketAddr = peer.parse().unwrap();
-            let (standing, is_local) = (Standing::Claimed, is_loopback(peer));
-            let (is_certified, allow_anonymous) = (false, None);
+            let standing = Standing::Claimed;
+            let is_local = is_loopback(peer);
+            let is_certified = false;
+            let allow_anonymous = None;
             let client_id = "c".into();
-            let (username, is_operator) = (None, false);
+            let username = None;
+            let is_operator = false;
             let identity = Identity {
                 client_id,
                 username,

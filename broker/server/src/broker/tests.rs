@@ -209,7 +209,8 @@ async fn who_leaves_after_looking_at_the_figures_has_lost_nothing() {
     let mut client = Client::connected(&broker, "looker").await;
     let mut filters = FiltersBuf::subscribe();
     filters.push("$SYS/#", SubscribeOptions::from_qos(QoS::AtMostOnce));
-    let (packet_id, filters) = (PacketId::new(1).unwrap(), filters.as_filters());
+    let packet_id = PacketId::new(1).unwrap();
+    let filters = filters.as_filters();
     let properties = Properties::EMPTY;
     client.send(&Packet::Subscribe(Subscribe { packet_id, subscription_id: None, properties, filters })).await;
     assert_eq!(client.read().await, "SubAck 1 [0]");

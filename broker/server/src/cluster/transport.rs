@@ -263,7 +263,8 @@ mod tests {
         let [here, there] = ["a secret of the cluster"; 2].map(start);
         let address = there.address().to_string();
         let (dialled, accepted) = tokio::join!(here.dial(&address), there.accept());
-        let (mut dialled, mut accepted) = (dialled.unwrap(), accepted.unwrap());
+        let mut dialled = dialled.unwrap();
+        let mut accepted = accepted.unwrap();
         assert_eq!((dialled.node, accepted.node), (there.node(), here.node()));
         assert_ne!(here.node(), there.node());
         assert_eq!(accepted.reached_at, Some(address));
@@ -276,7 +277,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_with_another_secret_is_told_so() {
-        let (here, there) = (start("a secret of the cluster"), start("a secret of another one"));
+        let here = start("a secret of the cluster");
+        let there = start("a secret of another one");
         let error = here.dial(&there.address().to_string()).await.unwrap_err();
         assert!(error.to_string().contains("another secret"), "{error}");
     }

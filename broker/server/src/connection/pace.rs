@@ -128,16 +128,23 @@ mod tests {
     /// Runs a publisher for an hour against a store that gathers. `next_ms` returns the time of the next message, from
     /// the times of the last one and of its answer. Returns the numbers of messages and of syncs.
     fn run(next_ms: impl Fn(u64, u64) -> u64) -> (u64, u64) {
-        let (mut pace, mut now_ms, mut messages, mut syncs) = (Pace::default(), 0, 0, 0);
-        let (mut unanswered, mut answer_ms) = (0, u64::MAX);
+        let mut pace = Pace::default();
+        let mut now_ms = 0;
+        let mut messages = 0;
+        let mut syncs = 0;
+        let mut unanswered = 0;
+        let mut answer_ms = u64::MAX;
         while now_ms < HOUR_MS {
             let wait_ms = if pace.on_publishes(now_ms, unanswered, 1) == Patience::Patient { GATHER_MS } else { 0 };
             answer_ms = answer_ms.min(now_ms + wait_ms + SYNC_MS);
             now_ms = next_ms(now_ms, answer_ms);
-            (messages, unanswered) = (messages + 1, unanswered + 1);
+            messages += 1;
+            unanswered += 1;
             if answer_ms <= now_ms {
                 pace.on_answer(answer_ms);
-                (unanswered, answer_ms, syncs) = (0, u64::MAX, syncs + 1);
+                unanswered = 0;
+                answer_ms = u64::MAX;
+                syncs += 1;
             }
         }
         (messages, syncs)
@@ -172,7 +179,8 @@ mod tests {
     #[test]
     fn sensors_with_timers_of_their_own_are_patient() {
         for period_ms in [200, 1_000, 60_000] {
-            let (mut pace, mut patient) = (Pace::default(), 0);
+            let mut pace = Pace::default();
+            let mut patient = 0;
             for now_ms in (0..1_000).map(|number| number * period_ms) {
                 let is_patient = pace.on_publishes(now_ms, 0, 1) == Patience::Patient;
                 pace.on_answer(now_ms + SYNC_MS + if is_patient { GATHER_MS } else { 0 });

@@ -105,7 +105,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn places_go_by_the_order_of_the_bytes() {
         let order = Arc::new(Order::default());
-        let (mut writers, mut readers) = (Vec::new(), Vec::new());
+        let mut writers = Vec::new();
+        let mut readers = Vec::new();
         for _ in 0..5 {
             let (near, mut far) = duplex(16);
             let arrival = Arrival::new(&order);

@@ -108,7 +108,8 @@ mod tests {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut askers = Vec::new();
         for number in 0..4 {
-            let (permits, order) = (Arc::clone(&permits), Arc::clone(&order));
+            let permits = Arc::clone(&permits);
+            let order = Arc::clone(&order);
             askers.push(tokio::spawn(async move {
                 let permit = permits.permit(if number == 0 { there } else { here }).await;
                 order.lock().push(number);

@@ -175,7 +175,8 @@ mod tests {
     #[test]
     fn a_mark_grows_by_each_broker_once_and_other_properties_stay() {
         let [first, second, third] = ["aaaaaaaa", "bbbbbbbb", "cccccccc"].map(|name| BrokerName::parse(name).unwrap());
-        let (before, mut after) = (properties(&[(VIA, "aaaaaaaa.17/bbbbbbbb;2"), ("unit", "C")]), Vec::new());
+        let before = properties(&[(VIA, "aaaaaaaa.17/bbbbbbbb;2"), ("unit", "C")]);
+        let mut after = Vec::new();
         let mark = Mark::of(&before).unwrap();
         assert!(mark.has_passed(first) && mark.ends_with(second) && !mark.has_passed(third));
         assert_eq!(mark.write([second, third], &before, &mut after), b"/bbbbbbbb/cccccccc");
@@ -185,7 +186,8 @@ mod tests {
     #[test]
     fn a_mark_that_has_no_room_to_grow_is_left_out() {
         let text = format!("aaaaaaaa.1{}", "/bbbbbbbb".repeat(7_280));
-        let (before, mut after) = (properties(&[("unit", "C"), (VIA, &text)]), Vec::new());
+        let before = properties(&[("unit", "C"), (VIA, &text)]);
+        let mut after = Vec::new();
         Mark { number: u64::MAX, ..Mark::of(&before).unwrap() }.write([], &before, &mut after);
         assert_eq!(after, properties(&[("unit", "C")]));
     }
@@ -200,7 +202,8 @@ mod tests {
 
     #[test]
     fn derived_names_are_valid_and_tell_primers_from_others() {
-        let (own, foreign) = (BrokerName::of_primer(&[b"x"]), BrokerName::of_foreign(&[b"x"]));
+        let own = BrokerName::of_primer(&[b"x"]);
+        let foreign = BrokerName::of_foreign(&[b"x"]);
         assert!(!own.is_foreign() && foreign.is_foreign());
         assert_eq!(BrokerName::parse(own.as_str()), Some(own));
         assert_ne!(BrokerName::of_primer(&[b"ab", b"c"]), BrokerName::of_primer(&[b"a", b"bc"]));

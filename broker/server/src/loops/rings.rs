@@ -217,7 +217,8 @@ mod tests {
     #[test]
     fn one_circling_message_is_stopped_within_twenty_rounds() {
         for round_ms in [1, 40, 900] {
-            let (mut rings, mut now_ms) = (Rings::default(), 0);
+            let mut rings = Rings::default();
+            let mut now_ms = 0;
             let rounds = (0..100).position(|_| {
                 let treatment = forward(&mut rings, now_ms, 7);
                 now_ms = round_ms + if let Treatment::HoldUntil(at_ms) = treatment { at_ms } else { now_ms };

@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn slices_are_bounded_in_number_and_bytes_and_miss_nothing() {
         for (width, slice_len_max) in [(5, SWEEP_SLICE), (1_024, 64), (65_535, 2)] {
-            let (mut filters, mut seen) = (Filters::default(), Vec::<Box<str>>::new());
+            let mut filters = Filters::default();
+            let mut seen = Vec::<Box<str>>::new();
             (0..300).for_each(|at| assert!(filters.insert(&format!("{at:05}{}", "x".repeat(width - 5)))));
             while seen.len() < filters.len() {
                 let slice = filters.after(seen.last().map_or("", |last| last));

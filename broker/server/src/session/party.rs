@@ -209,7 +209,9 @@ mod tests {
         let mut had = Vec::new();
         for _ in 0..4 {
             let party = Party::new();
-            let (mut of_node, mut of_party, mut bytes) = (Charge::default(), Charge::default(), 0);
+            let mut of_node = Charge::default();
+            let mut of_party = Charge::default();
+            let mut bytes = 0;
             while !party.is_greedy(&node) {
                 bytes += 100;
                 of_node.set(&node, bytes);

@@ -98,7 +98,8 @@ mod tests {
     /// Regression: each list of the sessions kept all clients from connecting for several milliseconds.
     #[test]
     fn a_list_of_100_000_sessions_copies_few_under_each_lock() {
-        let (registry, bounds) = (Registry::default(), Arc::new(Options::default().queue));
+        let registry = Registry::default();
+        let bounds = Arc::new(Options::default().queue);
         (0..100_000).for_each(|at| drop(registry.create(&bounds, &format!("plc-{at}").into())));
         assert!(registry.shards.iter().all(|shard| shard.lock().len() < 4_000));
         let all = registry.all();

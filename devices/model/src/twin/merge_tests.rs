@@ -14,7 +14,8 @@ enum Step {
 }
 
 fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, unix_ms: u64, node: u64) -> ShadowOutcome {
-    let (id, payload) = (ShadowId { thing: "t", name: None }, json!({ "state": state }).to_string());
+    let id = ShadowId { thing: "t", name: None };
+    let payload = json!({ "state": state }).to_string();
     apply(id, stored, operation, payload.as_bytes(), ShadowStamp { unix_ms, node }, 1 << 20)
 }
 
@@ -110,14 +111,16 @@ fn tombstones_and_counters_are_bounded() {
     let churn = |first: u64| {
         let mut document = desire(None, &json!({ "kept": 1 }), first, first);
         for number in first..first + 300 {
-            let (new, old) = (format!("key{}", number + 1), format!("key{number}"));
+            let new = format!("key{}", number + 1);
+            let old = format!("key{number}");
             let before = document;
             document = desire(Some(&before), &json!({ new: 1, old: null }), number, number);
             assert_eq!(document.merge(&before), document, "the newest tombstone stays");
         }
         document
     };
-    let (left, right) = (churn(1_000), churn(1_301));
+    let left = churn(1_000);
+    let right = churn(1_301);
     assert_eq!((left.version(), left.updates.len()), (301, SHADOW_WRITERS_MAX));
     assert!(left.encode().len() < SHADOW_TOMBSTONE_BYTES_MAX + 1_000);
     let merged = left.merge(&right);

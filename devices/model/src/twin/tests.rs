@@ -80,7 +80,8 @@ fn names_follow_the_rules_of_aws() {
 fn a_change_of_state_has_the_documents_of_aws() {
     let mut lamp = Lamp::default();
     let at = |seconds: u64| json!({ "color": { "timestamp": seconds } });
-    let (green, red) = (json!({ "color": "green" }), json!({ "color": "red" }));
+    let green = json!({ "color": "green" });
+    let red = json!({ "color": "red" });
     let first = json!({ "state": { "reported": green }, "metadata": { "reported": at(1) }, "version": 1 });
     let expected = json!({
         "update/accepted":

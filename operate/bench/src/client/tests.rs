@@ -111,7 +111,8 @@ impl Rig {
     fn written(&mut self) -> Vec<String> {
         let bytes = std::mem::take(&mut self.client.out);
         let rules = Rules { role: Role::Server, version: Some(self.version), max_packet_size: 1 << 20 };
-        let (mut at, mut names) = (0, Vec::new());
+        let mut at = 0;
+        let mut names = Vec::new();
         while let Ok(Decoded::Packet { packet, len }) = codec::decode(&bytes[at..], &rules) {
             at += len;
             names.push(match packet {

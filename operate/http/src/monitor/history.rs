@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn after_two_days_the_rings_have_an_hour_and_a_day() {
-        let (mut history, mut now) = (History::default(), Snapshot::default());
+        let mut history = History::default();
+        let mut now = Snapshot::default();
         for _ in 0..2 * 8_640 {
             now.uptime += std::time::Duration::from_secs(10);
             now.publishes_received += 10;

@@ -169,9 +169,12 @@ proptest! {
     #[test]
     fn every_message_is_accounted_for(acts in proptest::collection::vec(act(), 0..150), messages_max in 2_usize..20) {
         let mut queue = queue(messages_max);
-        let (mut now, mut pushed, mut acked) = (0, Vec::<Letter>::new(), 0);
+        let mut now = 0;
+        let mut pushed = Vec::<Letter>::new();
+        let mut acked = 0;
         let mut leased: Vec<Position> = Vec::new();
-        let (mut last, mut left) = (None, 0);
+        let mut last = None;
+        let mut left = 0;
         for act in acts {
             match act {
                 Act::Push { cost, ttl } => {

@@ -181,7 +181,10 @@ proptest! {
     ) {
         let overflow = if reject { OverflowPolicy::Reject } else { OverflowPolicy::DropOldest };
         let mut queue = Backlog::new(Bounds { messages_max, bytes_max, overflow });
-        let (mut now, mut pushed, mut acked, mut dropped) = (0, 0_u32, 0_usize, Dropped::default());
+        let mut now = 0;
+        let mut pushed = 0_u32;
+        let mut acked = 0_usize;
+        let mut dropped = Dropped::default();
         let mut leased: Vec<Position> = Vec::new();
         let mut last_leased = None;
         for act in acts {

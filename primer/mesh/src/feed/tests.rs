@@ -90,7 +90,8 @@ fn a_difference_has_only_present_rows() {
 /// node could never join.
 #[test]
 fn a_difference_of_large_rows_has_several_parts() {
-    let (mut feeds, large) = (feeds(2), 300_000);
+    let mut feeds = feeds(2);
+    let large = 300_000;
     (0..10).for_each(|key| drop(feeds[0].write(5, &[key], large)));
     feeds[0].write(5, b"larger than a difference", 2 << 20);
     let parts = std::iter::from_fn(|| {
@@ -184,7 +185,9 @@ fn a_clock_in_1970_does_not_bring_an_old_value_back() {
 /// Two nodes with copies of one disk write different rows with equal marks. A third node once panicked.
 #[test]
 fn the_rows_of_a_copied_disk_are_refused() {
-    let (mut one, mut copy, mut other) = (Feed::new(origin(1, 1)), Feed::new(origin(1, 1)), Feed::new(origin(2, 1)));
+    let mut one = Feed::new(origin(1, 1));
+    let mut copy = Feed::new(origin(1, 1));
+    let mut other = Feed::new(origin(2, 1));
     other.apply_batch(1, &one.write(1, b"a", 1));
     let merged = other.apply_batch(1, &copy.write(1, b"b", 2));
     assert_eq!((merged.changed.len(), other.get(b"a"), other.get(b"b")), (0, Some(&1), None));
@@ -254,7 +257,8 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
     let mut random = Random(seed);
     let count = 2 + random.below(4);
     let mut feeds = feeds(count as u64);
-    let (mut now_ms, mut newest) = (1_000_000, Newest::new());
+    let mut now_ms = 1_000_000;
+    let mut newest = Newest::new();
     for step in 0..60 {
         let node = random.below(count);
         now_ms += random.below(1_000) as u64;

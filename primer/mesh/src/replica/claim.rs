@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn the_home_overrules_its_successor_and_a_later_claim_overrules_both() {
-        let (home, successor) = (NodeId(u64::MAX), NodeId(7));
+        let home = NodeId(u64::MAX);
+        let successor = NodeId(7);
         let claim = of(Stamp { unix_ms: 5, node: home });
         let presumed = revise(revise(claim, successor), successor);
         let later = of(Stamp { unix_ms: 6, node: successor });

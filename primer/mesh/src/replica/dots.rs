@@ -151,7 +151,8 @@ mod tests {
     use super::*;
 
     fn both(runs: &[(u64, u64, u64)]) -> (DotSet, BTreeSet<Dot>) {
-        let (mut set, mut model) = (DotSet::default(), BTreeSet::new());
+        let mut set = DotSet::default();
+        let mut model = BTreeSet::new();
         for &(actor, first, more) in runs {
             let last = first.saturating_add(more);
             set.insert_run(Dot { actor, number: first }, last);
@@ -173,7 +174,8 @@ mod tests {
     proptest! {
         #[test]
         fn runs_behave_as_a_set_of_single_dots(a in runs(), b in runs()) {
-            let ((a, of_a), (b, of_b)) = (both(&a), both(&b));
+            let (a, of_a) = both(&a);
+            let (b, of_b) = both(&b);
             prop_assert_eq!(a.len(), of_a.len() as u64);
             prop_assert_eq!(a.without(&b), one_by_one(of_a.difference(&of_b)));
             prop_assert_eq!(a.intersection(&b), one_by_one(of_a.intersection(&of_b)));

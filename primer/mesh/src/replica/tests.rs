@@ -43,7 +43,8 @@ fn messages_that_expire_between_others_are_not_forgotten() {
 #[test]
 fn restarts_of_other_nodes_take_bounded_memory_and_spare_an_active_actor() {
     let (mut replica, view) = home(0);
-    let (active, mut report) = (Dot { actor: 1, number: 1 }, replica.report(Purpose::Progress));
+    let active = Dot { actor: 1, number: 1 };
+    let mut report = replica.report(Purpose::Progress);
     replica.admit(0, active, Supply::Published);
     (1..1_000).for_each(|actor| report.done.insert(Dot { actor, number: 1 }));
     replica.handle_report(&view, OTHER, &report);
@@ -66,7 +67,8 @@ fn a_message_is_found_even_before_an_older_message() {
 /// Regression: the home said "ready" after its follower had evicted confirmed copies.
 #[test]
 fn a_copy_that_is_lost_after_its_receipt_is_owed_again() {
-    let ((mut home, view), (mut follower, _)) = (home(3), home(3));
+    let (mut follower, _) = home(3);
+    let (mut home, view) = home(3);
     follower.lose(0, 1);
     let reports = follower.poll(0, &View { own: OTHER, ..view.clone() });
     assert!(home.is_in_step());
@@ -109,7 +111,8 @@ proptest! {
         let (mut replica, view) = home(10);
         for ((kind, done, held, actor, number), position) in steps.into_iter().zip(10..) {
             let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw, Lost][kind];
-            let (report, dot) = (Report { purpose, done, held }, Dot { actor, number });
+            let report = Report { purpose, done, held };
+            let dot = Dot { actor, number };
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);
             replica.handle_report(&view, OTHER, &report);

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_node_with_several_matching_routes_is_found_once() {
-        let (mut table, [a, b]) = (RoutingTable::default(), [NodeId(1), NodeId(2)]);
+        let mut table = RoutingTable::default();
+        let [a, b] = [NodeId(1), NodeId(2)];
         for (node, route) in [(b, "a/#"), (a, "a/+"), (b, "a/b"), (a, "c")] {
             table.add(node, route).unwrap();
         }
@@ -143,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_share_group_gets_a_message_at_one_node_that_answers() {
-        let (mut table, [a, b, c]) = (RoutingTable::default(), [NodeId(1), NodeId(2), NodeId(3)]);
+        let mut table = RoutingTable::default();
+        let [a, b, c] = [NodeId(1), NodeId(2), NodeId(3)];
         for node in [a, b, c] {
             table.add(node, "$share/g/a/+").unwrap();
         }

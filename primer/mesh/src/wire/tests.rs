@@ -137,7 +137,8 @@ fn at_the_receiver(frame: &Wire) -> Wire {
 }
 
 fn bytes_of(frames: &[Wire], take: usize) -> Vec<u8> {
-    let (mut encoder, mut bytes) = (Encoder::default(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut bytes = Vec::new();
     frames.iter().for_each(|frame| encoder.push(NOW_MS, frame));
     while !encoder.is_empty() {
         encoder.take(&mut bytes, take);
@@ -161,7 +162,9 @@ proptest! {
         let is_in_turn = |frame: &Wire| matches!(frames::order_of(frame), Order::InTurn | Order::Switch);
         let frames: Vec<Wire> = frames.into_iter().filter(is_in_turn).collect();
         let bytes = bytes_of(&frames, 100);
-        let (mut decoder, mut arrived, mut rest) = (Decoder::default(), Vec::new(), &bytes[..]);
+        let mut decoder = Decoder::default();
+        let mut arrived = Vec::new();
+        let mut rest = &bytes[..];
         for cut in cuts.into_iter().cycle() {
             let (now, later) = rest.split_at(cut.min(rest.len()));
             decoder.read(THERE_MS, now, &mut arrived).unwrap();
@@ -191,11 +194,11 @@ proptest! {
 #[test]
 fn a_heartbeat_passes_a_large_message() {
     let text = Text { due_ms: NOW_MS, text: vec![7; 5 * CHUNK_BYTES_MAX] };
-    let (large, beat) = (
-        Wire::Live(Audience::subscribers(), text),
-        Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default() },
-    );
-    let (mut encoder, mut decoder, mut arrived) = (Encoder::default(), Decoder::default(), Vec::new());
+    let large = Wire::Live(Audience::subscribers(), text);
+    let beat = Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default() };
+    let mut encoder = Encoder::default();
+    let mut decoder = Decoder::default();
+    let mut arrived = Vec::new();
     encoder.push(NOW_MS, &large);
     let mut order = Vec::new();
     for turn in 0..9 {
@@ -222,13 +225,15 @@ fn nothing_but_a_heartbeat_passes_a_switch() {
     let mut encoder = Encoder::default();
     let mut order = |frames: &[Wire]| {
         frames.iter().for_each(|frame| encoder.push(NOW_MS, frame));
-        let (mut bytes, mut arrived) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut arrived = Vec::new();
         encoder.take(&mut bytes, usize::MAX);
         bytes.splice(0..0, if bytes.starts_with(NAME) { vec![] } else { [NAME, &[VERSION][..]].concat() });
         Decoder::default().read::<Text, Text>(NOW_MS, &bytes, &mut arrived).unwrap();
         arrived
     };
-    let (switch, rows) = (Wire::Switch(1), Wire::Compare(Known::default()));
+    let switch = Wire::Switch(1);
+    let rows = Wire::Compare(Known::default());
     let all = [switch, rows, answer, beat].map(|frame: Wire| frame);
     let [switch, rows, answer, beat] = all.clone();
     assert_eq!(order(&all), [beat.clone(), switch, rows.clone(), answer.clone()]);

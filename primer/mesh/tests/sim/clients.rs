@@ -154,13 +154,15 @@ impl World {
                 }
             }
             2 => {
-                let (key, value) = ([self.random.below(4) as u8], self.random.below(1_000));
+                let key = [self.random.below(4) as u8];
+                let value = self.random.below(1_000);
                 let mesh = &mut self.nodes[node].mesh;
                 let _number =
                     if value < 300 { mesh.delete(now_ms, &key) } else { mesh.write(now_ms, &key, Number(value)) };
             }
             _ => {
-                let (topic, needs_answer) = (TOPICS[self.random.index(TOPICS.len())], !self.random.once_in(3));
+                let topic = TOPICS[self.random.index(TOPICS.len())];
+                let needs_answer = !self.random.once_in(3);
                 self.publish(node, topic, needs_answer);
             }
         }

@@ -114,11 +114,12 @@ impl World {
         };
         let node = |node: usize| {
             let ahead_ms = if random.once_in(4) { random.below(1 << 40) } else { random.below(5_000) };
-            Node::new(now_ms, node, 1, (seeds(node, &mut random), ahead_ms))
+            Node::new(now_ms, node, 1, seeds(node, &mut random), ahead_ms)
         };
         let nodes = (0..count).map(node).collect();
         let network = Network::new(count, latency_ms);
-        let (ledger, highest) = (Ledger::default(), BTreeMap::new());
+        let ledger = Ledger::default();
+        let highest = BTreeMap::new();
         Self { seed, plan, random, now_ms, nodes, network, ledger, dials: 0, sent_bytes: None, highest, hash: 0 }
     }
 
@@ -134,7 +135,8 @@ impl World {
     /// Runs the whole scenario. Returns the hash of all events.
     pub(crate) fn run(mut self) -> u64 {
         let _named = self.plan.mutant.is_none().then(|| NamedSeed(self.seed));
-        let (begun_ms, mut cut_until_ms) = (self.now_ms, 0);
+        let begun_ms = self.now_ms;
+        let mut cut_until_ms = 0;
         while self.now_ms < begun_ms + self.plan.busy_ms {
             if self.plan.faults != Faults::None {
                 self.fault(&mut cut_until_ms);
@@ -156,7 +158,8 @@ impl World {
         }
         self.rest(1_000);
         self.check_rest().unwrap_or_else(|why| panic!("seed {}: {why}", self.seed));
-        let (seed, pairs) = (self.seed, self.nodes.len() * (self.nodes.len() - 1) / 2);
+        let seed = self.seed;
+        let pairs = self.nodes.len() * (self.nodes.len() - 1) / 2;
         assert_eq!(self.dials, 0, "seed {seed}: a node dials a healthy one");
         assert!(self.network.len() <= 2 * pairs, "seed {seed}: {} connections", self.network.len());
         self.hash
@@ -268,7 +271,8 @@ impl World {
         for (to, end, frame) in arriving {
             let now_ms = self.now_of(to);
             if let (Some(Mutant::RepetitionAnsweredAtOnce), Frame::Forward(forward)) = (self.plan.mutant, &frame) {
-                let (sender, Node { mesh, unanswered, .. }) = (id_of(self.network.other_end(end)), &mut self.nodes[to]);
+                let sender = id_of(self.network.other_end(end));
+                let Node { mesh, unanswered, .. } = &mut self.nodes[to];
                 let known = unanswered.iter().filter(|one| (one.1.node, one.2) == (sender, forward.number));
                 known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, *answer)]));
             }
@@ -422,7 +426,9 @@ impl World {
 }
 
 fn over_the_wire(frame: &Wire) -> Wire {
-    let (mut encoder, mut bytes, mut frames) = (Encoder::default(), Vec::new(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut bytes = Vec::new();
+    let mut frames = Vec::new();
     encoder.push(0, frame);
     while !encoder.is_empty() {
         encoder.take(&mut bytes, usize::MAX);
@@ -432,7 +438,7 @@ fn over_the_wire(frame: &Wire) -> Wire {
 }
 
 impl Node {
-    pub(crate) fn new(now_ms: u64, node: usize, term: u64, (seeds, ahead_ms): (Vec<usize>, u64)) -> Self {
+    pub(crate) fn new(now_ms: u64, node: usize, term: u64, seeds: Vec<usize>, ahead_ms: u64) -> Self {
         let mesh = Mesh::new(now_ms + ahead_ms, Origin { node: id_of(node), term }, Number(node as u64), seeds.len());
         Self {
             mesh,

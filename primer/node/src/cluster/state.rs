@@ -468,7 +468,8 @@ mod tests {
     /// Regression: retained messages at QoS 0 filled the memory if they came faster than a slow link took them.
     #[test]
     fn the_bytes_that_wait_for_a_slow_connection_are_bounded() {
-        let (origin, id) = (Origin { node: NodeId(1), term: 1 }, ConnectionId(1));
+        let origin = Origin { node: NodeId(1), term: 1 };
+        let id = ConnectionId(1);
         let mut state = State::new(0, origin, Member::default(), 0);
         state.links.insert(id, Link::default());
         let parts = Parts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };

@@ -86,7 +86,8 @@ mod tests {
     use super::*;
 
     fn letter(queue: &str) -> DeadLetter {
-        let (queue, group): (Arc<str>, Arc<str>) = (queue.into(), "default".into());
+        let queue: Arc<str> = queue.into();
+        let group: Arc<str> = "default".into();
         DeadLetter { queue, group, reason: "rejected", deliveries: 1, died_unix_ms: 0 }
     }
 

@@ -32,7 +32,8 @@ async fn work(node: Node, mut worker: Consumer, mut random: Random) {
             }
             _ if step.push("out", job.text().unwrap()).is_ok() => {
                 step.ack(job);
-                let _the_job_comes_again = step.commit().await;
+                // The job comes again.
+                let _ = step.commit().await;
             }
             _ => sleep(Duration::from_millis(20)).await,
         }
@@ -43,15 +44,16 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
     let definition = Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).queue("in", definition).start().await.unwrap();
     join(&node, listeners, id);
-    let ([first, rest @ ..], mut workers) =
-        (QUEUES.map(|name| node.queue(name).unwrap().consume(4).unwrap()), JoinSet::new());
+    let [first, rest @ ..] = QUEUES.map(|name| node.queue(name).unwrap().consume(4).unwrap());
+    let mut workers = JoinSet::new();
     workers.spawn(work(node.clone(), first, Random(random.next())));
     for mut reader in rest {
         let got = Arc::clone(got);
         workers.spawn(async move {
             while let Some(result) = reader.next().await {
                 got.lock().insert(result.text().unwrap().to_owned());
-                let _it_may_come_again = result.ack();
+                // It may come again.
+                let _ = result.ack();
             }
         });
     }
@@ -59,8 +61,11 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
 }
 
 async fn run(seed: u64) -> usize {
-    let (listeners, got, mut random) = (Listeners::default(), Texts::default(), Random(seed));
-    let (mut all, mut acknowledged) = (Vec::new(), BTreeSet::new());
+    let listeners = Listeners::default();
+    let got = Texts::default();
+    let mut random = Random(seed);
+    let mut all = Vec::new();
+    let mut acknowledged = BTreeSet::new();
     for id in 1..=2 + seed % 2 {
         all.push(boot(&listeners, id, SimDisk::new(), &got, &mut random).await);
     }
@@ -114,11 +119,10 @@ async fn failing_disks_and_dying_nodes_lose_nothing() {
 /// Regression: the refused message was done in the new queue, and the moved message in the old queue, at all nodes.
 #[tokio::test]
 async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
-    let (listeners, disk) = (Listeners::default(), SimDisk::new());
-    let (node, (other, _)) = (
-        Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap(),
-        super::start(&listeners, 2..=2).await.remove(0),
-    );
+    let listeners = Listeners::default();
+    let disk = SimDisk::new();
+    let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
+    let (other, _) = super::start(&listeners, 2..=2).await.remove(0);
     join(&node, &listeners, 1);
     let [from, to] = ["from", "to"].map(|name| node.queue(name).unwrap());
     from.push("a").await.unwrap();

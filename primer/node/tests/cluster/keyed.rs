@@ -39,7 +39,8 @@ impl Process {
     /// Saves all changes. Returns false if a commit has failed.
     async fn save(&self) -> bool {
         loop {
-            let (mut step, mut saving) = (self.node.transaction(), Saving::default());
+            let mut step = self.node.transaction();
+            let mut saving = Saving::default();
             let is_all = saving.add(&self.table, [], &mut step.along().draft);
             if step.commit().await.is_err() {
                 return false;
@@ -118,7 +119,8 @@ async fn saved_rows_and_deletions_survive_a_restart() {
 #[tokio::test]
 async fn a_crash_anywhere_leaves_one_whole_saving() {
     for sync in [Sync::Never, Sync::Group, Sync::Each] {
-        let (process, mut random) = (Process::with(SimDisk::new().record(), sync).await, Random(seed(1)));
+        let process = Process::with(SimDisk::new().record(), sync).await;
+        let mut random = Random(seed(1));
         let mut states = vec![Rows::new()];
         for round in 1..=5 {
             for _ in 0..6 {
@@ -187,7 +189,8 @@ async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
         for key in ["a", "b", "c"] {
             process.set(key, "new");
         }
-        let (mut step, mut saving) = (process.node.transaction(), Saving::default());
+        let mut step = process.node.transaction();
+        let mut saving = Saving::default();
         assert!(saving.add(&process.table, [], &mut step.along().draft));
         drop(saving);
         if is_submitted {
@@ -211,7 +214,8 @@ async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
 /// Writes twice the disk budget. Each segment keeps some rows that never change, so the store has to move them.
 #[tokio::test]
 async fn many_rewrites_do_not_grow_the_files() {
-    let (process, mut random) = (Process::on(SimDisk::new()).await, Random(seed(2)));
+    let process = Process::on(SimDisk::new()).await;
+    let mut random = Random(seed(2));
     let store = process.node.journal().unwrap().store();
     for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
         process.set(&format!("fixed {round}"), "stays");
@@ -227,8 +231,9 @@ async fn many_rewrites_do_not_grow_the_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_converge() {
-    let (listeners, one, two) =
-        (Listeners::default(), Process::on(SimDisk::new()).await, Process::on(SimDisk::new()).await);
+    let listeners = Listeners::default();
+    let one = Process::on(SimDisk::new()).await;
+    let two = Process::on(SimDisk::new()).await;
     for (id, process) in (1..).zip([&one, &two]) {
         process.set(&format!("of {id}"), "before");
         process.set("both", &format!("of {id}"));
@@ -266,7 +271,8 @@ async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
     }
     for shares_late in [false, true] {
         let listeners = Listeners::default();
-        let (one, two) = (start(&listeners, 1, SimDisk::new()).await, start(&listeners, 2, SimDisk::new()).await);
+        let one = start(&listeners, 1, SimDisk::new()).await;
+        let two = start(&listeners, 2, SimDisk::new()).await;
         one.share();
         two.share();
         one.set("deleted", "1");

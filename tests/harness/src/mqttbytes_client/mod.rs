@@ -136,7 +136,8 @@ impl LoadClient {
         let begun = Instant::now();
         let qos = qos_of(load.qos);
         let window = if load.qos == 0 { u64::MAX } else { u64::from(load.window.max(1)) };
-        let (mut sent, mut done) = (0, 0);
+        let mut sent = 0;
+        let mut done = 0;
         while done < load.count {
             while sent < load.count && sent - done < window {
                 // Identifiers are assigned in rotation, so that no two messages in the window share one.

@@ -43,7 +43,8 @@ impl Worker {
 
     /// Answers with the request and the worker's name, and acknowledges the request.
     fn answer(&mut self, request: &Publish, name: &str) {
-        let (topic, text) = (prop::text(&request.props, RESPONSE_TOPIC).unwrap(), request.text());
+        let topic = prop::text(&request.props, RESPONSE_TOPIC).unwrap();
+        let text = request.text();
         self.0.send(&wire::publish(Version::V5, topic, format!("{text} by {name}").as_bytes()).qos(1, 1).build());
         self.0.send(&wire::puback(request.pid.unwrap()));
     }
@@ -57,7 +58,8 @@ impl Worker {
 /// Returns three nodes, beginning with the home of the queue.
 fn start() -> (World, [usize; 3]) {
     let mut world = World::start(0, &[FEATURE_LEVEL; 3]);
-    let _gives_the_queue_a_home = Worker::connect(&mut world, 0);
+    // This worker gives the queue a home.
+    let _worker = Worker::connect(&mut world, 0);
     let home = |node: &Node| node.queue("jobs").unwrap().info().home;
     world.run(SECOND);
     let home = world.with(0, home).unwrap();

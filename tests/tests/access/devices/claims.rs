@@ -56,7 +56,9 @@ fn assert_refused(answer: &Value, words: &str) {
 fn a_device_gets_a_token_of_its_own_and_may_ask_again_until_it_has_used_it() {
     let place = Place::new();
     let mut broker = broker(&place, "", "--count 2");
-    let (mut client, mut other, mut spy) = (stranger(&broker), stranger(&broker), watch(&broker, "/provision/#"));
+    let mut client = stranger(&broker);
+    let mut other = stranger(&broker);
+    let mut spy = watch(&broker, "/provision/#");
     let [lost, answer] = [(); 2].map(|()| ask(&mut client, json!({"deviceName": "m-1"})));
     other.expect_no_publish_before_ping();
     spy.expect_no_publish_before_ping();
@@ -126,7 +128,8 @@ fn with_manual_approval_a_device_waits_for_the_operator() {
 #[test]
 fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
     let Some(_) = peers::openssl() else { return };
-    let (place, port) = (Place::new(), free_port());
+    let place = Place::new();
+    let port = free_port();
     let request = |name: &str, key: &str, words: &str| {
         let words = format!("req -nodes -newkey {key} -keyout {name}.key -out {name}.pem {words}");
         let output = peers::openssl().expect("openssl").current_dir(&place.0).args(words.split(' ')).output();

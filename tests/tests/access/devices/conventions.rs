@@ -18,7 +18,8 @@ fn payload(bd_seq: u8) -> Vec<u8> {
 fn edge_nodes_are_online_from_birth_to_death_and_their_births_are_retained() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nsparkplug = true");
-    let (mut host, death) = (watch(&broker, "spBv1.0/g/NDEATH/#"), "spBv1.0/g/NDEATH/n");
+    let mut host = watch(&broker, "spBv1.0/g/NDEATH/#");
+    let death = "spBv1.0/g/NDEATH/n";
     let mut edge = Client::v5_with(broker.addr(), "", |connect| connect.will(Will::new(death, &payload(2)).qos(1)));
     edge.subscribe("spBv1.0/g/NCMD/n", 1);
     for topic in ["NBIRTH/n", "DBIRTH/n/d1", "DBIRTH/n/d2", "DDEATH/n/d2"] {
@@ -45,7 +46,8 @@ fn edge_nodes_are_online_from_birth_to_death_and_their_births_are_retained() {
 #[test]
 fn a_removed_device_leaves_no_ghost_in_home_assistant() {
     let broker = Broker::start();
-    let (mut plug, mut gateway) = (Client::v5(broker.addr(), "plug"), Client::v5(broker.addr(), "gateway"));
+    let mut plug = Client::v5(broker.addr(), "plug");
+    let mut gateway = Client::v5(broker.addr(), "gateway");
     let full = json!({"dev": {"ids": ["a4cf"], "name": "Kitchen", "mdl": "S26", "sw": "14.1"}});
     plug.publish_retained("homeassistant/sensor/a4cf_power/config", r#"{"dev":{"ids":"a4cf"}}"#, 1);
     plug.publish_retained("homeassistant/switch/a4cf/config", full.to_string(), 1);

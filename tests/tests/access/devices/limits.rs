@@ -44,7 +44,8 @@ fn the_members_of_a_group_share_its_publish_rate_and_lose_nothing() {
     let place = Place::new();
     let broker = start(&place, "[devices]\npublish_quotas = ['group pumps=50']");
     let ways = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
-    let (mut pumps, begun) = (ways.map(|way| Client::open(broker.addr(), &way)), Instant::now());
+    let mut pumps = ways.map(|way| Client::open(broker.addr(), &way));
+    let begun = Instant::now();
     for _ in 0..50 {
         pumps.iter_mut().for_each(|pump| assert!(pump.publish("t", "", 1) < 0x80));
     }
@@ -60,7 +61,8 @@ fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
     let mut watcher = from(2, &broker, &connect(Version::V5, "")).expect("no limit");
     watcher.subscribe("last", 0);
     let flood = [publish(Version::V5, "t", b"").build().repeat(2_000), publish(Version::V5, "last", b"").build()];
-    let (mut flooder, begun) = (Client::v5(broker.addr(), ""), Instant::now());
+    let mut flooder = Client::v5(broker.addr(), "");
+    let begun = Instant::now();
     flooder.send(&flood.concat());
     watcher.recv();
     Client::v5(broker.addr(), "").ping();
@@ -69,7 +71,8 @@ fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
 
 #[test]
 fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
-    let (broker, pump) = (Broker::start(), connect(Version::V5, "pump"));
+    let broker = Broker::start();
+    let pump = connect(Version::V5, "pump");
     let turns = [2, 3, 2, 3, 2, 3].map(|host| from(host, &broker, &pump).expect("five takeovers are allowed"));
     let [.., mut stays] = turns;
     assert_eq!(from(2, &broker, &pump).err(), Some(0x9F));

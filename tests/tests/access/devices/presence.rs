@@ -24,7 +24,8 @@ use crate::access::{
 #[track_caller]
 fn next(watcher: &mut Client) -> String {
     let message = watcher.recv();
-    let (id, state) = (message.topic.split('/').nth(1).expect("a level"), body(&message));
+    let id = message.topic.split('/').nth(1).expect("a level");
+    let state = body(&message);
     format!("{id} {} {} {}", state["online"], state["number"], state["reason"].as_str().expect("a reason"))
 }
 
@@ -57,7 +58,8 @@ fn each_change_has_a_number_and_a_takeover_is_no_change() {
 #[test]
 fn no_client_can_forge_presence() {
     let broker = Broker::start();
-    let (mut watcher, topic) = (watch(&broker, "$device/pump/#"), "$device/pump/presence");
+    let mut watcher = watch(&broker, "$device/pump/#");
+    let topic = "$device/pump/presence";
     let mut forger = Client::v5_with(broker.addr(), "", |connect| connect.will(Will::new(topic, b"will").retain()));
     assert_eq!(forger.publish_retained(topic, "forged", 1), NOT_AUTHORIZED);
     forger.publish(&format!("$delayed/0/{topic}"), "delayed", 1);
@@ -96,7 +98,8 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
         }
         drop(connections);
         broker.start_again();
-        let (_back, mut watcher) = (Client::v5(broker.addr(), "back"), watch(&broker, "$device/#"));
+        let _back = Client::v5(broker.addr(), "back");
+        let mut watcher = watch(&broker, "$device/#");
         // The crash may have come between the publish of a change and its commit.
         let mut changes = std::iter::repeat_with(|| next(&mut watcher)).take(5);
         assert_eq!(
@@ -114,13 +117,15 @@ fn the_queue_gets_each_number_once_over_crashes() {
     let place = Place::new();
     let mut broker = start(&place, "[devices]\ngrace = '1s'\n[log]\nlevel = 'warn'");
     ran::against(&broker, "queue create presence").printed(0, &[]);
-    let (addr, is_over) = (broker.addr(), AtomicBool::new(false));
+    let addr = broker.addr();
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         for id in ["a", "b", "c", "d"] {
             let is_over = &is_over;
             scope.spawn(move || {
                 for _ in (0..10_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    let _the_broker_may_be_dead = TcpStream::connect(addr).and_then(|mut stream| {
+                    // The broker may be dead.
+                    let _ = TcpStream::connect(addr).and_then(|mut stream| {
                         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
                         stream.write_all(&connect(Version::V311, id).build())?;
                         stream.read_exact(&mut [0; 4])
@@ -138,7 +143,8 @@ fn the_queue_gets_each_number_once_over_crashes() {
     eventually("all are offline", || listed(&broker, "--online").is_empty());
     let last =
         ["a", "b", "c", "d"].map(|id| device(&broker, &format!("show {id}"))["number"].as_u64().expect("a number"));
-    let (mut consumer, mut numbers) = (watch(&broker, "$queue/presence/#"), [0; 4]);
+    let mut consumer = watch(&broker, "$queue/presence/#");
+    let mut numbers = [0; 4];
     for _ in 0..last.iter().sum() {
         let message = consumer.recv();
         let number = &mut numbers[usize::from(message.topic.as_bytes()["$queue/presence/$device/".len()] - b'a')];

@@ -28,7 +28,8 @@ fn place() -> Place {
 fn a_secret_gives_the_name_and_the_groups_of_its_device_and_outlives_a_crash() {
     let place = place();
     let mut broker = start(&place, &format!("{CONFIG}[log]\nlevel = 'trace'"));
-    let (one, two) = (add(&broker, "p1 --group pumps"), add(&broker, "p2 --user line"));
+    let one = add(&broker, "p1 --group pumps");
+    let two = add(&broker, "p2 --user line");
     broker.restart();
     let by_token = |id| connect(Version::V5, id).user(&one);
     for way in [login("p1", "any", &one), login("other", "p1", &one), by_token(""), by_token(&one)] {
@@ -85,10 +86,12 @@ fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
 
 #[test]
 fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their_devices() {
-    let (place, service) = (place(), Service::start(Reply::With(200, json!({"result": "allow"}).to_string())));
+    let place = place();
+    let service = Service::start(Reply::With(200, json!({"result": "allow"}).to_string()));
     let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
     let broker = start(&place, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
-    let (secret, token) = (add(&broker, "p1 --group pumps"), |user| signer.token(&json!({"sub": user})));
+    let secret = add(&broker, "p1 --group pumps");
+    let token = |user| signer.token(&json!({"sub": user}));
     device(&broker, "add t1 --no-secret --user tim --group pumps");
     device(&broker, "add h1 --no-secret --user hal --group pumps");
     for (id, user, password) in [("p1", "p1", &*secret), ("t1", "tim", &token("tim")), ("h1", "hal", "any")] {

@@ -107,7 +107,8 @@ impl Run {
         connect: &wire::Connect,
     ) -> Option<((Raw, SocketAddr), bool)> {
         eventually("a node runs", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
-        let (alive, begun) = (lock(&self.alive), Instant::now());
+        let alive = lock(&self.alive);
+        let begun = Instant::now();
         let node = far.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
         let mut link = (Raw::connect(node), node);
         drop(alive);
@@ -128,8 +129,10 @@ impl Run {
         while !self.has_enough.load(Relaxed) {
             *number += 1;
             lock(&self.sent).insert((publisher, *number), link.1);
-            let (topic, retain) = (format!("n/{publisher}"), *number % 10 == 1);
-            let (begun, text) = (Instant::now(), format!("{publisher} {number}"));
+            let topic = format!("n/{publisher}");
+            let retain = *number % 10 == 1;
+            let begun = Instant::now();
+            let text = format!("{publisher} {number}");
             link.0
                 .try_send(
                     &Publish { qos: 2, retain, pid: Some(1), ..wire::publish(Version::V5, &topic, text.as_bytes()) }
@@ -205,7 +208,8 @@ impl Run {
     }
 
     pub(super) fn lost(&self) -> usize {
-        let (acknowledged, tallies) = (lock(&self.acknowledged), lock(&self.tallies));
+        let acknowledged = lock(&self.acknowledged);
+        let tallies = lock(&self.tallies);
         tallies.values().map(|tally| acknowledged.difference(&tally.got).count()).sum()
     }
 }
@@ -217,7 +221,8 @@ impl Drop for End<'_> {
     fn drop(&mut self) {
         self.0.is_over.store(true, Relaxed);
         let acknowledged = lock(&self.0.acknowledged).clone();
-        let (count, longest) = (acknowledged.len(), *lock(&self.0.longest));
+        let count = acknowledged.len();
+        let longest = *lock(&self.0.longest);
         println!("{count} acknowledged; longest PUBREC, CONNACK and take-over {longest:.2?}");
         for (id, Tally { got, doubled, late }) in lock(&self.0.tallies).iter() {
             let out_of_order = late.intersection(&acknowledged).count();

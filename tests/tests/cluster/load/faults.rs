@@ -42,12 +42,15 @@ impl Run {
 
     /// Cuts the power of a node, lets it sleep, kills it, empties its disk, or stops it. Then brings the node back.
     pub(super) fn fail(&self, nodes: &mut [Broker], at: usize, fault: usize) {
-        let (other, kind, group) = ((at + 1) % nodes.len(), fault % 5, format!("$share/fault{fault}/n/+"));
+        let other = (at + 1) % nodes.len();
+        let kind = fault % 5;
+        let group = format!("$share/fault{fault}/n/+");
         // The will of the client that returns is a ghost (5). A stop publishes all wills.
         let unwanted = 1_000_000 + fault as u64;
         let quick = (kind < 4).then(|| with_will(&nodes[at], "quick", fault, unwanted));
         let doomed = self.doomed(&nodes[at], fault, &group);
-        let (mut alive, failed_at) = (lock(&self.alive), Instant::now());
+        let mut alive = lock(&self.alive);
+        let failed_at = Instant::now();
         match kind {
             0 | 1 => nodes[at].pause(),
             2 | 3 => nodes[at].kill9(),
@@ -85,9 +88,11 @@ impl Run {
     /// Cuts or slows the links of a node, or breaks or fills its disk. The node keeps its clients, and those of the
     /// other nodes keep their connections, publish and receive (14).
     pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
-        let (node, other) = (&sites.nodes[at], &sites.nodes[(at + 1) % sites.nodes.len()]);
+        let node = &sites.nodes[at];
+        let other = &sites.nodes[(at + 1) % sites.nodes.len()];
         let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|one| *one != node.addr()).collect();
-        let (mut since, reports) = (Instant::now(), [node, other].map(|node| heals(node).len()));
+        let mut since = Instant::now();
+        let reports = [node, other].map(|node| heals(node).len());
         let kind = fault % 5;
         match kind {
             0 => sites.split(&(0..sites.nodes.len()).map(|one| u8::from(one == at)).collect::<Vec<_>>()),

@@ -24,7 +24,8 @@ impl Run {
         let mut subscriber = Client::v5(node.addr(), "");
         // Without retained messages, which a share group never gets.
         assert_eq!(subscriber.subscribe(filter, 0x21), 1);
-        let (before, mut got) = (lock(&self.sent).clone(), BTreeSet::new());
+        let before = lock(&self.sent).clone();
+        let mut got = BTreeSet::new();
         let mut receive = |due: &BTreeSet<Number>| {
             let messages = std::iter::from_fn(|| subscriber.recv_publish(Duration::from_millis(2))).take(500);
             got.extend(messages.filter_map(|message| number_in(&message.text())));
@@ -47,7 +48,8 @@ impl Run {
         let probe = |at: usize| {
             let mut subscriber = Client::v5(all[at], "");
             for (from, node) in all.iter().enumerate() {
-                let (mut publisher, topic) = (Client::v5(*node, ""), format!("new/{round}/{at}/{from}"));
+                let mut publisher = Client::v5(*node, "");
+                let topic = format!("new/{round}/{at}/{from}");
                 subscriber.subscribe(&topic, 1);
                 publisher.publish(&topic, "at once", (round % 2) as u8);
                 assert_eq!(subscriber.recv().topic, topic);
@@ -55,7 +57,8 @@ impl Run {
         };
         thread::scope(|scope| {
             for (at, node) in nodes.iter().enumerate() {
-                let (probe, all) = (&probe, &all);
+                let probe = &probe;
+                let all = &all;
                 scope.spawn(move || probe(at));
                 scope.spawn(move || self.witness(node, ["n/+", "n/#"][round % 2], all));
             }

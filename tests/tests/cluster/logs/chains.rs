@@ -51,7 +51,9 @@ fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
 fn history_producers_and_positions_outlive_both_first_replicas() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let chain = create(&nodes, "--max-bytes 1M");
-    let (head, tail, spare) = (chain[0], chain[1], 3 - chain[0] - chain[1]);
+    let head = chain[0];
+    let tail = chain[1];
+    let spare = 3 - chain[0] - chain[1];
     let mut reader = resume(&nodes[head], "reader");
     reader.subscribe("$log/l", 1);
     publish_numbers(&nodes[spare], "t", 0..5_000);
@@ -158,7 +160,8 @@ fn a_log_without_replicas_waits_for_the_operator() {
 
 #[test]
 fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
-    let (mut first, second) = (lone(0, &[]), lone(1, &[]));
+    let mut first = lone(0, &[]);
+    let second = lone(1, &[]);
     for (node, name) in [(&first, "l"), (&second, "l"), (&second, "own")] {
         log(node, &format!("create {name}"));
         publish_numbers(node, &format!("$log/{name}"), 0..100);
@@ -251,7 +254,8 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
         client.subscribe(&format!("$share/{group}/$log/l"), 1);
         client
     };
-    let (mut keyed, mut once) = ([left, right].map(|at| join(at, "keyed", 1)), join(left, "once", 10));
+    let mut keyed = [left, right].map(|at| join(at, "keyed", 1));
+    let mut once = join(left, "once", 10);
     for text in ["a1", "a2", "b1"] {
         Client::v5(nodes[head].addr(), "").publish_with("t", text, 1, &[prop::user_property("primer-key", &text[..1])]);
     }

@@ -26,7 +26,8 @@ impl Drop for Running<'_> {
 /// Appends `PRODUCER:NUMBER`, and repeats each number until it is acknowledged.
 fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_over: &AtomicBool) {
     while !is_over.load(Relaxed) {
-        let _the_node_has_died = catch_unwind(|| {
+        // The node has died.
+        let _ = catch_unwind(|| {
             let mut client = Client::v5(address, "");
             while !is_over.load(Relaxed) {
                 let number = acknowledged.load(Relaxed);
@@ -47,7 +48,8 @@ fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_ove
 fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
     let mut seen = Vec::new();
     while !is_over.load(Relaxed) {
-        let _the_node_has_died = catch_unwind(std::panic::AssertUnwindSafe(|| {
+        // The node has died.
+        let _ = catch_unwind(std::panic::AssertUnwindSafe(|| {
             let mut client = Client::v5(address, "");
             assert_eq!(client.subscribe(&format!("$log/l/from/{}", seen.len()), 1), 1);
             while let Some(one) = client.recv_publish(Duration::from_secs(2)).filter(|_| !is_over.load(Relaxed)) {
@@ -61,7 +63,8 @@ fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
 
 /// Causes a fault and ends it. Prints the time until another node appends again.
 fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64]) {
-    let (other, began) = ((victim + 1) % 3, Instant::now());
+    let other = (victim + 1) % 3;
+    let began = Instant::now();
     let await_appends = || {
         thread::sleep(Duration::from_millis(100));
         let before = acknowledged[other].load(Relaxed);
@@ -93,8 +96,10 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
 #[test]
 fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
     let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
-    let (mut sites, mut random) = (Sites::start(3), setting("PRIMER_SEED", 1_usize));
-    let (acknowledged, is_over) = (&[const { AtomicU64::new(0) }; 3], &AtomicBool::new(false));
+    let mut sites = Sites::start(3);
+    let mut random = setting("PRIMER_SEED", 1_usize);
+    let acknowledged = &[const { AtomicU64::new(0) }; 3];
+    let is_over = &AtomicBool::new(false);
     log(&sites.nodes[0], "create l");
     let seen = thread::scope(|scope| {
         let running = Running(is_over);

@@ -61,7 +61,8 @@ fn retention_removes_the_oldest_records_and_their_files() {
 fn logs_give_way_at_the_disk_limit() {
     let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
     log(&broker, "create l");
-    let (mut client, mut noise) = (Client::v5(broker.addr(), ""), 1_u64);
+    let mut client = Client::v5(broker.addr(), "");
+    let mut noise = 1_u64;
     let mut word = || {
         noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         noise.to_le_bytes()
@@ -103,7 +104,8 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
 
 #[test]
 fn a_dump_has_records_groups_producers_and_positions() {
-    let (mut old, mut new) = (Broker::with_args(DATA), Broker::with_args(DATA));
+    let mut old = Broker::with_args(DATA);
+    let mut new = Broker::with_args(DATA);
     for (broker, name) in [(&old, "l"), (&new, "kept")] {
         log(broker, &format!("create {name} --max-bytes 1M"));
         publish_numbers(broker, &format!("$log/{name}"), 0..5_000);

@@ -145,7 +145,8 @@ fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
     const COUNT: u32 = 30_000;
     let broker = Broker::with_args(&["--data", "data", "--memory-limit", "16M"]);
     log(&broker, "create l --bind t");
-    let (mut reader, mut publisher) = (Client::v5(broker.addr(), "reader"), Client::v5(broker.addr(), "publisher"));
+    let mut reader = Client::v5(broker.addr(), "reader");
+    let mut publisher = Client::v5(broker.addr(), "publisher");
     reader.subscribe("$log/l", 0);
     for number in 0..COUNT {
         publisher.send(&wire::publish(publisher.version(), "t", format!("{number:1000}").as_bytes()).build());
@@ -155,7 +156,8 @@ fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
 
 #[test]
 fn rules_append_and_consume() {
-    let (broker, scratch) = (Broker::with_args(DATA), ScratchDir::new("logs"));
+    let broker = Broker::with_args(DATA);
+    let scratch = ScratchDir::new("logs");
     ["create raw", "create l", "create parts --bind part"].iter().for_each(|words| drop(log(&broker, words)));
     publish_numbers(&broker, "$log/raw", 0..3_000);
     let script = r#"

@@ -145,7 +145,8 @@ fn records_that_a_group_gives_up_are_dead_letters_at_any_node() {
     log(first, "create l --bind p/# --max-deliveries 2 --lease 2s");
     publish(first, &[("p/1", "crash"), ("p/2", "bad"), ("p/3", "fails"), ("p/4", "ignored"), ("p/5", "good")]);
     let join = || worker(second, "$share/g/$ack/+/$log/l/#");
-    let (mut client, mut seen) = (join(), Vec::new());
+    let mut client = join();
+    let mut seen = Vec::new();
     while queue_info(first, "$dead/$log/l")["messages"] != 4 {
         let Some(record) = client.recv_publish(SILENCE) else { continue };
         assert!(seen.len() < 20, "{seen:?}");

@@ -172,7 +172,8 @@ fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, c
 
 fn report(plan: &Plan, sent: &[Sent], received: &[Received], took: Duration) {
     let mut faults = Vec::new();
-    let (mut delivered, mut twice) = (0, 0);
+    let mut delivered = 0;
+    let mut twice = 0;
     for one in received {
         for publisher in sent {
             let verdict = one.judge(publisher);

@@ -68,9 +68,12 @@ fn queues_keep_their_promises_over_kill_9() {
     let mut random = Random::new(seed);
     let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
     prepare(&broker);
-    let (addr, course, ledger) = (broker.addr(), Course::default(), Ledger::default());
+    let addr = broker.addr();
+    let course = Course::default();
+    let ledger = Ledger::default();
     std::thread::scope(|scope| {
-        let (course, ledger) = (&course, &ledger);
+        let course = &course;
+        let ledger = &ledger;
         let _broken = EndOnPanic(course);
         let consumers: Vec<_> = CONSUMERS
             .into_iter()

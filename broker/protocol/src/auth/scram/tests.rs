@@ -51,7 +51,8 @@ fn asked() -> ScramServer {
 
 #[test]
 fn the_example_of_rfc_7677() {
-    let (mut client, mut server) = (example_client(), example_server());
+    let mut client = example_client();
+    let mut server = example_server();
     assert_eq!(client.first(), example::CLIENT_FIRST.as_bytes());
     assert_eq!(server.username(), None);
     assert_eq!(text(server.step(example::CLIENT_FIRST.as_bytes(), pencil).unwrap()), example::SERVER_FIRST);

@@ -160,7 +160,8 @@ impl Judge {
         let properties = if self.rig.version.is_v5() { buf.as_properties() } else { Properties::EMPTY };
         let connect = crate::codec::packet::Connect { properties, ..connect(self.rig.version) };
         let said = self.rig.accept(&connect, |terms| {
-            (terms.window, terms.packet_bytes_max) = (window, packet_bytes_max);
+            terms.window = window;
+            terms.packet_bytes_max = packet_bytes_max;
             terms.alias_out_maximum = u16::from(terms.version.is_v5());
         });
         assert!(said.iter().all(|said| matches!(said, Said::Rel(_, SUCCESS))), "{said:?}");
@@ -253,7 +254,9 @@ impl Judge {
         let is_pubrec = matches!(&packet, Packet::PubRec(ack) if !ack.reason.is_error());
         match self.rig.session.handle(packet, &mut self.rig.out) {
             Ok(Step::Publish { incoming, token: Some(token) }) => {
-                let (id, qos, index) = (heard.unwrap(), incoming.qos, self.handed_out);
+                let id = heard.unwrap();
+                let qos = incoming.qos;
+                let index = self.handed_out;
                 self.handed_out += 1;
                 self.open.push((index, Asked { token, id, qos, connection: self.connection }));
                 if qos == QoS::ExactlyOnce {

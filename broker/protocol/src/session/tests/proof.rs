@@ -63,7 +63,8 @@ fn a_commit_that_comes_after_the_client_has_asked_again_is_told() {
 #[test]
 fn a_commit_without_a_connection_is_remembered() {
     let mut rig = Rig::connected(Version::V5);
-    let (at_least, exactly) = (rig.take_in(QoS::AtLeastOnce, 1), rig.take_in(QoS::ExactlyOnce, 2));
+    let at_least = rig.take_in(QoS::AtLeastOnce, 1);
+    let exactly = rig.take_in(QoS::ExactlyOnce, 2);
     rig.session.detach();
     rig.acknowledge(at_least);
     rig.acknowledge(exactly);
@@ -229,7 +230,8 @@ fn a_late_refusal_of_qos_1_does_not_touch_a_qos_2_exchange() {
 fn an_abandoned_publish_can_be_sent_again() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
-        let (at_least, exactly) = (rig.take_in(QoS::AtLeastOnce, 1), rig.take_in(QoS::ExactlyOnce, 2));
+        let at_least = rig.take_in(QoS::AtLeastOnce, 1);
+        let exactly = rig.take_in(QoS::ExactlyOnce, 2);
         rig.session.abandon(at_least);
         rig.session.abandon(exactly);
         assert!(rig.said().is_empty() && rig.session.is_idle());

@@ -34,9 +34,13 @@ fn attempt<'a>(username: Option<&'a str>, password: Option<&'a str>) -> Attempt<
 
 fn identity(username: Option<&str>, peer: &str) -> Identity {
     let peer: SocketAddr = peer.parse().unwrap();
-    let (standing, is_local) = (Standing::Proven, crate::access::is_loopback(peer));
-    let (client_id, username) = ("c".into(), username.map(Into::into));
-    let (is_certified, allow_anonymous, is_operator) = (false, None, false);
+    let standing = Standing::Proven;
+    let is_local = crate::access::is_loopback(peer);
+    let client_id = "c".into();
+    let username = username.map(Into::into);
+    let is_certified = false;
+    let allow_anonymous = None;
+    let is_operator = false;
     Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator, grant: None }
 }
 
@@ -125,7 +129,8 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
     let passwords = place.write("passwords", line("alice", "secret") + "bob:plain\n");
     let rules = place.write("acl", "topic a\ntopic b\ntopic what is this\n");
     let load = |password_file: Option<&PathBuf>, acl_file: Option<&PathBuf>| {
-        let (password_file, acl_file) = (password_file.cloned(), acl_file.cloned());
+        let password_file = password_file.cloned();
+        let acl_file = acl_file.cloned();
         let options = AccessOptions { password_file, acl_file, ..AccessOptions::default() };
         whole(&Guard::load(options).unwrap_err())
     };
@@ -144,7 +149,8 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
 #[test]
 fn a_reload_changes_all_or_nothing() {
     let place = ScratchDir::new("guard");
-    let (passwords, rules) = (place.write("passwords", line("alice", "secret")), place.write("acl", "topic a\n"));
+    let passwords = place.write("passwords", line("alice", "secret"));
+    let rules = place.write("acl", "topic a\n");
     let options = AccessOptions {
         password_file: Some(passwords.clone()),
         acl_file: Some(rules.clone()),
@@ -227,7 +233,8 @@ fn guests_may_stay_while_guests_are_let_in() {
 #[test]
 fn without_an_acl_the_brokers_own_topics_are_protected_all_the_same() {
     let guard = Guard::load(AccessOptions::default()).unwrap();
-    let (here, away) = (identity(None, HERE), identity(None, AWAY));
+    let here = identity(None, HERE);
+    let away = identity(None, AWAY);
     for identity in [&here, &away] {
         assert!(may_publish(&guard, identity, "a") && may_publish(&guard, identity, "$queue/jobs"));
         assert!(!may_publish(&guard, identity, "$SYS/x") && !may_publish(&guard, identity, "$SYS"));
@@ -241,7 +248,8 @@ fn without_an_acl_the_brokers_own_topics_are_protected_all_the_same() {
 fn with_an_acl_they_need_rules_and_nobody_writes_sys() {
     let place = ScratchDir::new("guard");
     let acl_file = |text: &str| AccessOptions { acl_file: Some(place.write("acl", text)), ..AccessOptions::default() };
-    let (here, away) = (identity(None, HERE), identity(None, AWAY));
+    let here = identity(None, HERE);
+    let away = identity(None, AWAY);
     let guard = Guard::load(acl_file("topic #\n")).unwrap();
     for topic in ["$SYS/x", "$CONTROL/queue/v1", "$queue/jobs", "$dead/jobs", "$queue/$dead/jobs", "$reply/x"] {
         assert!(!may_publish(&guard, &here, topic), "{topic}");

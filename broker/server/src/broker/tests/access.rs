@@ -178,7 +178,8 @@ const RULES: &str = "user writer\ntopic write #\ntopic write $queue/#\nuser read
 #[tokio::test]
 async fn a_subscription_is_refused_or_each_message_of_it_is_asked_about() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/a").await, "SubAck 7 [1]");
     assert!(!it.is_restricted("reader"), "all of it is readable: nobody is asked");
     for filter in ["closed/#", "open/secret", "$SYS/#", "$queue/other", "$share/g/closed/#", "$browse/jobs"] {
@@ -197,7 +198,8 @@ async fn a_subscription_is_refused_or_each_message_of_it_is_asked_about() {
 #[tokio::test]
 async fn what_is_retained_and_may_not_be_read_is_passed_over() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     for topic in ["closed/a", "open/secret", "open/z"] {
         publish(&mut writer, topic, true).await;
     }
@@ -208,7 +210,8 @@ async fn what_is_retained_and_may_not_be_read_is_passed_over() {
 #[tokio::test]
 async fn a_change_of_the_rules_takes_effect_on_subscriptions_that_are_there() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/+").await, "SubAck 7 [1]");
     it.change("user writer\ntopic write #\nuser reader\ntopic read open/a\n");
     publish(&mut writer, "open/b", false).await;
@@ -224,7 +227,8 @@ async fn a_change_of_the_rules_takes_effect_on_subscriptions_that_are_there() {
 #[tokio::test]
 async fn what_waits_for_a_client_is_dropped_when_it_may_not_read_it_any_more() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
     publish(&mut writer, "open/sent", false).await;
     assert_eq!(reader.read().await, "Publish open/sent 1 x");
@@ -243,7 +247,8 @@ async fn what_waits_for_a_client_is_dropped_when_it_may_not_read_it_any_more() {
 #[tokio::test]
 async fn what_waits_is_asked_about_though_its_subscription_is_gone() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
     publish(&mut writer, "open/a", false).await;
     assert_eq!(reader.read().await, "Publish open/a 1 x");
@@ -297,7 +302,8 @@ async fn what_the_disk_has_is_asked_about_when_its_client_comes() {
     let directory = ScratchDir::new("access-disk");
     let all = "user writer\ntopic write #\nuser reader\ntopic read open/#\n";
     let it = Fixture::start_with(all, Some(&directory));
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
     it.lose(reader, "reader").await;
     for topic in ["open/a", "open/b"] {
@@ -321,7 +327,9 @@ async fn what_the_disk_has_is_asked_about_when_its_client_comes() {
 #[tokio::test]
 async fn members_of_a_share_group_get_what_they_may_read() {
     let it = Fixture::start("user writer\ntopic write #\nuser one\ntopic read a/1\nuser two\ntopic read a/2\n");
-    let (mut writer, mut one, mut two) = (it.client("writer").await, it.client("one").await, it.client("two").await);
+    let mut writer = it.client("writer").await;
+    let mut one = it.client("one").await;
+    let mut two = it.client("two").await;
     for member in [&mut one, &mut two] {
         assert_eq!(subscribe(member, "$share/g/a/+").await, "SubAck 7 [1]");
     }
@@ -338,7 +346,8 @@ async fn members_of_a_share_group_get_what_they_may_read() {
 #[tokio::test]
 async fn a_queue_is_all_or_nothing_by_its_own_name() {
     let it = Fixture::start(RULES);
-    let (mut writer, mut reader) = (it.client("writer").await, it.client("reader").await);
+    let mut writer = it.client("writer").await;
+    let mut reader = it.client("reader").await;
     it.broker.hub.plane.node.queue("jobs").unwrap();
     assert_eq!(subscribe(&mut reader, "open/+").await, "SubAck 7 [1]");
     assert_eq!(subscribe(&mut reader, "+/+").await, "SubAck 7 [1]", "now each message is asked about");
@@ -362,7 +371,8 @@ async fn a_will_that_may_not_be_published_any_more_is_given_up() {
     watcher.connect("watcher").await;
     assert_eq!(watcher.read().await, "ConnAck 0x00");
     assert_eq!(subscribe(&mut watcher, "wills/#").await, "SubAck 7 [1]");
-    let (a, b) = (it.client_as("a", "a", Some("wills/a")).await, it.client_as("b", "b", Some("wills/b")).await);
+    let a = it.client_as("a", "a", Some("wills/a")).await;
+    let b = it.client_as("b", "b", Some("wills/b")).await;
     it.change("topic read wills/#\nuser b\ntopic write wills/b\n");
     it.lose(a, "a").await;
     it.lose(b, "b").await;

@@ -79,7 +79,8 @@ async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
 
 fn retained(hub: &Hub) -> Vec<String> {
     let mut found = Vec::new();
-    let _all_of_it = hub.plane.retained.look_up("+", None, &mut 100, 0, |kept| {
+    // One look finds all of it.
+    let _rest = hub.plane.retained.look_up("+", None, &mut 100, 0, |kept| {
         found.push(String::from_utf8_lossy(kept.message.payload()).into_owned());
         true
     });
@@ -126,7 +127,8 @@ async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before()
     let broker = start(&place);
     let hub = &broker.hub;
     retain(hub, &["first"], false).await;
-    let (mut refused, mut last) = (Batch::begin(hub), Batch::begin(hub));
+    let mut refused = Batch::begin(hub);
+    let mut last = Batch::begin(hub);
     publish(hub, &mut refused, &message("topic", "second"));
     publish(hub, &mut last, &message("topic", "third"));
     end(hub, refused, true).await;
@@ -191,7 +193,9 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     durable.put(schema::EXPIRY.into(), u32::MAX.to_le_bytes().into());
     assert!(store.ended(durable.submit(hub.plane.journal().unwrap())).await);
     let mut state = session.lock();
-    (state.durable, state.opened, state.session_expiry_s) = (Some(Box::new(durable)), true, u32::MAX);
+    state.durable = Some(Box::new(durable));
+    state.opened = true;
+    state.session_expiry_s = u32::MAX;
     drop(state);
     session
 }
@@ -222,14 +226,17 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let broker = start(&place);
     let hub = &broker.hub;
     let store = hub.plane.journal().unwrap().store();
-    let (gone, member) = (session(hub, "gone").await, session(hub, "member").await);
+    let gone = session(hub, "gone").await;
+    let member = session(hub, "member").await;
     let share = Arc::new(Share { group: "workers".into(), filter: "jobs".into() });
     let options = SubscribeOptions::from_qos(QoS::AtLeastOnce);
     let subscription =
         Subscription { session: Arc::clone(&member), options, id: None, share: Some(Arc::clone(&share)) };
     hub.plane.routes.subscribe(member.key, std::iter::once(("jobs", Some("workers"), subscription)));
     let durable = gone.lock().durable.take().unwrap();
-    let (ticket, mut note, mut destinations) = (Arc::new(Ticket::new()), Vec::new(), Destinations::default());
+    let ticket = Arc::new(Ticket::new());
+    let mut note = Vec::new();
+    let mut destinations = Destinations::default();
     ticket.add();
     schema::note(&mut note, QoS::AtLeastOnce, false, &[], Some(&share));
     destinations.push(durable.queue, 0, &note);
@@ -239,7 +246,8 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let (reference, len) = ticket.written().unwrap();
     let stub = Stub { position: Position(0), reference, len, cost: 1, expires_at_ms: NEVER_MS };
 
-    let (queue, mut draft) = (durable.queue, Draft::default());
+    let queue = durable.queue;
+    let mut draft = Draft::default();
     let rest =
         handover::end(hub, &mut draft, StoredRest { durable, stubs: vec![stub], is_shared: true, has_will: false })
             .unwrap();
@@ -257,7 +265,8 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     until("it is handed on", || hub.uncommitted.is_settled()).await;
     stop(broker).await;
     let broker = start(&place);
-    let (hub, report) = (&broker.hub, broker.report().unwrap());
+    let hub = &broker.hub;
+    let report = broker.report().unwrap();
     assert_eq!((report.messages, hub.registry.all().len()), (1, 1));
     assert_eq!(hub.registry.get("member").unwrap().lock().queue.len(), 1);
     stop(broker).await;

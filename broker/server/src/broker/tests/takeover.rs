@@ -54,7 +54,8 @@ async fn reader(broker: &Broker) -> Client {
     let mut reader = Client::connected(broker, "reader").await;
     let mut filters = FiltersBuf::subscribe();
     filters.push("a", SubscribeOptions::from_qos(QoS::AtMostOnce));
-    let (packet_id, filters) = (PacketId::new(1).unwrap(), filters.as_filters());
+    let packet_id = PacketId::new(1).unwrap();
+    let filters = filters.as_filters();
     let properties = Properties::EMPTY;
     reader.send(&Packet::Subscribe(Subscribe { packet_id, subscription_id: None, properties, filters })).await;
     assert_eq!(reader.read().await, "SubAck 1 [0]");

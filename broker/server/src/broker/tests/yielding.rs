@@ -8,16 +8,19 @@ use super::*;
 async fn a_publish_does_not_overtake_a_subscription_that_was_sent_before_it() {
     let broker = broker(|_| ());
     for round in 0..20 {
-        let (reader, writer) = (format!("reader{round}"), format!("writer{round}"));
+        let reader = format!("reader{round}");
+        let writer = format!("writer{round}");
         let mut reader = Client::connected(&broker, &reader).await;
         let mut writer = Client::connected(&broker, &writer).await;
         sleep(Duration::from_millis(2)).await; // until both connections wait for data
         let mut filters = FiltersBuf::subscribe();
         filters.push("a", SubscribeOptions::from_qos(QoS::AtMostOnce));
-        let (packet_id, filters) = (PacketId::new(1).unwrap(), filters.as_filters());
+        let packet_id = PacketId::new(1).unwrap();
+        let filters = filters.as_filters();
         let properties = Properties::EMPTY;
         let subscribe = Packet::Subscribe(Subscribe { packet_id, subscription_id: None, properties, filters });
-        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         codec::encode(&subscribe, Version::V311, &mut first).unwrap();
         second.extend_from_slice(b"\x30\x04\0\x01ax");
         // On the worker, so that the connections are woken in this order.

@@ -18,7 +18,8 @@ fn consumers_of_equal_credit_have_their_turns() {
             given.iter().for_each(|one| one.ack(&mut queue));
             let counts = counts(&given, &consumers);
             all.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-            let (least, most) = (all.iter().min().unwrap(), all.iter().max().unwrap());
+            let least = all.iter().min().unwrap();
+            let most = all.iter().max().unwrap();
             assert!(most - least <= 1, "{all:?}");
         }
     }

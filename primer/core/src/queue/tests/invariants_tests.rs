@@ -28,7 +28,10 @@ pub(super) fn check(queue: &Queue<Letter>) {
 
 fn check_sums(queue: &Queue<Letter>) {
     let all = queue.all_groups();
-    let (mut len, mut bytes, mut hot, mut hot_bytes) = (0, 0, 0, 0);
+    let mut len = 0;
+    let mut bytes = 0;
+    let mut hot = 0;
+    let mut hot_bytes = 0;
     for entry in queue.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
         len += 1;
         bytes += entry.cost as usize;

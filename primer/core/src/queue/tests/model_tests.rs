@@ -125,7 +125,8 @@ impl Model {
         let Some(at) = self.holds.iter().position(|hold| hold.given.lease == Some(lease)) else { return };
         let hold = self.holds.remove(at);
         self.past.push(hold.clone());
-        let (now_ms, terms) = (self.now_ms, self.terms());
+        let now_ms = self.now_ms;
+        let terms = self.terms();
         let Attempts { failed, unanswered } = hold.given.attempts;
         let (attempts, delay_ms) = match verdict {
             Verdict::Ack | Verdict::Reject => return,
@@ -152,7 +153,8 @@ impl Model {
 
     /// Ends leases and delays. `others` has the rest of each group, by its serial number.
     fn on_time(&mut self, others: &BTreeMap<u64, Others>) {
-        let (now_ms, retry_delay_ms) = (self.now_ms, self.terms().retry_delay_ms);
+        let now_ms = self.now_ms;
+        let retry_delay_ms = self.terms().retry_delay_ms;
         let over = self.workers.iter_mut().flat_map(|worker| worker.window.expire(now_ms, others[&worker.serial]));
         for (loan, verdict) in over.collect::<Vec<_>>() {
             match verdict {
@@ -172,7 +174,9 @@ impl Model {
     }
 
     fn settle(&mut self, hold: &Hold, verdict: Verdict) -> Result<(), Stale> {
-        let (now_ms, lease, consumer) = (self.now_ms, hold.given.lease.unwrap(), hold.given.consumer);
+        let now_ms = self.now_ms;
+        let lease = hold.given.lease.unwrap();
+        let consumer = hold.given.consumer;
         if self.worker(consumer).and_then(|worker| worker.window.answer(now_ms, lease, verdict)).is_some() {
             self.lapse(lease, verdict);
             return Ok(());
@@ -293,7 +297,8 @@ impl Model {
     }
 
     fn delivered(&mut self, given: Given) {
-        let (now_ms, serial) = (self.now_ms, self.serial(given.group));
+        let now_ms = self.now_ms;
+        let serial = self.serial(given.group);
         let options = self.crews.iter().find(|crew| crew.serial == serial).unwrap().options;
         let has_limit = self.terms().deliveries_max > 0;
         let lease = LeaseId(self.counts.delivered);
@@ -316,7 +321,8 @@ impl Model {
             assert_eq!(given.attempt(), 1, "more than once");
         }
         let mail = self.mail(given.position);
-        let (rank, key) = (mail.rank(), mail.letter.key);
+        let rank = mail.rank();
+        let key = mail.letter.key;
         assert_eq!(mail.letter.id, given.id, "it is another");
         assert!(!mail.letter.is_void.get() && now_ms <= mail.letter.expires_at_ms);
         assert!(given.attempts.is_redelivery() || mail.due_ms <= now_ms, "before its time");

@@ -23,13 +23,15 @@ fn pages_show_everything_once_in_both_directions_over_several_priorities() {
         }
         let mut all = queue.positions(|_| true);
         all.sort_unstable();
-        let (mut seen, mut from) = (Vec::new(), 0);
+        let mut seen = Vec::new();
+        let mut from = 0;
         while let [.., last] = page(&queue, from, false)[..] {
             seen.extend(page(&queue, from, false));
             from = last + 1;
         }
         assert_eq!(seen, all);
-        let (mut seen, mut from) = (Vec::new(), Some(u64::MAX));
+        let mut seen = Vec::new();
+        let mut from = Some(u64::MAX);
         while let Some([.., last]) = from.map(|from| page(&queue, from, true)).as_deref() {
             seen.extend(page(&queue, from.unwrap(), true));
             from = last.checked_sub(1);

@@ -81,7 +81,8 @@ impl Site {
         let now_ms = self.now_ms;
         loop {
             if let Some((_, job)) = self.workers[index].busy.take_if(|(done_ms, _)| *done_ms <= now_ms) {
-                let _it_may_be_late = job.settle(&mut self.queue, now_ms, Verdict::Ack);
+                // It may be late.
+                let _ = job.settle(&mut self.queue, now_ms, Verdict::Ack);
                 self.deal();
             }
             let worker = &mut self.workers[index];

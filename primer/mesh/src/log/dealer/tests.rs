@@ -33,7 +33,9 @@ proptest! {
     fn promises_hold(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
         let mut stored = Progress { is_at_most_once, is_by_key: true, ..Progress::default() };
         let mut dealer = Dealer::new(stored.clone(), END);
-        let (mut held, mut seen, mut acked) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut held = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut acked = BTreeSet::new();
         let calm = (0..6 * END).map(|turn| (0, turn % 3));
         for (step, consumer) in steps.into_iter().chain(calm) {
             (0..END).for_each(|offset| dealer.offer(offset, Some(offset % 5), 1, offset));

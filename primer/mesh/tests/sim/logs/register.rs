@@ -44,7 +44,7 @@ enum Action {
 struct Paxos(&'static [Life], Life, Option<Mutant>);
 
 impl Paxos {
-    fn deliver(&self, state: &mut State, (from, to, mut vote): (Life, Life, Vote)) {
+    fn deliver(&self, state: &mut State, from: Life, to: Life, mut vote: Vote) {
         let register = &mut state.registers[to as usize];
         if self.2 == Some(Mutant::BaseIgnored) {
             vote.base = register.rank();
@@ -65,7 +65,7 @@ impl Paxos {
     fn send(&self, state: &mut State, from: Life, votes: Vec<(Life, Vote)>) {
         for (to, vote) in votes {
             if to == from {
-                self.deliver(state, (from, to, vote));
+                self.deliver(state, from, to, vote);
             } else if (from, to) != (3, 2) {
                 // This one link is always cut, which keeps the states few.
                 state.network.insert((from, to, vote.encode_to_vec()));
@@ -118,7 +118,7 @@ impl Model for Paxos {
             }
             Action::Deliver(one) => {
                 state.network.remove(&one);
-                self.deliver(&mut state, (one.0, one.1, Vote::decode(&*one.2).unwrap()));
+                self.deliver(&mut state, one.0, one.1, Vote::decode(&*one.2).unwrap());
             }
         }
         Some(state)

@@ -52,7 +52,8 @@ fn record(client: usize, number: u64) -> Bytes {
 impl World {
     pub(super) fn new(seed: u64, mutant: Option<Mutant>) -> Self {
         let mut random = Random(seed);
-        let (copies, is_parallel) = (2 + random.below(2), random.once_in(2));
+        let copies = 2 + random.below(2);
+        let is_parallel = random.once_in(2);
         let layout = Layout {
             id: LOG,
             epoch: 1,
@@ -199,11 +200,12 @@ impl World {
 
     /// Runs one turn of a node. Returns `None` after a crash.
     fn turn(&mut self, at: usize, mut machine: LogNode) -> Option<LogNode> {
-        let (own, now_ms) = (self.hosts[at].peer.life, self.now_ms);
+        let own = self.hosts[at].peer.life;
+        let now_ms = self.now_ms;
         machine.handle_tick(self.view(own));
         let arrived: Vec<_> =
             self.network.extract_if(.., |(due_ms, _, to, _)| *to == own && *due_ms <= now_ms).collect();
-        arrived.into_iter().for_each(|(_, from, _, packet)| self.deliver(&mut machine, (from, own), packet));
+        arrived.into_iter().for_each(|(_, from, _, packet)| self.deliver(&mut machine, from, own, packet));
         self.append(at, &mut machine);
         self.close_wrongly(own, &mut machine);
         machine.decide(now_ms);
@@ -292,7 +294,7 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, machine: &mut LogNode, (from, to): (Life, Life), mut packet: Packet) {
+    fn deliver(&mut self, machine: &mut LogNode, from: Life, to: Life, mut packet: Packet) {
         if ONLY.is_some() {
             println!("{} {from} > {to}: {packet:?}", self.now_ms);
         }

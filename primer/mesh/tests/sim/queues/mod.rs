@@ -9,9 +9,12 @@ use self::world::{Faults, Mutant, World};
 use crate::seeds::seeds;
 
 fn run(faults: Faults) {
-    let (seeds, mut messages, mut injected) = (seeds(10_000), 0, 0);
+    let seeds = seeds(10_000);
+    let mut messages = 0;
+    let mut injected = 0;
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
-        (messages, injected) = (messages + world.acknowledged.len(), injected + world.injected);
+        messages += world.acknowledged.len();
+        injected += world.injected;
     }
     println!("queues, {faults:?}: seeds {seeds:?}, {injected} faults and repairs, {messages} acknowledged messages");
 }

@@ -160,7 +160,8 @@ impl World {
         self.links.retain(|(from, _), _| *from != at);
         let node = &mut self.nodes[at];
         node.replica.take_waiters().for_each(|number| assert!(self.waiting.remove(&number)));
-        (node.replica, node.queue) = (QueueReplica::new(actor), node.disk.0.clone());
+        node.replica = QueueReplica::new(actor);
+        node.queue = node.disk.0.clone();
         node.queue.iter().for_each(|(position, (dot, _))| node.replica.insert(*position, *dot));
         node.replica.merge(&node.disk.1);
         GROUPS.iter().for_each(|name| node.replica.add_group(self.now_ms, name, Vec::new()));
@@ -172,7 +173,8 @@ impl World {
     fn look(&mut self, at: usize) {
         let nodes: Vec<Candidate> =
             self.nodes.iter().filter(|one| one.side == self.nodes[at].side).map(|one| one.own.clone()).collect();
-        let (keeps_rounds, node) = (self.is(Mutant::KeepsRounds), &mut self.nodes[at]);
+        let keeps_rounds = self.is(Mutant::KeepsRounds);
+        let node = &mut self.nodes[at];
         let before = std::mem::replace(&mut node.view.nodes, nodes);
         if before != node.view.nodes && !(keeps_rounds && before.len() > 1) {
             node.replica.place(self.now_ms, &node.view);
@@ -180,7 +182,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (at, other) = (self.random.index(self.nodes.len()), self.random.index(self.nodes.len()));
+        let at = self.random.index(self.nodes.len());
+        let other = self.random.index(self.nodes.len());
         self.now_ms += self.random.below(if self.faults == Faults::Many { 150 } else { 8 });
         match self.random.below(25) {
             0..2 => self.publish(at),
@@ -206,14 +209,17 @@ impl World {
             (Faults::OneLoss, 0) if !self.has_lost => {
                 self.has_lost = true;
                 let Node { own, view, .. } = self.new_node();
-                let (is_done, node) = (self.is(Mutant::TakesLossForDone), &mut self.nodes[at]);
+                let is_done = self.is(Mutant::TakesLossForDone);
+                let node = &mut self.nodes[at];
                 let mut acknowledged = node
                     .queue
                     .extract_if(.., |_, (_, number)| self.seed.is_multiple_of(2) && self.acknowledged.contains(number));
                 if let Some(dot) = acknowledged.next().and_then(|(position, _)| node.replica.remove(position)) {
                     return if is_done { node.replica.finish(dot, None) } else { node.replica.lose(self.now_ms, dot) };
                 }
-                (node.own, node.view, node.disk) = (own, view, Default::default());
+                node.own = own;
+                node.view = view;
+                node.disk = Default::default();
                 self.links.retain(|(_, to), _| *to != at);
                 self.start(at);
             }
@@ -222,7 +228,8 @@ impl World {
     }
 
     fn publish(&mut self, at: usize) {
-        let (number, node) = (self.number(), &mut self.nodes[at]);
+        let number = self.number();
+        let node = &mut self.nodes[at];
         node.queue.insert(number, (node.replica.next_dot(), number));
         node.replica.insert(number, node.replica.next_dot());
         node.replica.await_copies(number);
@@ -231,7 +238,8 @@ impl World {
     }
 
     fn deal(&mut self, at: usize, group: usize) -> bool {
-        let (node, name) = (&self.nodes[at], GROUPS[group]);
+        let node = &self.nodes[at];
+        let name = GROUPS[group];
         let may_deal = match node.replica.role(self.now_ms, node.view.own) {
             Role::Home => true,
             Role::Successor => name != "once" || self.is(Mutant::IgnoresToken),
@@ -253,8 +261,8 @@ impl World {
 
     fn turn(&mut self, at: usize) {
         let all: Vec<NodeId> = self.nodes.iter().map(|one| one.view.own).collect();
-        let (copies, stores) =
-            (if self.is(Mutant::AcknowledgesAlone) { 1 } else { 2 }, !self.is(Mutant::ForgetsToStoreToken));
+        let copies = if self.is(Mutant::AcknowledgesAlone) { 1 } else { 2 };
+        let stores = !self.is(Mutant::ForgetsToStoreToken);
         let node = &mut self.nodes[at];
         node.replica.elect(self.now_ms, &node.view, "q", false);
         if node.replica.pass_token(self.now_ms, &node.view, |keeper| !all.contains(&keeper)) && stores {
@@ -293,7 +301,8 @@ impl World {
             self.nodes[to].replica.refuse(self.now_ms);
         }
         for message in copies.into_iter().filter(|_| takes_copies && !is_full) {
-            let (position, node) = (self.number(), &mut self.nodes[to]);
+            let position = self.number();
+            let node = &mut self.nodes[to];
             if !node.replica.has_seen(message.0) {
                 node.replica.insert(position, message.0);
                 node.queue.insert(position, message);
@@ -325,9 +334,9 @@ impl World {
     }
 
     fn check_replicas(&self) {
-        let (seed, content) = (self.seed, |node: &Node| {
-            (node.queue.values().copied().collect::<BTreeSet<_>>(), node.replica.summary().clone())
-        });
+        let seed = self.seed;
+        let content =
+            |node: &Node| (node.queue.values().copied().collect::<BTreeSet<_>>(), node.replica.summary().clone());
         for node in &self.nodes {
             assert_eq!(content(node), content(&self.nodes[0]), "seed {seed}: replicas differ");
             assert!(!node.replica.is_behind(), "seed {seed}: behind");

@@ -11,9 +11,11 @@ use crate::seeds::{ONLY, seeds};
 
 fn run(faults: Faults) {
     let seeds = seeds(34_000);
-    let (mut messages, mut injected) = (0, 0);
+    let mut messages = 0;
+    let mut injected = 0;
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
-        (messages, injected) = (messages + world.acknowledged.len(), injected + world.injected);
+        messages += world.acknowledged.len();
+        injected += world.injected;
     }
     println!("{faults:?}: seeds {seeds:?}, {injected} faults and repairs, {messages} acknowledged messages");
 }

@@ -36,7 +36,8 @@ impl Node {
     pub(super) fn start(at: usize, actor: u64, claim: (u64, usize), disk: Stored) -> Self {
         let mut done = DotSet::default();
         disk.done.values().for_each(|some| done.add(some));
-        let (mut replica, mut memory) = (Replica::new(actor, done), disk.clone());
+        let mut replica = Replica::new(actor, done);
+        let mut memory = disk.clone();
         memory.queue.retain(|position, (dot, _)| replica.insert(*position, *dot));
         let next = memory.queue.keys().last().map_or(0, |last| last + 1);
         let view = View { own: NodeId(at as u64), nodes: Vec::new(), copies: 2 };

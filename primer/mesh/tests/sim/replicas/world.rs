@@ -98,7 +98,8 @@ impl World {
 
     fn step(&mut self) {
         self.now_ms += if self.faults == Faults::Many { self.random.below(60) } else { 2 };
-        let (at, other) = (self.random.index(self.nodes.len()), self.random.index(self.nodes.len()));
+        let at = self.random.index(self.nodes.len());
+        let other = self.random.index(self.nodes.len());
         match self.random.below(30) {
             0..=2 if self.faults == Faults::Many => self.disturb(at, other),
             _ if !self.nodes[at].is_up => {}
@@ -253,12 +254,14 @@ impl World {
 
     fn publish(&mut self, at: usize) {
         self.counter += 1;
-        let (dot, content) = (self.nodes[at].replica.next_dot(), (at, self.counter));
+        let dot = self.nodes[at].replica.next_dot();
+        let content = (at, self.counter);
         let placement = self.nodes[at].replica.placement();
         assert!(self.dots.insert(dot), "seed {}: {dot:?} names two messages", self.seed);
         self.unanswered.insert((content, at), (dot, false));
         for (rank, holder) in self.nodes[at].replica.holders().to_vec().into_iter().enumerate() {
-            let (to, is_first) = (holder.0 as usize, rank == 0);
+            let to = holder.0 as usize;
+            let is_first = rank == 0;
             if to == at {
                 self.hold(at, (dot, content), Supply::Published, is_first);
                 continue;
@@ -291,7 +294,8 @@ impl World {
         node.claim = (self.counter, at);
         node.place();
         node.replica.catch_up();
-        (self.client, self.is_served) = (Some((at, node.view.others().map(|other| other.0 as usize).collect())), false);
+        self.client = Some((at, node.view.others().map(|other| other.0 as usize).collect()));
+        self.is_served = false;
         self.tell_claim(at);
     }
 

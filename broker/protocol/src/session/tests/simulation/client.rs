@@ -176,8 +176,10 @@ impl Client {
                     self.owe(AckKind::PubRel, id, ReasonCode::SUCCESS);
                 } else if may_publish {
                     self.quota -= 1;
-                    (exchange.sent_here, exchange.published_here) = (true, true);
-                    let (number, qos) = (exchange.number, exchange.qos);
+                    exchange.sent_here = true;
+                    exchange.published_here = true;
+                    let number = exchange.number;
+                    let qos = exchange.qos;
                     ledger.tally.count(Event::ClientRepeated);
                     self.write_publish(number, qos, id, true, dice);
                 } else {
@@ -192,7 +194,8 @@ impl Client {
 
     /// Returns true if a publish with QoS 1 or 2 may be sent.
     fn may_publish(&self, plan: &Plan) -> bool {
-        let (begun, here) = (self.exchanges.len(), self.exchanges.iter().filter(|exchange| exchange.published_here));
+        let begun = self.exchanges.len();
+        let here = self.exchanges.iter().filter(|exchange| exchange.published_here);
         match (self.version.is_v5(), plan.counts_freely) {
             (false, _) => begun < plan.client_window || !self.resend.is_empty(),
             (true, false) => self.quota > 0 && here.count() < self.quota_max,
@@ -201,7 +204,8 @@ impl Client {
     }
 
     fn begin(&mut self, may_publish: bool, dice: &mut Dice, ledger: &mut Ledger) {
-        let (number, qos) = (self.next_number, dice.qos());
+        let number = self.next_number;
+        let qos = dice.qos();
         let mut id = 0;
         if qos != QoS::AtMostOnce {
             if !may_publish {
@@ -219,7 +223,8 @@ impl Client {
     }
 
     fn write_publish(&mut self, number: u32, qos: QoS, id: u16, dup: bool, dice: &mut Dice) {
-        let (topic, payload) = (topic_of("up", number), payload_of(number));
+        let topic = topic_of("up", number);
+        let payload = payload_of(number);
         let mut properties = PropertiesBuf::new();
         let mut name = topic.as_str();
         if let Some(&alias) = self.aliases_out.get(&topic) {
@@ -274,7 +279,8 @@ impl Client {
         assert_eq!(self.line == Line::Greeting, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
         match packet {
             Packet::ConnAck(connack) => {
-                (self.line, self.is_new) = (Line::Up, false);
+                self.line = Line::Up;
+                self.is_new = false;
                 if !connack.session_present {
                     self.forget(ledger);
                 }
@@ -282,7 +288,8 @@ impl Client {
                 self.alias_out_maximum = connack.properties.topic_alias_maximum().unwrap_or(0);
                 self.quota = self.quota_max;
                 for exchange in &mut self.exchanges {
-                    (exchange.sent_here, exchange.published_here) = (false, false);
+                    exchange.sent_here = false;
+                    exchange.published_here = false;
                 }
                 self.resend = self.exchanges.iter().map(|exchange| exchange.id).collect();
                 if connack.session_present {

@@ -162,7 +162,8 @@ impl Ledger {
     /// Records the beginning of a connection.
     pub(super) fn connect(&mut self, window: u16, packet_bytes_max: u32) {
         self.connection += 1;
-        (self.window, self.packet_bytes_max) = (window, packet_bytes_max);
+        self.window = window;
+        self.packet_bytes_max = packet_bytes_max;
         self.here.clear();
         self.asked.clear();
     }

@@ -94,7 +94,8 @@ impl Server {
 
     /// Adds a message for the client to the queue.
     pub(super) fn push(&mut self, dice: &mut Dice, ledger: &mut Ledger) {
-        let (number, qos) = (self.next_number, dice.qos());
+        let number = self.next_number;
+        let qos = dice.qos();
         if self.queue.push(0, Queued { number, qos }).is_ok() {
             self.next_number += 1;
             ledger.push(number, qos);
@@ -114,7 +115,9 @@ impl Server {
             self.show(ledger);
             if let Some(resend) = self.session.next_resend() {
                 let item = self.queue.get(resend.position).expect("a message in flight stays in its queue");
-                let (number, payload, topic) = (item.number, payload_of(item.number), topic_of("down", item.number));
+                let number = item.number;
+                let payload = payload_of(item.number);
+                let topic = topic_of("down", item.number);
                 let delivery = Delivery { topic: &topic, payload: &payload, ..delivery(item.qos) };
                 if self.session.send_again(resend, &delivery, &mut self.fresh) == Sent::TooLarge {
                     self.queue.ack(resend.position);
@@ -122,7 +125,9 @@ impl Server {
                 }
             } else if self.session.credit() > 0 {
                 let Some((position, item)) = self.queue.lease(0) else { return };
-                let (number, payload, topic) = (item.number, payload_of(item.number), topic_of("down", item.number));
+                let number = item.number;
+                let payload = payload_of(item.number);
+                let topic = topic_of("down", item.number);
                 let delivery = Delivery { topic: &topic, payload: &payload, ..delivery(item.qos) };
                 let sent = match item.qos {
                     QoS::AtMostOnce => self.session.send_at_most_once(&delivery, &mut self.fresh),
@@ -225,7 +230,8 @@ impl Server {
             self.forget(ledger);
         }
         ledger.connect(terms.window, terms.packet_bytes_max);
-        (self.has_session, self.session_expiry_s) = (true, terms.session_expiry_s);
+        self.has_session = true;
+        self.session_expiry_s = terms.session_expiry_s;
         self.attached = Some(wire);
         let opening = committed(crate::session::Opening { session_present }, true);
         self.session.accept(opening, &terms, &plan.options, Greeting::default(), &mut self.fresh);

@@ -146,7 +146,8 @@ impl World {
 
     /// Runs without interruptions, refusals and new messages until every open exchange has ended.
     fn calm_down(&mut self) {
-        (self.plan.small_percent, self.plan.rejected_percent) = (0, 0);
+        self.plan.small_percent = 0;
+        self.plan.rejected_percent = 0;
         for _ in 0..CALM_STEPS_MAX {
             if self.client.is_idle() && self.server.is_idle() && self.wire.up.is_empty() && self.wire.down.is_empty() {
                 return;

@@ -139,7 +139,9 @@ fn names_are_exact_or_stand_for_one_label() {
     let wide = authority.server(&["*.example"]).write(&folder, "wide");
     let names = read_all(&TlsOptions { others: vec![exact, wide], ..good }).unwrap().names;
     let find = |name| Arc::as_ptr(names.find(Some(name)));
-    let (default, exact, wide) = (Arc::as_ptr(names.find(None)), find("a.example"), find("b.example"));
+    let default = Arc::as_ptr(names.find(None));
+    let exact = find("a.example");
+    let wide = find("b.example");
     assert!(default != exact && exact != wide && wide != default);
     assert_eq!(find("A.Example"), exact);
     assert_eq!(find("B.EXAMPLE"), wide);

@@ -86,7 +86,9 @@ mod tests {
     #[test]
     fn a_link_that_is_turned_is_a_change() {
         let folder = ScratchDir::new("link");
-        let (first, second, link) = (folder.file("1"), folder.file("2"), folder.file("current"));
+        let first = folder.file("1");
+        let second = folder.file("2");
+        let link = folder.file("current");
         fs::write(&first, "same").unwrap();
         fs::write(&second, "same").unwrap();
         std::os::unix::fs::symlink(&first, &link).unwrap();
@@ -102,7 +104,8 @@ mod tests {
     #[test]
     fn what_is_put_back_is_no_change() {
         let folder = ScratchDir::new("back");
-        let (file, aside) = (folder.file("a"), folder.file("b"));
+        let file = folder.file("a");
+        let aside = folder.file("b");
         fs::write(&file, "1").unwrap();
         let missing = || [aside.as_path()].into_iter();
         let mut watch = Watch::new(missing());

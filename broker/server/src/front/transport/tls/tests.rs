@@ -288,7 +288,8 @@ async fn certificates_that_do_not_count_are_refused_with_the_reason() {
 #[tokio::test]
 async fn a_revoked_certificate_is_refused_from_the_next_reload_on() {
     let mut setup = Setup::new("revoked").knows_clients(true);
-    let (good, bad) = (setup.authority.client("good", None), setup.authority.client("bad", None));
+    let good = setup.authority.client("good", None);
+    let bad = setup.authority.client("bad", None);
     let list = write(setup.path(), "list.pem", &setup.authority.revoke(&[]));
     setup.options.revoked = Some(list);
     let tls = setup.load();
@@ -296,7 +297,8 @@ async fn a_revoked_certificate_is_refused_from_the_next_reload_on() {
     let config = Arc::new(Client { resumption: Some(resumption()), ..setup.client().with(&bad) }.config());
     let host = ServerName::try_from("broker.example").unwrap();
     let (client, server) = connect(&config, host.clone(), &tls).await;
-    let (mut client, mut server) = (client.unwrap(), server.unwrap().0);
+    let mut client = client.unwrap();
+    let mut server = server.unwrap().0;
     let _ = write(setup.path(), "list.pem", &setup.authority.revoke(&[&bad]));
     assert!(tls.reload().unwrap());
     // Resuming an earlier session does not bypass the revocation list.
@@ -425,7 +427,8 @@ async fn a_handshake_byte_by_byte_is_as_good() {
     let (client, near) = duplex(16 * 1024);
     let (far, server) = duplex(16 * 1024);
     let carrying = async {
-        let ((mut read, mut write), (mut read_back, mut write_back)) = (tokio::io::split(near), tokio::io::split(far));
+        let (mut read, mut write) = tokio::io::split(near);
+        let (mut read_back, mut write_back) = tokio::io::split(far);
         let there = async {
             while let Ok(byte) = read.read_u8().await {
                 write_back.write_u8(byte).await.unwrap();

@@ -123,7 +123,8 @@ impl Pair {
             let is_void = |mail: &Mail| mail.position == known.2 && !mail.is_gone && mail.letter.is_void.get();
             (!self.model.mails.iter().any(is_void)).then_some(known.2)
         });
-        let (len, bytes) = (self.queue.len(), self.queue.bytes());
+        let len = self.queue.len();
+        let bytes = self.queue.bytes();
         let id_bytes = id.map(|id| [id]);
         let pushed =
             self.queue.push(now_ms, priority, due_ms, id_bytes.as_ref().map(<[u8; 1]>::as_slice), letter.clone());
@@ -303,7 +304,9 @@ impl Pair {
     fn pull(&mut self, n: usize, messages: u32) {
         self.deal();
         let Some(worker) = self.model.workers.get_mut(n) else { return };
-        let (group, id, credit) = (worker.group, worker.id, worker.window.credit());
+        let group = worker.group;
+        let id = worker.id;
+        let credit = worker.window.credit();
         worker.window.hear(self.model.now_ms, |_| true);
         worker.window.set_credit(Credit { messages: worker.window.len() + messages, is_adaptive: false, ..credit });
         self.queue.pull(self.model.now_ms, group, id, messages);

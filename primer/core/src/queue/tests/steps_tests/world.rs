@@ -167,14 +167,16 @@ impl World {
     /// Rebuilds the queue from the durable state.
     fn start(&mut self) {
         self.queue = queue(self.terms);
-        (self.open, self.due_ms) = (Vec::new(), BTreeMap::new());
+        self.open = Vec::new();
+        self.due_ms = BTreeMap::new();
         for (n, crew) in self.crews.iter_mut().enumerate() {
             crew.id = self.queue.add_group(&n.to_string(), crew.options, false).unwrap().0;
             self.open.push(BTreeMap::new());
         }
         for (position, record) in &self.store.records {
             let Letter { id, cost, expires_at_ms, key, .. } = record.letter;
-            let (position, cost) = (*position, cost as u32);
+            let position = *position;
+            let cost = cost as u32;
             let stub = Stub { position: Position(position), reference: id, len: 1, cost, expires_at_ms };
             let done = &self.store.done;
             let wants = |group: GroupId| !done.contains(&(usize::from(group.0), position));
@@ -210,7 +212,8 @@ impl World {
         let key = (!dice.one_in(4)).then(|| dice.below(3));
         let expires_at_ms = if dice.one_in(6) { self.now_ms + dice.below(60) } else { u64::MAX };
         let due_ms = dice.one_in(8).then(|| self.now_ms + dice.below(40));
-        let (priority, cost) = (4 + dice.below(2) as u8, 1 + dice.below(5) as usize);
+        let priority = 4 + dice.below(2) as u8;
+        let cost = 1 + dice.below(5) as usize;
         let id = dice.one_in(3).then(|| dice.below(4) as u8);
         let letter = Letter { key, cost, expires_at_ms, ..letter(self.letters) };
         self.letters += 1;
@@ -446,7 +449,8 @@ impl World {
                     note!(self, "{} is refused by the store", letter.id);
                     letter.is_void.set(true);
                     if let Some((id, _)) = id {
-                        let _it_was_known = self.queue.unremember(&[id], Position(position));
+                        // It was known.
+                        let _ = self.queue.unremember(&[id], Position(position));
                     }
                     return;
                 }

@@ -43,7 +43,8 @@ async fn one_that_does_not_count_is_refused_with_the_reason() {
 #[tokio::test]
 async fn a_list_counts_for_it_too() {
     let mut setup = Setup::new("v1-revoked").knows_clients(true);
-    let (good, bad) = (setup.authority.old_client("good"), setup.authority.old_client("bad"));
+    let good = setup.authority.old_client("good");
+    let bad = setup.authority.old_client("bad");
     setup.options.revoked = Some(write(setup.path(), "list.pem", &setup.authority.revoke(&[&bad])));
     let tls = setup.load();
     setup.client().with(&good).connected(&tls).await;
@@ -59,7 +60,8 @@ async fn a_list_counts_for_it_too() {
 #[tokio::test]
 async fn the_key_has_to_be_the_certificates() {
     let mut setup = Setup::new("v1-key").knows_clients(true);
-    let (stolen, own) = (setup.authority.old_client("admin"), setup.authority.old_client("device"));
+    let stolen = setup.authority.old_client("admin");
+    let own = setup.authority.old_client("device");
     let tls = setup.load();
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
         let mut client = setup.client().with(&stolen).speaking(version);

@@ -25,7 +25,8 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
 /// Decodes the bytes in pieces of this length.
 fn decode(bytes: &[u8], piece: usize) -> (Vec<u8>, Vec<Vec<u8>>, Option<End>) {
     let mut decoder = Decoder::default();
-    let (mut data, mut pings) = (Vec::new(), Vec::new());
+    let mut data = Vec::new();
+    let mut pings = Vec::new();
     for piece in bytes.chunks(piece) {
         let mut piece = piece.to_vec();
         let (kept, ping, end) = decoder.decode(&mut piece);
