@@ -34,10 +34,12 @@ async function work(broker) {
   await broker.subscriber('panel', ['Plant/+/temp', 'door/+'], 1, { protocolVersion: 4 });
   await broker.subscriber('billing', 'meter/+/power', 1, { clean: false, protocolVersion: 4 });
   const nvr = await broker.subscriber('nvr', 'cam/#');
+  // A few large frames fill the outbox while a busy machine pauses the broker, so they wait for the stall.
+  const frame = () => '/9j/4AAQSkZJRgAB'.repeat(nvr.isStalled ? 1000 : 10);
   const workers = [];
   for (const at of [1, 2]) {
     workers.push(await broker.subscriber(`worker-${at}`, '$queue/alarms', 1, { properties: { receiveMaximum: 5 } }));
-    await broker.publisher(`cam-${at}`, `cam/${at}/frame`, 20 * at, () => '/9j/4AAQSkZJRgAB'.repeat(1000));
+    await broker.publisher(`cam-${at}`, `cam/${at}/frame`, 20 * at, frame);
   }
   for (const at of [1, 2, 3, 4]) {
     await broker.publisher(`plc-${at}`, `plant/${at}/temp`, 4, (n) => `{"celsius":${70 + ((n * 7) % 15)}}`, { qos: 1 });
@@ -49,6 +51,7 @@ async function work(broker) {
 }
 
 function stall(client) {
+  client.isStalled = true;
   client.stream.unpipe();
   client.keepaliveManager.destroy();
   setInterval(() => client.stream.write(Buffer.from([0xc0, 0])), 20_000); // PINGREQ
