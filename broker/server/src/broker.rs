@@ -554,10 +554,8 @@ impl Face for Programs {
     }
 
     fn change_nodes(&self) {
-        if let Some(hub) = self.0.upgrade()
-            && let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on())
-        {
-            hub.replication.look(cluster, hub.plane.clock.now_ms());
+        if let Some(hub) = self.0.upgrade() {
+            hub.replication.handle_new_view();
         }
     }
 

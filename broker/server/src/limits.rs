@@ -252,21 +252,9 @@ pub(crate) const REPLICAS_PER_NOTICE_MAX: usize = 1_000;
 /// Pause before work about an absent node is repeated, in milliseconds, so that many causes share one repetition.
 pub(crate) const SWEEP_PAUSE_MS: u64 = 200;
 
-/// Pause between two turns that shows that the process was stopped, in milliseconds. Other nodes take over after 3 s.
-pub(crate) const ASLEEP_MS: u64 = 2_000;
-
-/// Time after such a pause in which the node publishes no wills and ends no sessions, in milliseconds.
-pub(crate) const WAKING_MS: u64 = 1_500;
-
 /// Longest time for which a session outlives its expiry because its client may be at a node that is out of reach, in
 /// milliseconds: one hour. The node may be dead, and the sessions of short-lived clients would pile up.
 pub(crate) const EXPIRY_GRACE_MS: u64 = 3_600_000;
-
-/// Time after the backlog of a returning node in which its news still counts as old, in milliseconds.
-pub(crate) const HEALING_MS: u64 = 2_000;
-
-/// Time after the return of a node at which a report is written even if messages are missing, in milliseconds.
-pub(crate) const HEAL_PATIENCE_MS: u64 = 60_000;
 
 /// Number of reports of healed partitions that a node keeps.
 pub(crate) const HEALS_KEPT_MAX: usize = 32;

@@ -4,7 +4,7 @@ use core::fmt;
 
 /// Identifier of a node: a random number that is created with the node's store. A node with an empty disk is a new
 /// node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {

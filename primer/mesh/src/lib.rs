@@ -10,6 +10,7 @@ pub mod id;
 pub mod last_values;
 pub mod limits;
 pub mod log;
+pub mod membership;
 pub mod mesh;
 pub mod queue;
 pub mod replica;

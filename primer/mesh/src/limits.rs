@@ -43,6 +43,19 @@ pub const QUIET_MS: u64 = 800;
 /// Silence after which a node is lost, in milliseconds. A stall of 2 seconds is common on mobile networks.
 pub const LOST_MS: u64 = 3_000;
 
+/// Pause between two turns that shows that the process was stopped, in milliseconds. Other nodes take over after
+/// [`LOST_MS`].
+pub const ASLEEP_MS: u64 = 2_000;
+
+/// Time after such a pause in which the node connects again, and hears what others have taken over, in milliseconds.
+pub const WAKING_MS: u64 = 1_500;
+
+/// Time after the backlog of a returning node in which its news still counts as old, in milliseconds.
+pub const HEALING_MS: u64 = 2_000;
+
+/// Time after the return of a node at which a merge counts as over even if messages are missing, in milliseconds.
+pub const HEAL_PATIENCE_MS: u64 = 60_000;
+
 /// Interval of the heartbeats that carry the times of a node, in milliseconds. In each heartbeat, they would raise the
 /// traffic of an idle cluster by a third.
 pub const TIMES_MS: u64 = 1_000;

@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use primer_mesh::replica::View;
+
 use crate::{
     budget::Budget,
     calls::Calls,
@@ -89,6 +91,16 @@ impl Inner {
     pub(crate) fn set_ingress(&self, ingress: Arc<dyn Ingress>) {
         // Only the first call has an effect.
         let _ = self.ingress.set(ingress);
+    }
+
+    /// Returns the nodes with which this one replicates queues; `None` without a cluster.
+    pub(crate) fn queue_view(&self) -> Option<Arc<View>> {
+        Some(Arc::clone(self.cluster()?.membership().queues()))
+    }
+
+    /// Returns true if the node is in a cluster, and a member may be missing.
+    pub(crate) fn lacks_members(&self) -> bool {
+        self.cluster().is_some_and(|cluster| !cluster.has_ended() && cluster.membership().lacks_members())
     }
 
     pub(crate) fn face(&self) -> Option<&Arc<dyn Face>> {

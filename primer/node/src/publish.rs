@@ -45,7 +45,7 @@ pub trait Face: Send + Sync + std::fmt::Debug {
     /// other nodes have changed them.
     fn change_sessions(&self, keys: &[Box<str>]);
 
-    /// Notes that a node has begun or ceased to answer ([`Cluster::peers`](crate::cluster::Cluster::peers)).
+    /// Notes a change of the view ([`Cluster::membership`](crate::cluster::Cluster::membership)).
     fn change_nodes(&self);
 }
 

@@ -18,7 +18,7 @@ use crate::{
 /// Sends the corrections that are due.
 pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     // A backlog may bring the value by itself. After it, other nodes need a moment to withdraw wills.
-    if cluster.has_backlog() || hub.replication.is_healing(now_ms.saturating_sub(QUIET_MS)) {
+    if cluster.has_backlog() || hub.replication.membership().is_healing(now_ms.saturating_sub(QUIET_MS)) {
         return;
     }
     let last_values = &hub.replication.last_values;

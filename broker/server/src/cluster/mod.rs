@@ -129,7 +129,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
         node.name = host_name();
     }
     let cluster = hub.plane.node.prepare_to_join(node, transport);
-    hub.replication.look(&cluster, hub.plane.clock.now_ms());
+    hub.replication.turn_on(cluster);
 }
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins

@@ -1,12 +1,12 @@
-//! State of a node that all replicated sessions share: the view of the cluster, and the work for the next turn.
+//! State of a node that all replicated sessions share: the rows, the wills, and the work for the next turn.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::{DefaultHasher, Hasher},
-    ops::{Range, RangeInclusive},
+    ops::RangeInclusive,
     sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
     },
 };
 
@@ -14,9 +14,9 @@ use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
     Node,
     cluster::{
-        Cluster, Confirmation, LOST_MS, NodeId, Peer, QUIET_MS, SILENT_MS, Stamp,
+        Cluster, Confirmation, LOST_MS, Membership, NodeId, Stamp,
         last_values::{LastValues, Recipient},
-        replica::{Candidate, View},
+        replica::View,
     },
     face::{Clock, RetainedMessage},
     journal::QueueId,
@@ -25,7 +25,7 @@ use primer_core::{deadlines::Deadlines, message::Message};
 use tokio::sync::{Notify, Semaphore};
 
 use super::options::ClusterOptions;
-use crate::limits::{ASLEEP_MS, CONFLICTS_MAX, FETCHES_MAX, HEAL_PATIENCE_MS, HEALING_MS, REPLICA_TURN, WAKING_MS};
+use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
 
 /// State of the replication at one node.
 #[derive(Debug)]
@@ -43,14 +43,15 @@ pub(crate) struct Replication {
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
     /// Conflicts for the next report.
     pub(super) conflicts: Mutex<Vec<serde_json::Value>>,
-    /// True if at the last look all holders had their messages.
-    pub(super) is_in_step: AtomicBool,
+    /// Number of the view in which all holders had their messages at the last turn; 0 if they had not.
+    in_step_view: AtomicU64,
     pub(super) packet_ids: RwLock<RangeInclusive<u16>>,
-    view: RwLock<Arc<View>>,
-    view_number: AtomicU64,
+    /// Cluster of brokers that the node has joined.
+    cluster: OnceLock<Cluster>,
     /// Silence after which the sessions and wills of a node are taken over, in milliseconds.
     take_over_ms: u64,
-    times: Mutex<Times>,
+    /// Last end of a connection whose client has connected to another node.
+    yielded_ms: Mutex<Option<u64>>,
 }
 
 /// Rows about sessions in the store.
@@ -84,32 +85,8 @@ pub(super) struct RetainedWills {
     pub(super) replaced: BTreeMap<Box<str>, RetainedMessage>,
 }
 
-/// Times in the node's milliseconds.
-#[derive(Debug, Default)]
-struct Times {
-    /// Time at which each absent node has left the view.
-    absent: BTreeMap<NodeId, u64>,
-    /// Time since which the local node has been running without a pause.
-    awake_since_ms: u64,
-    /// Last turn; `None` while no turns are made.
-    turn_ms: Option<u64>,
-    waking_until_ms: u64,
-    healing_until_ms: u64,
-    /// Last return of a node.
-    returned_ms: u64,
-    /// Last end of a connection whose client has connected to another node.
-    yielded_ms: Option<u64>,
-    /// True while a member that can have clients does not answer, or has a backlog.
-    lacks_news: bool,
-    /// Times of the stamps during the last partition.
-    partition: Option<Range<u64>>,
-    /// Time of the stamps at which each absent node was last heard.
-    parted: BTreeMap<NodeId, u64>,
-}
-
 impl Replication {
     pub(crate) fn new(options: &ClusterOptions) -> Self {
-        let copies = options.node.redundancy.copies;
         Self {
             order: ReentrantMutex::new(()),
             stored: Mutex::default(),
@@ -120,17 +97,28 @@ impl Replication {
             last_values: Mutex::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
-            is_in_step: AtomicBool::new(true),
+            in_step_view: AtomicU64::new(0),
             packet_ids: RwLock::new(1..=u16::MAX),
-            view: RwLock::new(Arc::new(View { own: NodeId(0), nodes: Vec::new(), copies: copies.max(1) })),
-            view_number: AtomicU64::new(0),
+            cluster: OnceLock::new(),
             take_over_ms: (options.take_over_after.as_millis() as u64).max(LOST_MS),
-            times: Mutex::default(),
+            yielded_ms: Mutex::default(),
         }
     }
 
+    /// Replicates the sessions in a cluster from now on.
+    pub(super) fn turn_on(&self, cluster: Cluster) {
+        // A node joins one cluster at most.
+        let _ = self.cluster.set(cluster);
+    }
+
+    /// Returns the view of the cluster, which is empty without one.
+    pub(crate) fn membership(&self) -> Arc<Membership> {
+        self.cluster.get().map(Cluster::membership).unwrap_or_default()
+    }
+
+    /// Returns the nodes that answer.
     pub(crate) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.read())
+        Arc::clone(self.membership().sessions())
     }
 
     /// Returns the packet identifiers that the local node may give to new publishes at QoS 2.
@@ -140,64 +128,35 @@ impl Replication {
 
     /// Returns a number that changes with the view.
     pub(crate) fn view_number(&self) -> u64 {
-        self.view_number.load(Ordering::Acquire)
+        self.cluster.get().map_or(0, Cluster::view_number)
     }
 
     /// Returns true once the broker has joined a cluster of brokers. In a cluster that the host program has formed with
     /// [`Node::join`](primer::Node::join), other nodes may know nothing of sessions, and sessions stay at their nodes.
     pub(crate) fn is_on(&self) -> bool {
-        self.view_number() > 0
+        self.cluster.get().is_some()
     }
 
-    /// Updates the view.
-    pub(crate) fn look(&self, cluster: &Cluster, now_ms: u64) {
-        let stamp_ms = cluster.stamp().unix_ms;
-        let mut times = self.times.lock();
+    /// Lets the next turn begin now, because the view has changed.
+    pub(crate) fn handle_new_view(&self) {
+        self.has_work.notify_one();
+    }
 
-        let peers = cluster.peers();
-        let has_backlog = cluster.has_backlog();
-        times.lacks_news = has_backlog || peers.iter().any(|peer| !peer.is_steady() && !peer.member.is_witness);
-        // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
-        if has_backlog && now_ms < times.healing_until_ms.min(times.returned_ms + HEAL_PATIENCE_MS) {
-            times.healing_until_ms = now_ms + HEALING_MS;
-        }
-        let nodes = peers.into_iter().filter(Peer::is_steady).map(Candidate::from);
-        let before = self.view();
-        let view = View { own: cluster.node(), nodes: nodes.collect(), copies: before.copies };
-        if view == *before {
-            return;
-        }
-        if before.nodes.is_empty() {
-            times.awake_since_ms = now_ms;
-        }
-        times.absent.extend(before.others().filter(|node| view.get(*node).is_none()).map(|node| (node, now_ms)));
-        times.parted.extend(
-            before
-                .others()
-                .filter(|node| view.get(*node).is_none())
-                .map(|node| (node, stamp_ms.saturating_sub(QUIET_MS + SILENT_MS / 2))),
-        );
-        if let Some(since_ms) =
-            times.parted.extract_if(.., |node, _| view.get(*node).is_some()).map(|(_, at_ms)| at_ms).min()
-        {
-            times.partition = Some(since_ms..stamp_ms);
-        }
-        // A node that has started during a partition meets the other side for the first time.
-        let is_late = now_ms >= times.awake_since_ms + LOST_MS && view.others().any(|node| before.get(node).is_none());
-        if times.absent.extract_if(.., |node, _| view.get(*node).is_some()).count() > 0 || is_late {
-            times.returned_ms = now_ms;
-            times.healing_until_ms = now_ms + HEALING_MS;
-        }
-        *self.view.write() = Arc::new(view);
-        self.view_number.fetch_add(1, Ordering::AcqRel);
-        self.is_in_step.store(false, Ordering::Release);
-        self.sweep_at(now_ms);
+    /// Records whether all holders in a view have their messages.
+    pub(super) fn set_in_step(&self, view_number: u64, is_in_step: bool) {
+        self.in_step_view.store(if is_in_step { view_number } else { 0 }, Ordering::Release);
+    }
+
+    /// Returns true if at the last turn all holders had their messages, and the view has not changed since.
+    pub(super) fn is_in_step(&self) -> bool {
+        self.in_step_view.load(Ordering::Acquire) == self.view_number()
     }
 
     /// Returns true if the local node hands its sessions to other nodes.
     pub(crate) fn is_draining(&self) -> bool {
-        let view = self.view();
-        view.get(view.own).is_some_and(|own| own.is_draining)
+        self.cluster.get().is_some_and(|cluster| {
+            cluster.membership().sessions().get(cluster.node()).is_some_and(|own| own.is_draining)
+        })
     }
 
     /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
@@ -220,12 +179,6 @@ impl Replication {
         }
     }
 
-    /// Returns true if a value was written during the partition that is healing now.
-    pub(super) fn is_of_partition(&self, now_ms: u64, stamp: Stamp) -> bool {
-        self.is_healing(now_ms)
-            && self.times.lock().partition.as_ref().is_some_and(|times| times.contains(&stamp.unix_ms))
-    }
-
     /// Lists a session whose replica has work.
     pub(crate) fn schedule(&self, client_id: &Arc<str>) {
         self.work.lock().busy.push(Arc::clone(client_id));
@@ -245,65 +198,24 @@ impl Replication {
         self.has_work.notify_one();
     }
 
-    /// Returns the time from which an absent node counts as lost. Silence counts only while the local node was running.
+    /// Returns the time from which an absent node counts as lost.
     pub(super) fn lost_at_ms(&self, node: NodeId) -> u64 {
-        let times = self.times.lock();
-        let heard_ms = times.absent.get(&node).map_or(0, |left_ms| left_ms.saturating_sub(QUIET_MS));
-        heard_ms.max(times.awake_since_ms).saturating_add(self.take_over_ms)
-    }
-
-    /// Records a turn, or with `None` the end of all turns.
-    pub(super) fn note_turn(&self, now_ms: Option<u64>) {
-        let mut times = self.times.lock();
-        if let Some(now_ms) = now_ms.filter(|now_ms| times.has_slept(*now_ms)) {
-            times.awake_since_ms = now_ms;
-            times.waking_until_ms = now_ms + WAKING_MS;
-            times.healing_until_ms = now_ms + HEALING_MS;
-        }
-        times.turn_ms = now_ms;
+        self.membership().silent_since_ms(node).saturating_add(self.take_over_ms)
     }
 
     /// Records that a connection ends because its client has connected to another node.
     pub(crate) fn note_yield(&self, now_ms: u64) {
-        self.times.lock().yielded_ms = Some(now_ms);
+        *self.yielded_ms.lock() = Some(now_ms);
     }
 
     /// Returns true if the last messages of such a connection may still be on their way.
     pub(super) fn has_just_yielded(&self, now_ms: u64) -> bool {
-        self.times.lock().yielded_ms.is_some_and(|yielded_ms| now_ms < yielded_ms + LOST_MS)
-    }
-
-    /// Returns true if a client may be connected to another node without the knowledge of this one.
-    pub(crate) fn may_miss_clients(&self, now_ms: u64) -> bool {
-        self.is_healing(now_ms) || self.times.lock().lacks_news
-    }
-
-    /// Returns true from the return of a node, or a pause of the local node, until shortly after the end of the
-    /// backlog. News may then be old.
-    pub(crate) fn is_healing(&self, now_ms: u64) -> bool {
-        let times = self.times.lock();
-        now_ms < times.healing_until_ms || times.has_slept(now_ms)
-    }
-
-    /// Returns true shortly after the start or the return of a node, while offers of other nodes are on their way.
-    pub(crate) fn is_merging(&self, now_ms: u64) -> bool {
-        self.is_healing(now_ms) || self.is_starting(now_ms)
-    }
-
-    /// Returns true shortly after the start, or after a pause of the process.
-    pub(super) fn is_starting(&self, now_ms: u64) -> bool {
-        now_ms < self.times.lock().awake_since_ms + LOST_MS
-    }
-
-    /// Returns true for a short time after a pause of the process.
-    pub(crate) fn is_waking(&self, now_ms: u64) -> bool {
-        let times = self.times.lock();
-        now_ms < times.waking_until_ms || times.has_slept(now_ms)
+        self.yielded_ms.lock().is_some_and(|yielded_ms| now_ms < yielded_ms + LOST_MS)
     }
 
     /// After a pause of the process, waits until the other nodes have had the time to say what they have taken over.
     pub(crate) async fn awake(&self, clock: &Clock) {
-        while self.is_waking(clock.now_ms()) {
+        while self.cluster.get().is_some_and(|cluster| cluster.membership().is_waking(clock.now_ms())) {
             Box::pin(tokio::time::sleep(REPLICA_TURN)).await; // boxed, because every connection has this future
         }
     }
@@ -369,10 +281,4 @@ pub(super) fn hash(payload: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(payload);
     hasher.finish()
-}
-
-impl Times {
-    fn has_slept(&self, now_ms: u64) -> bool {
-        self.turn_ms.is_some_and(|turn_ms| now_ms >= turn_ms + ASLEEP_MS)
-    }
 }

@@ -91,12 +91,13 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         return; // nothing to write
     }
     let (message, qos) = content_of(topic, message);
+    let membership = cluster.membership();
     if let Some(before) = present.as_ref().filter(|before| before.message.payload() != message.payload())
         && before
             .stamp
             .as_deref()
-            .is_some_and(|own| !own.is_by(stamp.node) && hub.replication.is_of_partition(batch.now_ms, *own))
-        && hub.replication.is_of_partition(batch.now_ms, stamp)
+            .is_some_and(|own| !own.is_by(stamp.node) && membership.is_of_partition(batch.now_ms, own.unix_ms))
+        && membership.is_of_partition(batch.now_ms, stamp.unix_ms)
         && !hub.replication.has_will(topic)
     {
         let shown = |message: &Message| {
@@ -107,7 +108,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     }
     // The row has waited for the end of a cut, for a third node, or for the local disk.
     let is_late =
-        hub.replication.is_healing(batch.now_ms) || cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
+        membership.is_healing(batch.now_ms) || cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
     if let Some(before) = present.as_ref().filter(|_| is_late) {
         hub.replication.note_replaced(before.clone(), &message);
     }

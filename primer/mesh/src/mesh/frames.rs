@@ -117,6 +117,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let is_new_term = origin.term != peer.life.term;
         if is_new_term {
             peer.life = Life { term: origin.term, ..Life::default() };
+            self.has_member_change = true;
         }
         peer.life.has = known;
         let needs_it = is_new_term || peer.needs(now_ms, path);
@@ -338,6 +339,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some((_, node, _)) = read_key(row) else {
             return;
         };
+        self.has_member_change = true;
         if node == self.origin.node {
             // A row of an earlier term, or of a clock that was ahead. Only the node itself knows its addresses.
             if row.value != Some(Value::Member(self.member.clone())) {
@@ -363,6 +365,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     pub(super) fn add_peer(&mut self, now_ms: u64, node: NodeId) {
+        self.has_member_change |= !self.peers.contains_key(&node);
         let former = &mut self.former;
         self.peers.entry(node).or_insert_with(|| Peer::new(now_ms, former.remove(&node).unwrap_or_default()));
     }

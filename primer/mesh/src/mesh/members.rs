@@ -33,6 +33,11 @@ pub struct PeerInfo {
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
+    /// Returns true if a member has come or gone since the last call, or has another presence, term or row.
+    pub const fn take_member_change(&mut self) -> bool {
+        std::mem::replace(&mut self.has_member_change, false)
+    }
+
     /// Returns all other nodes, without those that are leaving.
     #[must_use]
     pub fn infos(&self, now_ms: u64) -> Vec<PeerInfo> {
@@ -107,6 +112,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     fn delete_rows_of(&mut self, now_ms: u64, node: NodeId) {
+        self.has_member_change = true;
         for table in [ROUTE, LIVE_ROUTE, MEMBER] {
             let prefix = key_of(table, node, "");
             let keys: Vec<_> = self.feed.with_prefix(&prefix).map(|row| row.key.clone()).collect();
@@ -133,6 +139,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.peers.remove(&node) else {
             return;
         };
+        self.has_member_change = true;
         let Life { term, incoming, .. } = peer.life;
         self.former.insert(node, Former { last: peer.outgoing.last(), term, incoming });
         self.close_all_of(node);

@@ -192,6 +192,8 @@ pub struct Mesh<V, C> {
     next_seed_ms: u64,
     exchanged_with: Option<NodeId>,
     known: u64,
+    /// See [`Mesh::take_member_change`].
+    has_member_change: bool,
     outputs: Vec<Output<V, C>>,
 }
 
@@ -234,6 +236,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             next_seed_ms: now_ms,
             exchanged_with: None,
             known: 0,
+            has_member_change: true,
             outputs: Vec::new(),
         };
         mesh.write_row(now_ms, &key_of(MEMBER, origin.node, ""), Value::Member(member));
@@ -334,6 +337,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Replaces the addresses and other data of this node at all nodes.
     pub fn set_member(&mut self, now_ms: u64, member: V) {
         self.member = member.clone();
+        self.has_member_change = true;
         self.write_row(now_ms, &key_of(MEMBER, self.origin.node, ""), Value::Member(member));
     }
 

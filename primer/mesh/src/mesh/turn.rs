@@ -67,6 +67,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if std::mem::replace(&mut peer.presence, presence) == presence {
             return;
         }
+        self.has_member_change = true;
         peer.steady_since_ms = Some(now_ms).filter(|_| presence == Presence::Steady);
         if presence == Presence::Lost && peer.life.has_left {
             return self.remove_peer(node);

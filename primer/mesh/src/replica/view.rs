@@ -3,7 +3,7 @@
 use crate::id::NodeId;
 
 /// Reachable node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Candidate {
     /// The node.
     pub node: NodeId,
@@ -24,7 +24,7 @@ pub struct Candidate {
 }
 
 /// Nodes that one node reaches at the moment. Views of two nodes may differ without harm.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     /// Node that has the view.
     pub own: NodeId,

@@ -75,6 +75,7 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
 
 async fn keep_time(shared: Arc<Shared>) {
     loop {
+        let has_slept = shared.view.update(|membership| membership.handle_turn(shared.clock.now_ms()));
         look_around(&shared);
         let (next_ms, replaced, wakers) = shared.act_now(|state, now_ms| {
             state.mesh.handle_turn(now_ms);
@@ -82,6 +83,11 @@ async fn keep_time(shared: Arc<Shared>) {
             (state.mesh.next_deadline_ms().min(tick_ms), state.forget_predecessors(now_ms), state.end_long_waits())
         });
         wakers.into_iter().for_each(Waker::wake);
+        // The end of a backlog, and trust in an unsteady node, come with time alone.
+        let has_new_view = shared.observe(&shared.state.lock());
+        if has_slept || has_new_view {
+            shared.host.change_nodes();
+        }
         replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(Departure::Replaced)));
         sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.base_ms)).into()).await;
     }

@@ -20,7 +20,7 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Carries out changed rows about sessions.
     fn change_sessions(&self, keys: &[Box<str>]);
 
-    /// Notes that a node has begun or ceased to answer.
+    /// Notes that the view of the cluster has changed.
     fn change_nodes(&self);
 
     /// Compares the members of the cluster with those in the store. Called with each heartbeat.

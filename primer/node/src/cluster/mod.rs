@@ -9,10 +9,12 @@ mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
+mod peer;
 mod redundancy;
 mod sessions;
 mod state;
 mod transport;
+mod view;
 
 use std::{
     sync::{
@@ -31,13 +33,15 @@ use self::{
     content::{Common, common_key, read_common_key},
     host::{Departure, Host},
     state::{State, Todo, retained_key},
+    view::SharedView,
 };
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
     id::Stamp,
     last_values,
-    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, LOST_MS, QUIET_MS, SILENT_MS},
+    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, HEAL_PATIENCE_MS, LOST_MS, QUIET_MS, SILENT_MS},
+    membership::Membership,
     mesh::{PeerInfo, Presence},
     replica,
     routes::{Audience, Interest},
@@ -47,6 +51,7 @@ pub use primer_mesh::{
 pub use self::{
     confirmation::Confirmation,
     content::{FEATURE_LEVEL, Forwarded, LogMember, Member},
+    peer::Peer,
     redundancy::{CopySync, Redundancy, Short},
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
@@ -94,6 +99,7 @@ struct Shared {
     /// Start of the node in the cluster, by the clock.
     started_ms: u64,
     state: Mutex<State>,
+    view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
     is_ready: AtomicBool,
@@ -114,42 +120,6 @@ struct Change<'s> {
 impl Drop for Change<'_> {
     fn drop(&mut self) {
         self.shared.act_now(|state, _| state.changed(self.number));
-    }
-}
-
-/// A node of the cluster, as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
-    /// Identifier.
-    pub id: NodeId,
-    /// Number that changes with each start of the node.
-    pub term: u64,
-    /// Name, zone, addresses and version of the node.
-    pub member: Member,
-    /// Connection to the node; `None` for this node.
-    pub link: Option<PeerInfo>,
-}
-
-impl Peer {
-    /// Returns false for a node of which only the store has told: it has not run together with any running node.
-    #[must_use]
-    pub const fn has_introduced_itself(&self) -> bool {
-        !self.member.version.is_empty()
-    }
-
-    /// Returns true if the node answers, or is this one.
-    #[must_use]
-    pub fn is_steady(&self) -> bool {
-        self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
-    }
-}
-
-impl From<Peer> for replica::Candidate {
-    fn from(Peer { id, term, member, link }: Peer) -> Self {
-        let is_unsteady = link.as_ref().is_some_and(|link| link.is_unsteady);
-        let Member { zone, is_draining, is_full, is_unwritable, .. } = member;
-        let steady_since_ms = link.map_or(0, |link| link.steady_since_ms);
-        Self { node: id, term, steady_since_ms, zone, is_draining, is_full, is_unwritable, is_unsteady }
     }
 }
 
@@ -188,6 +158,7 @@ impl Cluster {
     /// Ends all tasks and connections.
     pub(crate) fn stop(&self) {
         self.0.has_ended.store(true, Ordering::Release);
+        self.0.view.update(Membership::end);
         self.0.ended.notify_waiters();
         self.0.became_ready.notify_waiters();
     }
@@ -370,6 +341,11 @@ impl Cluster {
         self.0.is_ready.load(Ordering::Acquire)
     }
 
+    /// Returns true if the view can be trusted. After a start or a pause, another node may be the home of a queue.
+    pub(crate) fn is_awake(&self, now_ms: u64) -> bool {
+        self.is_ready() && !self.membership().is_waking(now_ms)
+    }
+
     pub(crate) fn is_first(&self) -> bool {
         self.0.is_first
     }
@@ -440,22 +416,19 @@ impl Cluster {
     /// Returns all nodes of the cluster, this one first.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
-        let state = self.0.state.lock();
-        let member = |id| match state.mesh.member(id) {
-            Some(Common::Member(member)) => member.clone(),
-            _ => Member::default(),
-        };
-        let own = self.0.transport.node();
-        let links = state.mesh.infos(self.0.now_ms());
-        let others = links.into_iter().map(|link| Peer {
-            id: link.node,
-            term: link.term,
-            member: member(link.node),
-            link: Some(link),
-        });
-        std::iter::once(Peer { id: own, term: state.mesh.feed().origin().term, member: member(own), link: None })
-            .chain(others)
-            .collect()
+        self.0.state.lock().peers(self.0.now_ms())
+    }
+
+    /// Returns the present view of the cluster.
+    #[must_use]
+    pub fn membership(&self) -> Arc<Membership> {
+        self.0.view.get()
+    }
+
+    /// Returns [`Membership::number`], at less cost.
+    #[must_use]
+    pub fn view_number(&self) -> u64 {
+        self.0.view.number()
     }
 }
 
@@ -469,6 +442,7 @@ impl Shared {
     ) -> Self {
         let base_ms = clock.cluster_ms().saturating_sub(clock.now_ms());
         let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;
+        let view = SharedView::new(Membership::new(transport.node(), options.redundancy.copies));
         let own_name = Box::from(name.as_str());
         let member = Member {
             name,
@@ -492,6 +466,7 @@ impl Shared {
             clock,
             base_ms,
             state: Mutex::new(state),
+            view,
             has_routes: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
@@ -514,8 +489,10 @@ impl Shared {
         let mesh_ms = self.base_ms + now_ms;
         let result = input(&mut state, mesh_ms);
         self.clock.advance_cluster_time(state.mesh.time_ms(self.base_ms));
-        let todo = state.carry_out(now_ms, wakers);
-        if todo.has_new_view {
+        let mut todo = state.carry_out(now_ms, wakers);
+        // Under the lock, so that a waiter whom a change has woken finds the new view.
+        if state.mesh.take_member_change() {
+            todo.has_new_view = self.observe(&state);
             state.compare_clocks(mesh_ms, &self.clock); // before a log dates a record with the new node in its chain
         }
         // Under the lock, because the outputs may promise another node that publishers here reach its subscribers.
@@ -528,6 +505,14 @@ impl Shared {
         }
         self.carry_out(todo);
         result
+    }
+
+    /// Passes the present members to the view. Returns true if the view has changed.
+    fn observe(&self, state: &State) -> bool {
+        let mesh_ms = self.now_ms();
+        let cluster_ms = state.mesh.feed().stamp(mesh_ms).unix_ms;
+        let observation = view::observation(cluster_ms, state.peers(mesh_ms), state.mesh.has_backlog());
+        self.view.update(|membership| membership.handle_members(self.clock.now_ms(), &observation))
     }
 
     fn act_now<R>(self: &Arc<Self>, input: impl FnOnce(&mut State, u64) -> R) -> R {

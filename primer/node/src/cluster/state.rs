@@ -21,6 +21,7 @@ use primer_mesh::{
 use super::{
     confirmation::Confirmation,
     content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
+    peer::Peer,
 };
 use crate::clock::Clock;
 
@@ -82,7 +83,7 @@ pub(super) struct Todo {
     pub(super) retained: Vec<Box<str>>,
     /// Keys of the rows about sessions that another node has changed.
     pub(super) sessions: Vec<Box<str>>,
-    /// True if a node has begun or ceased to answer.
+    /// True if the view of the cluster has changed.
     pub(super) has_new_view: bool,
     /// Values of components that another node has changed, as table and key.
     pub(super) common: Vec<(String, String)>,
@@ -298,7 +299,6 @@ impl State {
     }
 
     fn on_event(&mut self, event: Event<Common, Forwarded>, todo: &mut Todo, wakers: &mut Vec<Waker>) {
-        todo.has_new_view |= matches!(event, Event::Presence(..) | Event::Left(_));
         match event {
             Event::Changed { key, .. } => {
                 let rest = |kind: u8| std::str::from_utf8(key.strip_prefix(&[kind])?).ok().map(Box::from);
@@ -447,6 +447,20 @@ impl State {
             member.addresses.push(address.clone());
             self.mesh.set_member(now_ms, Common::Member(member));
         }
+    }
+
+    /// Returns all nodes of the cluster, this one first.
+    pub(super) fn peers(&self, now_ms: u64) -> Vec<Peer> {
+        let peer = |id, term, link| {
+            let member = match self.mesh.member(id) {
+                Some(Common::Member(member)) => member.clone(),
+                _ => Member::default(),
+            };
+            Peer { id, term, member, link }
+        };
+        let own = self.mesh.feed().origin();
+        let others = self.mesh.infos(now_ms).into_iter().map(|link| peer(link.node, link.term, Some(link)));
+        std::iter::once(peer(own.node, own.term, None)).chain(others).collect()
     }
 
     /// Returns the name of a node for people.

@@ -1,8 +1,6 @@
 //! Removal of groups without consumers. Otherwise a group that was used once would keep all messages forever, and
 //! enough such groups would block new ones.
 
-use std::sync::atomic::Ordering;
-
 use primer_core::queue::Idle;
 
 use super::{record, shared_queue::QueueState};
@@ -36,7 +34,7 @@ impl QueueState {
         let now_ms = inner.clock.stamp().steady_ms; // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
         let idle: Vec<Idle> = self.machine.idle_groups(now_ms).collect();
-        if self.replicated.is_some() && inner.replicator.lacks_nodes.load(Ordering::Relaxed) {
+        if self.replicated.is_some() && inner.lacks_members() {
             // An absent node may have consumers.
             return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since_ms: now_ms, ..one }));
         }

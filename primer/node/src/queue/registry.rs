@@ -330,7 +330,7 @@ impl Registry {
     fn holds_nothing(&self, inner: &Inner, shared_queue: &SharedQueue, state: &QueueState) -> bool {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
         // An absent node has yet to learn which messages are done.
-        let is_awaited = state.replicated.is_some() && inner.replicator.lacks_nodes.load(Ordering::Relaxed);
+        let is_awaited = state.replicated.is_some() && inner.lacks_members();
         state.inboxes.is_empty()
             && (!shared_queue.is_known() || (state.machine.is_unused() && !is_said() && !is_awaited))
     }

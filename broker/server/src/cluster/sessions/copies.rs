@@ -218,7 +218,7 @@ fn hold_all(
         // A message for the last process of this node is old, and must not be parked between new messages.
         let is_old = supply == Supply::Published
             && one.placement != replica.messages.placement()
-            && hub.replication.is_starting(batch.now_ms);
+            && hub.replication.membership().is_starting(batch.now_ms);
         let supply = if is_old { Supply::Repaired } else { supply };
         state.ensure_buffer();
         if dot.number > 0 {

@@ -1,17 +1,14 @@
 //! End of a network partition: withdraws the wills of clients that were connected all the time, and writes a report.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use primer::cluster::{Cluster, Forwarded, LOST_MS, NodeId, QUIET_MS};
+use primer::cluster::{Cluster, Forwarded, HEAL_PATIENCE_MS, LOST_MS, NodeId, QUIET_MS};
 use serde_json::{Value, json};
 
 use crate::{
     cluster::retained,
     hub::Hub,
-    limits::{HEAL_PATIENCE_MS, HEALS_KEPT_MAX},
+    limits::HEALS_KEPT_MAX,
     publish::{
         batch::{Batch, Publication, qos_of},
         pipeline::{self, Via},
@@ -57,12 +54,12 @@ impl Heals {
             view.get(*node).is_none()
                 || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= LOST_MS - QUIET_MS
         });
-        if hub.replication.is_healing(now_ms) {
+        if hub.replication.membership().is_healing(now_ms) {
             return; // wills may still be on their way to subscribers
         }
         withdraw_wills(hub, cluster);
         let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
-        let is_complete = hub.replication.is_in_step.load(Ordering::Acquire) && hub.plane.node.are_queues_in_step();
+        let is_complete = hub.replication.is_in_step() && hub.plane.node.are_queues_in_step();
         if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
             let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
             report(hub, cluster, &returned, until_ms, is_complete);

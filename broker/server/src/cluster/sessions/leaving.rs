@@ -1,6 +1,6 @@
 //! A node that is about to stop, or to leave its cluster, and hands its sessions to the other nodes.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use primer::journal::{Change, Draft};
 use primer_mqtt::ReasonCode;
@@ -28,7 +28,6 @@ pub(crate) fn has_successor(hub: &Hub) -> bool {
 pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
     if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
         cluster.set_draining(is_draining);
-        hub.replication.look(cluster, hub.plane.clock.now_ms());
     }
 }
 
@@ -64,10 +63,9 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
 /// Waits until each node has answered or left the view. A dead node stays in the view for 0.8 s, with its copies.
 async fn check_view(hub: &Hub) {
     let answers = Rows::lock(hub).and_then(|rows| rows.barrier([]));
-    if let Some((answers, cluster)) = answers.zip(hub.plane.node.cluster()) {
+    if let Some(answers) = answers {
         // Nodes never refuse a notice.
         let _ = answers.wait().await;
-        hub.replication.look(cluster, hub.plane.clock.now_ms());
     }
 }
 
@@ -91,7 +89,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
     let is_only_copy = hub.options.cluster.node.redundancy.copies < 2 && !hub.replication.is_draining();
     [
         !has_successor(hub),
-        !hub.replication.is_in_step.load(Ordering::Acquire),
+        !hub.replication.is_in_step(),
         is_only_copy,
         !at_risk.is_ok_and(|queues| queues.is_empty()),
         !are_logs_safe,

@@ -125,7 +125,7 @@ fn while_connected(
     } else if !is_here && state.close.is_some() {
         state.cancel_will(hub); // the successor has published the will
         hub.replication.defer(&session.client_id);
-    } else if !is_here && hub.replication.is_waking(hub.plane.clock.now_ms()) {
+    } else if !is_here && hub.replication.membership().is_waking(hub.plane.clock.now_ms()) {
         hub.replication.defer(&session.client_id); // the end of the connection may be unread in the socket
     } else if let Some(row) = rows.row_of(state).filter(|_| !is_here) {
         // Another node has presumed the client gone.

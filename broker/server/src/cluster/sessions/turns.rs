@@ -1,6 +1,6 @@
 //! Task that keeps the time of the replicated sessions: sends their reports, and looks for lost homes.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use primer::cluster::Cluster;
 use primer_core::commit::Refused;
@@ -28,7 +28,6 @@ pub(crate) fn start(hub: &Arc<Hub>) {
             tracing::error!(%error, "the replication of sessions ended and is started again");
             sleep(IDLE_TURN).await;
         }
-        hub.replication.note_turn(None);
         answer_awaiting(&hub, usize::MAX, Err(Refused::TooFewCopies));
     });
 }
@@ -37,11 +36,10 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
     let mut heals = Heals::default();
     let mut last_failed = None;
+    let mut swept_view = 0;
     let mut alarm = ShortAlarm::default();
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
-        replication.note_turn(Some(now_ms));
-        replication.look(&cluster, now_ms);
         packet_ids::update(&hub, &cluster);
         let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
@@ -52,12 +50,13 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         let awaiting = replication.work.lock().awaiting_copies.len();
         let view = replication.view_number();
         let is_due = replication.work.lock().sweep_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
-        if is_due {
+        if is_due || view != swept_view {
+            swept_view = view;
             sweep(&hub, &cluster).await;
         }
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
-        replication.is_in_step.store(is_in_step && view == replication.view_number(), Ordering::Release);
+        replication.set_in_step(view, is_in_step);
         if awaiting > 0 && has_all_copies(&hub) {
             answer_awaiting(&hub, awaiting, Ok(()));
         }
@@ -74,8 +73,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
 
 fn has_all_copies(hub: &Hub) -> bool {
     let view = hub.replication.view();
-    view.nodes.iter().filter(|one| !one.is_draining).count() >= view.copies
-        && hub.replication.is_in_step.load(Ordering::Acquire)
+    view.nodes.iter().filter(|one| !one.is_draining).count() >= view.copies && hub.replication.is_in_step()
 }
 
 /// Answers the first publishers that wait for copies.
@@ -96,7 +94,6 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
             }
         });
         reports::poll(hub, sessions);
-        hub.replication.note_turn(Some(hub.plane.clock.now_ms()));
         tokio::task::yield_now().await;
     }
     is_in_step
@@ -105,7 +102,6 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
 async fn sweep(hub: &Hub, cluster: &Cluster) {
     for keys in cluster.session_keys("").chunks(SWEEP_SLICE) {
         for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
-            hub.replication.note_turn(Some(hub.plane.clock.now_ms()));
             Rows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
         }
         tokio::task::yield_now().await;

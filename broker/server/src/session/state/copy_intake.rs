@@ -176,7 +176,7 @@ impl SessionState {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
-        if std::mem::take(&mut replica.may_lack) && hub.replication.is_merging(batch.now_ms) {
+        if std::mem::take(&mut replica.may_lack) && hub.replication.membership().is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
         let refusal = unwritable.map(|why| Delivered::Queued(Err(why)));

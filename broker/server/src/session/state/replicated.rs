@@ -244,7 +244,7 @@ impl SessionState {
         let is_new = self.close.replace(ReasonCode::SESSION_TAKEN_OVER) != Some(ReasonCode::SESSION_TAKEN_OVER);
         let now_ms = hub.plane.clock.now_ms();
         hub.replication.note_yield(now_ms);
-        if hub.replication.is_healing(now_ms) {
+        if hub.replication.membership().is_healing(now_ms) {
             self.cancel_will(hub);
             if is_new {
                 hub.counters.conflicts.add(1);
@@ -257,7 +257,7 @@ impl SessionState {
     /// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
     /// That client would miss the messages that this side has acknowledged.
     pub(crate) fn outlives_expiry(&self, hub: &Hub, now_ms: u64) -> bool {
-        let is_in_doubt = self.replica.is_some() && hub.replication.may_miss_clients(now_ms);
+        let is_in_doubt = self.replica.is_some() && hub.replication.membership().may_miss_clients(now_ms);
         // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
         let is_in_the_way = || {
             let bounds = hub.options.queue;

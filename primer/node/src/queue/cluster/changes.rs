@@ -46,7 +46,7 @@ impl SharedQueue {
         if state.replicated.is_some() || !inner.replicator.is_on() || state.definition.local || state.is_ended {
             return;
         }
-        let Some(view) = inner.replicator.view.read().clone() else { return };
+        let Some(view) = inner.queue_view() else { return };
         let found = state.found_replica.take().unwrap_or_default();
         let actor = inner.clock.cluster_ms() << 22 | crate::system::random() >> 42 | 1;
         let (first_actor, stored) = found
@@ -92,7 +92,7 @@ impl SharedQueue {
         state.place(inner, now_ms);
         state.arrange_consumers(now_ms);
         let Some(replicated) = &mut state.replicated else { return };
-        let is_awake = now_ms < inner.replicator.awake_until_ms.load(Ordering::Acquire);
+        let is_awake = inner.cluster().is_some_and(|cluster| cluster.is_awake(now_ms));
         state.machine.set_role(
             now_ms,
             if is_awake { replicated.replica.role(now_ms, replicated.view.own) } else { Role::Follower },
@@ -238,12 +238,12 @@ impl QueueState {
     /// Takes over the present view.
     pub(super) fn place(&mut self, inner: &Inner, now_ms: u64) {
         if let Some(replicated) = &mut self.replicated
-            && let Some(view) = &*inner.replicator.view.read()
-            && !Arc::ptr_eq(view, &replicated.view)
+            && let Some(view) = inner.queue_view()
+            && !Arc::ptr_eq(&view, &replicated.view)
         {
-            replicated.view = Arc::clone(view);
+            replicated.replica.place(now_ms, &view);
+            replicated.view = view;
             replicated.arranged = None;
-            replicated.replica.place(now_ms, view);
         }
     }
 

@@ -91,14 +91,14 @@ impl QueueState {
     pub(crate) fn is_active(&mut self, inner: &Inner, group: GroupId, consumer: ConsumerId) -> bool {
         let Some(replicated) = &mut self.replicated else { return true };
         let now_ms = inner.clock.now_ms();
-        if now_ms >= inner.replicator.awake_until_ms.load(Ordering::Acquire) {
+        if !inner.cluster().is_some_and(|cluster| cluster.is_awake(now_ms)) {
             return false;
         }
         // Only after a start: a later round must not interrupt the node that is at work.
         replicated.is_informed = replicated.is_informed
             || replicated.replica.is_agreed(now_ms)
                 && replicated.arranged == Some(replicated.replica.summary().home)
-                && inner.replicator.view.read().as_ref().is_some_and(|view| Arc::ptr_eq(view, &replicated.view));
+                && inner.queue_view().is_some_and(|view| Arc::ptr_eq(&view, &replicated.view));
         let has_home =
             replicated.replica.summary().home.holder().is_some_and(|home| replicated.view.get(home).is_some());
         has_home

@@ -1,15 +1,14 @@
-//! State of a node that all replicated queues share: the view of the cluster, and the work for the task.
+//! State of a node that all replicated queues share: counters, and the work for the task.
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
-use parking_lot::{Mutex, RwLock};
-use primer_mesh::replica::View;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::cluster::{Arrived, Confirmation, Redundancy};
@@ -37,15 +36,9 @@ pub struct QueueCopies {
 #[derive(Debug, Default)]
 pub(crate) struct Replicator {
     pub(crate) redundancy: OnceLock<Redundancy>,
-    /// Nodes that replicate queues; `None` without a cluster. Each new value begins new rounds.
-    pub(super) view: RwLock<Option<Arc<View>>>,
     pub(super) is_on: AtomicBool,
     /// True while older messages of any queue are being copied.
     pub(super) is_behind: AtomicBool,
-    /// True if a member of the cluster is missing in the view, or may be: a lone node has not heard of any.
-    pub(crate) lacks_nodes: AtomicBool,
-    /// Time until which the view can be trusted. After a pause of the process, another node may be the home.
-    pub(super) awake_until_ms: AtomicU64,
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,
     pub(super) counters: Mutex<QueueCopies>,
@@ -58,7 +51,6 @@ pub(super) struct Work {
     pub(super) changed: Vec<u64>,
     /// Queue and former position of each message that is safe in another queue.
     pub(super) moved: Vec<(u64, u64)>,
-    pub(super) has_new_view: bool,
 }
 
 impl Replicator {
@@ -76,7 +68,7 @@ impl Replicator {
     }
 
     pub(crate) fn change_nodes(&self) {
-        self.add(|work| work.has_new_view = true);
+        self.has_work.notify_one();
     }
 
     /// Ends a moved message at all nodes, once its new queue has the copies.

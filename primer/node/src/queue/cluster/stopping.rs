@@ -35,7 +35,6 @@ impl Node {
         let inner = &self.inner;
         let is_draining =
             self.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
-        inner.replicator.change_nodes();
         let ask = |state: &mut QueueState| {
             let Replicated { replica, view, .. } = state.replicated.as_deref()?;
             let has_role =
@@ -88,7 +87,6 @@ impl Node {
     pub(crate) fn end_replication(&self) {
         let inner = &self.inner;
         inner.replicator.is_on.store(false, Ordering::Release);
-        inner.replicator.lacks_nodes.store(false, Ordering::Relaxed);
         for queue in inner.registry.all() {
             queue.with(inner, |state, now_ms| {
                 let Some(replicated) = &mut state.replicated else { return };

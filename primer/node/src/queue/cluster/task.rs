@@ -24,7 +24,7 @@ use super::{
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
-    cluster::{Arrived, Cluster, CopySync, NodeId, Peer, Redundancy, Short},
+    cluster::{Arrived, Cluster, CopySync, NodeId, Redundancy, Short},
     drops::Reason,
     inner::Inner,
     journal::CommitId,
@@ -35,10 +35,6 @@ use crate::{
 
 /// Interval at which queues with unfinished work get a turn, in milliseconds.
 const TICK_MS: u64 = 50;
-/// Pause of the process after which other nodes may have taken over, in milliseconds.
-const ASLEEP_MS: u64 = 2_000;
-/// Time after such a pause in which the node connects again, and does not deal.
-const WAKING_MS: u64 = 1_000;
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
 /// Number of queues that get a turn before packets are read again.
@@ -51,7 +47,7 @@ impl Node {
     pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
         // Only the first call has an effect.
         let _ = self.inner.replicator.redundancy.set(redundancy);
-        Task::new(cluster).look(&self.inner, 0);
+        Task::new(cluster).tell_disk_state(&self.inner);
         self.inner.replicator.is_on.store(true, Ordering::Release);
     }
 
@@ -71,12 +67,11 @@ struct Task {
     later: BTreeSet<u64>,
     /// Queues whose older messages are being copied.
     behind: BTreeSet<u64>,
-    /// Time of the last look at the nodes.
-    looked_ms: Option<u64>,
-    waking_until_ms: u64,
+    /// Time of the last tick.
+    ticked_ms: Option<u64>,
+    /// View for which all queues have got a turn.
+    view: Arc<View>,
     disk: StallDetector<CommitId>,
-    /// True in the last moments of a node in its cluster. The node is then alone in its view, and would elect itself.
-    is_leaving: bool,
 }
 
 impl Task {
@@ -87,10 +82,9 @@ impl Task {
             due: VecDeque::new(),
             later: BTreeSet::new(),
             behind: BTreeSet::new(),
-            looked_ms: None,
-            waking_until_ms: 0,
+            ticked_ms: None,
+            view: Arc::default(),
             disk: StallDetector::default(),
-            is_leaving: false,
         }
     }
 
@@ -112,10 +106,19 @@ impl Task {
 
     fn turn(&mut self, inner: &Arc<Inner>) {
         let now_ms = inner.clock.now_ms();
-        let Work { packets, changed, moved, has_new_view } = std::mem::take(&mut *inner.replicator.work.lock());
+        let Work { packets, changed, moved } = std::mem::take(&mut *inner.replicator.work.lock());
         self.due.extend(changed);
-        if has_new_view || self.looked_ms.is_none_or(|at_ms| now_ms >= at_ms + TICK_MS) {
-            self.look(inner, now_ms);
+        let view = Arc::clone(self.cluster.membership().queues());
+        if !Arc::ptr_eq(&view, &self.view) {
+            self.view = view;
+            self.outboxes.values().for_each(Outbox::restart);
+            self.due = inner.registry.all().iter().map(|queue| queue.key.0).collect();
+        }
+        if self.ticked_ms.is_none_or(|at_ms| now_ms >= at_ms + TICK_MS) {
+            self.ticked_ms = Some(now_ms);
+            self.tell_disk_state(inner);
+            let peers = self.cluster.peers();
+            self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
             if self.due.len() < SLICE {
                 self.due.extend(std::mem::take(&mut self.later));
             }
@@ -140,12 +143,11 @@ impl Task {
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
 
-    /// Updates the view, and the local node's part in the views of the others.
-    fn look(&mut self, inner: &Inner, now_ms: u64) {
-        let replicator = &inner.replicator;
-        let peers = self.cluster.peers();
+    /// Tells all nodes when the local disk becomes full or unwritable, or recovers.
+    fn tell_disk_state(&mut self, inner: &Inner) {
+        let view = Arc::clone(self.cluster.membership().sessions());
         let (was_full, was_unwritable) =
-            peers.first().map_or((false, false), |own| (own.member.is_full, own.member.is_unwritable));
+            view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
         let is_hung = inner.journal().is_some_and(|one| one.look_for_hang(&mut self.disk));
         let is_full = is_hung
@@ -155,26 +157,6 @@ impl Task {
         let is_unwritable = is_hung || inner.journal().is_some_and(|one| one.takes_writes().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
-        }
-        self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
-        replicator.lacks_nodes.store(peers.len() < 2 || peers.iter().any(|peer| !peer.is_steady()), Ordering::Relaxed);
-        let has_queues = |peer: &Peer| peer.is_steady() && peer.member.level >= 1 && !peer.member.is_witness;
-        self.is_leaving = peers.first().is_some_and(|own| !own.has_introduced_itself());
-        let takes_part = peers.first().is_some_and(has_queues);
-        let nodes = peers.into_iter().filter(|peer| peer.link.is_none() || takes_part && has_queues(peer));
-        let view = View { own: self.cluster.node(), nodes: nodes.map(Into::into).collect(), copies: 1 };
-        let last_ms = self.looked_ms.replace(now_ms);
-        let has_slept = last_ms.is_some_and(|at_ms| now_ms >= at_ms + ASLEEP_MS);
-        if has_slept {
-            self.waking_until_ms = now_ms + WAKING_MS;
-        }
-        if has_slept || last_ms.is_none() || replicator.view.read().as_deref() != Some(&view) {
-            *replicator.view.write() = Some(Arc::new(view));
-            self.outboxes.values().for_each(Outbox::restart);
-            self.due = inner.registry.all().iter().map(|queue| queue.key.0).collect();
-        }
-        if self.cluster.is_ready() && now_ms >= self.waking_until_ms {
-            replicator.awake_until_ms.store(now_ms + ASLEEP_MS, Ordering::Release);
         }
     }
 
@@ -206,12 +188,13 @@ impl Task {
         let mut state = queue.state.lock();
         let now_ms = inner.clock.now_ms();
         let mut wakers = Vec::new();
-        let is_awake = now_ms < inner.replicator.awake_until_ms.load(Ordering::Acquire);
+        let is_awake = self.cluster.is_awake(now_ms);
         state.replicated.iter_mut().for_each(|one| one.is_scheduled = true);
         state.place(inner, now_ms);
         let mut is_waiting = state.end_lost_consumers(now_ms) || !is_awake;
         if is_awake {
-            if !self.is_leaving {
+            // A leaving node is alone in its view, and would elect itself.
+            if !self.cluster.membership().is_leaving() {
                 is_waiting |= self.elect(inner, queue, &mut state, now_ms);
             }
             state.answer_waiters(inner, now_ms);

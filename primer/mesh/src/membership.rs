@@ -1,0 +1,251 @@
+//! The one view that a node has of its cluster: which members answer, since when, and whether the node itself has been
+//! running. Sessions and queues choose their nodes from it.
+//!
+//! The host calls [`Membership::handle_turn`] whenever it sends heartbeats, and [`Membership::handle_members`] after
+//! each turn and after each change of a member. Times are milliseconds of the node's monotonic clock, unless they are
+//! called cluster time.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use crate::{
+    id::NodeId,
+    limits::{ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_MS, WAKING_MS},
+    replica::{Candidate, View},
+};
+
+/// Members of the cluster at one moment, the local node included.
+#[derive(Debug, Clone)]
+pub struct Observation {
+    /// Cluster time of the moment.
+    pub cluster_ms: u64,
+    /// The members.
+    pub members: Vec<ObservedMember>,
+    /// True while rows or messages from before a new connection are on their way.
+    pub has_backlog: bool,
+    /// True once the local node has told the others that it leaves.
+    pub is_leaving: bool,
+}
+
+/// Member in an [`Observation`].
+#[derive(Debug, Clone)]
+pub struct ObservedMember {
+    /// Data for the choice of holders.
+    pub candidate: Candidate,
+    /// True if the node answers, or is the local one.
+    pub is_steady: bool,
+    /// True if the node only votes, and has no clients.
+    pub is_witness: bool,
+    /// True if the version of the node replicates queues.
+    pub has_queues: bool,
+}
+
+/// View of the cluster, with its recent history.
+#[derive(Debug, Clone, Default)]
+pub struct Membership {
+    sessions: Arc<View>,
+    /// Number of `sessions`; 0 before the first observation.
+    number: u64,
+    queues: Arc<View>,
+    absences: BTreeMap<NodeId, Absence>,
+    lacks_members: bool,
+    /// True while a member that can have clients does not answer, or has a backlog.
+    lacks_news: bool,
+    is_leaving: bool,
+    has_ended: bool,
+    /// Last turn; `None` before the first.
+    turn_ms: Option<u64>,
+    /// Time since which the local node has been running without a pause.
+    awake_since_ms: u64,
+    waking_until_ms: u64,
+    healing_until_ms: u64,
+    /// Last return of a node.
+    returned_ms: u64,
+    /// Last partition, in cluster time.
+    partition: Range<u64>,
+}
+
+/// Node that has dropped out of the view.
+#[derive(Debug, Clone, Copy)]
+struct Absence {
+    /// Time at which the node was last heard.
+    heard_ms: u64,
+    /// Cluster time from which the node may have missed rows.
+    cut_cluster_ms: u64,
+}
+
+impl Membership {
+    /// Creates the view of a node that has observed nothing yet. Each message of a session should have `copies` copies.
+    #[must_use]
+    pub fn new(own: NodeId, copies: usize) -> Self {
+        let empty = |copies| Arc::new(View { own, nodes: Vec::new(), copies });
+        Self { sessions: empty(copies.max(1)), queues: empty(1), ..Self::default() }
+    }
+
+    /// Records that the node sends its heartbeats. Returns true after a pause, which renews the view of the queues.
+    pub fn handle_turn(&mut self, now_ms: u64) -> bool {
+        let has_slept = self.has_slept(now_ms);
+        self.turn_ms = Some(now_ms);
+        if has_slept {
+            self.awake_since_ms = now_ms;
+            self.waking_until_ms = now_ms + WAKING_MS;
+            self.healing_until_ms = now_ms + HEALING_MS;
+            self.queues = Arc::new(View::clone(&self.queues));
+        }
+        has_slept
+    }
+
+    /// Takes over the present members. Returns true if a view has changed.
+    ///
+    /// # Panics
+    /// Panics if the local node is not among the steady members.
+    pub fn handle_members(&mut self, now_ms: u64, observation: &Observation) -> bool {
+        let Observation { members, has_backlog, .. } = observation;
+        let own = self.sessions.own;
+        let local = members.iter().find(|member| member.candidate.node == own && member.is_steady);
+        let local = local.expect("a node always reaches itself");
+
+        self.is_leaving = observation.is_leaving;
+        self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
+        self.lacks_news = *has_backlog || members.iter().any(|member| !member.is_steady && !member.is_witness);
+        // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
+        if *has_backlog && now_ms < self.healing_until_ms.min(self.returned_ms + HEAL_PATIENCE_MS) {
+            self.healing_until_ms = now_ms + HEALING_MS;
+        }
+
+        let sessions = select(&self.sessions, members, |member| member.is_steady);
+        let stores_queues = |member: &ObservedMember| member.is_steady && member.has_queues && !member.is_witness;
+        let queues = select(&self.queues, members, |member| {
+            member.candidate.node == own || stores_queues(local) && stores_queues(member)
+        });
+        let has_changed = sessions.is_some() || queues.is_some();
+        if let Some(view) = queues {
+            self.queues = Arc::new(view);
+        }
+        if let Some(view) = sessions {
+            self.on_new_view(now_ms, observation.cluster_ms, view);
+        }
+        has_changed
+    }
+
+    /// Records that the node has stopped or has left. The lack of further turns is no pause.
+    pub const fn end(&mut self) {
+        self.has_ended = true;
+    }
+
+    /// Returns the nodes that answer.
+    #[must_use]
+    pub const fn sessions(&self) -> &Arc<View> {
+        &self.sessions
+    }
+
+    /// Returns a number that rises with each change of [`sessions`](Self::sessions).
+    #[must_use]
+    pub const fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Returns the nodes with which the local one replicates queues. Each new allocation begins new rounds.
+    #[must_use]
+    pub const fn queues(&self) -> &Arc<View> {
+        &self.queues
+    }
+
+    /// Returns true if a member does not answer. A lone node may not have heard of any yet, and so lacks some too.
+    #[must_use]
+    pub const fn lacks_members(&self) -> bool {
+        self.lacks_members
+    }
+
+    /// Returns true in the last moments of a node in its cluster. The node is then alone in its view of the queues.
+    #[must_use]
+    pub const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Returns the time since which an absent node is silent. Silence counts only while the local node was running.
+    #[must_use]
+    pub fn silent_since_ms(&self, node: NodeId) -> u64 {
+        self.absences.get(&node).map_or(0, |absence| absence.heard_ms).max(self.awake_since_ms)
+    }
+
+    /// Returns true for a short time after a pause of the process. Other nodes may have taken over meanwhile, so the
+    /// node publishes no wills, ends no sessions and deals no messages.
+    #[must_use]
+    pub fn is_waking(&self, now_ms: u64) -> bool {
+        now_ms < self.waking_until_ms || self.has_slept(now_ms)
+    }
+
+    /// Returns true shortly after the start, or after a pause of the process.
+    #[must_use]
+    pub const fn is_starting(&self, now_ms: u64) -> bool {
+        now_ms < self.awake_since_ms + LOST_MS
+    }
+
+    /// Returns true from the return of a node, or a pause of the local node, until shortly after the end of the
+    /// backlog. News may then be old.
+    #[must_use]
+    pub fn is_healing(&self, now_ms: u64) -> bool {
+        now_ms < self.healing_until_ms || self.has_slept(now_ms)
+    }
+
+    /// Returns true shortly after the start or the return of a node, while offers of other nodes are on their way.
+    #[must_use]
+    pub fn is_merging(&self, now_ms: u64) -> bool {
+        self.is_healing(now_ms) || self.is_starting(now_ms)
+    }
+
+    /// Returns true if a client may be connected to another node without the knowledge of this one.
+    #[must_use]
+    pub fn may_miss_clients(&self, now_ms: u64) -> bool {
+        self.lacks_news || self.is_healing(now_ms)
+    }
+
+    /// Returns true if a cluster time lies in the partition that is healing now.
+    #[must_use]
+    pub fn is_of_partition(&self, now_ms: u64, cluster_ms: u64) -> bool {
+        self.is_healing(now_ms) && self.partition.contains(&cluster_ms)
+    }
+
+    /// Counts the time since the last turn, because any task may be the first to run after a pause.
+    fn has_slept(&self, now_ms: u64) -> bool {
+        !self.has_ended && self.turn_ms.is_some_and(|turn_ms| now_ms >= turn_ms + ASLEEP_MS)
+    }
+
+    fn on_new_view(&mut self, now_ms: u64, cluster_ms: u64, view: View) {
+        if self.number == 0 {
+            self.awake_since_ms = now_ms;
+        }
+        // A node drops out after a silence, and has noticed the cut up to a heartbeat earlier.
+        let absence = Absence {
+            heard_ms: now_ms.saturating_sub(QUIET_MS),
+            cut_cluster_ms: cluster_ms.saturating_sub(QUIET_MS + SILENT_MS / 2),
+        };
+        for node in self.sessions.others().filter(|node| view.get(*node).is_none()) {
+            let earlier = self.absences.insert(node, absence);
+            assert!(earlier.is_none(), "a node in the view is not absent");
+        }
+        let returned = self.absences.extract_if(.., |node, _| view.get(*node).is_some());
+        let cut_cluster_ms = returned.map(|(_, absence)| absence.cut_cluster_ms).min();
+        if let Some(since_ms) = cut_cluster_ms {
+            self.partition = since_ms..cluster_ms;
+        }
+        // A node that has started during a partition meets the other side for the first time.
+        let meets_late = !self.is_starting(now_ms) && view.others().any(|node| self.sessions.get(node).is_none());
+        if cut_cluster_ms.is_some() || meets_late {
+            self.returned_ms = now_ms;
+            self.healing_until_ms = now_ms + HEALING_MS;
+        }
+        self.sessions = Arc::new(view);
+        self.number += 1;
+    }
+}
+
+/// Returns the view of the members that count; `None` if it equals `present`.
+fn select(present: &View, members: &[ObservedMember], counts: impl Fn(&ObservedMember) -> bool) -> Option<View> {
+    let nodes = || members.iter().filter(|member| counts(member)).map(|member| &member.candidate);
+    let is_equal = nodes().eq(&present.nodes);
+    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), copies: present.copies })
+}

@@ -1,0 +1,90 @@
+//! Tests of the view of the cluster.
+
+use super::*;
+use crate::limits::TURN_MS;
+
+const OTHER: NodeId = NodeId(2);
+
+/// Lead of the cluster time over the clock of the node.
+const LEAD_MS: u64 = 1_000_000;
+
+fn member(node: u64, is_steady: bool) -> ObservedMember {
+    let candidate = Candidate { node: NodeId(node), ..Candidate::default() };
+    ObservedMember { candidate, is_steady, is_witness: false, has_queues: true }
+}
+
+fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_backlog: bool) -> bool {
+    let members = vec![member(1, true), other];
+    let observation = Observation { cluster_ms: LEAD_MS + now_ms, members, has_backlog, is_leaving: false };
+    membership.handle_members(now_ms, &observation)
+}
+
+/// Returns the view of a node whose peer was silent from the 10th second to the 20th.
+fn after_a_cut() -> Membership {
+    let mut membership = Membership::new(NodeId(1), 2);
+    observe(&mut membership, 0, member(2, true), false);
+    observe(&mut membership, 10_000 + QUIET_MS, member(2, false), false);
+    assert_eq!(membership.silent_since_ms(OTHER), 10_000);
+    assert!(membership.lacks_members() && membership.may_miss_clients(15_000));
+    observe(&mut membership, 20_000, member(2, true), true);
+    membership
+}
+
+#[test]
+fn equal_members_change_no_view() {
+    let mut membership = Membership::new(NodeId(1), 2);
+    assert!(observe(&mut membership, 0, member(2, true), false));
+    let queues = Arc::clone(membership.queues());
+    assert!(!observe(&mut membership, 200, member(2, true), true));
+    assert_eq!(membership.number(), 1);
+    assert!(Arc::ptr_eq(&queues, membership.queues()));
+}
+
+#[test]
+fn a_witness_and_an_old_version_have_no_queues() {
+    let witness = ObservedMember { is_witness: true, ..member(2, true) };
+    let old = ObservedMember { has_queues: false, ..member(2, true) };
+    for other in [witness, old] {
+        let mut membership = Membership::new(NodeId(1), 2);
+        observe(&mut membership, 0, other, false);
+        assert_eq!((membership.sessions().nodes.len(), membership.queues().nodes.len()), (2, 1));
+    }
+}
+
+#[test]
+fn a_partition_covers_the_rows_that_were_written_during_it() {
+    let membership = after_a_cut();
+    let covers = |at_ms| membership.is_of_partition(20_000, LEAD_MS + at_ms);
+    assert_eq!([9_000, 10_000, 19_999, 20_000].map(covers), [false, true, true, false]);
+}
+
+#[test]
+fn a_merge_lasts_as_long_as_its_backlog_but_not_for_ever() {
+    for (backlog_ms, healing_ms) in [(10_000, 10_000), (600_000, HEAL_PATIENCE_MS)] {
+        let mut membership = after_a_cut();
+        let is_healed = |since_ms: &u64| {
+            observe(&mut membership, 20_000 + since_ms, member(2, true), *since_ms < backlog_ms);
+            !membership.is_healing(20_000 + since_ms)
+        };
+        let healed_ms = (0..700_000).step_by(TURN_MS as usize).find(is_healed);
+        assert_eq!(healed_ms, Some(healing_ms + HEALING_MS - TURN_MS));
+    }
+}
+
+#[test]
+fn a_pause_shows_before_the_next_turn_and_is_no_silence_of_others() {
+    let mut membership = Membership::new(NodeId(1), 2);
+    observe(&mut membership, 0, member(2, false), false);
+    assert!(!membership.is_waking(60_000), "a disk may delay the first turn");
+    assert!(!membership.handle_turn(60_000));
+    let queues = Arc::clone(membership.queues());
+
+    assert!(membership.is_waking(90_000));
+    assert!(membership.handle_turn(90_000));
+    assert!(membership.is_waking(90_000 + WAKING_MS - 1) && !membership.is_waking(90_000 + WAKING_MS));
+    assert_eq!(membership.silent_since_ms(OTHER), 90_000);
+    assert!(!Arc::ptr_eq(&queues, membership.queues()), "another node may be the home of a queue");
+
+    membership.end();
+    assert!(!membership.is_waking(200_000));
+}
