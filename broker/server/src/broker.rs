@@ -192,6 +192,7 @@ impl Broker {
             hub.plane.node.define_log(name, definition.clone())?;
         }
         hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
+        cluster::serve(&hub);
         hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
         let observer = Observer::default();
         hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
@@ -541,9 +542,9 @@ impl Face for Programs {
         Ok(())
     }
 
-    fn deliver(&self, messages: Vec<Arrived>) {
+    fn deliver(&self, messages: &[Arrived]) {
         if let Some(hub) = self.0.upgrade() {
-            cluster::deliver(&hub, &messages);
+            cluster::deliver(&hub, messages);
         }
     }
 

@@ -114,7 +114,7 @@ pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
 pub(crate) fn deliver(inner: &Inner, message: &primer_core::message::Message) -> bool {
     let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
     if let Some((cluster, node)) = inner.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
-        return cluster.send_or_keep(node, message);
+        return cluster.send_reply(node, message);
     }
     let item = crate::queue::item::Item::plain(message.clone(), inner.clock.unix_ms());
     inner.calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))

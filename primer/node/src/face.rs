@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::{
+    cluster::Channels,
     journal,
     log::{self, LogCommands},
     node::Node,
@@ -89,6 +90,12 @@ impl Node {
     /// Sets the face, which then receives the publishes of the host program. Further calls have no effect.
     pub fn set_face(&self, face: Arc<dyn Face>) {
         self.inner.set_face(face);
+    }
+
+    /// Returns the handlers for the requests of other nodes.
+    #[must_use]
+    pub fn channels(&self) -> &Channels {
+        &self.inner.channels
     }
 
     /// Sets the ingress, which processes each publish before it is routed. Further calls have no effect.

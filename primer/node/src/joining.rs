@@ -22,7 +22,7 @@ use primer_core::address::REPLY;
 use crate::{
     calls,
     cluster::{
-        Arrived, Audience, Cluster, ClusterOptions, NodeId, Stamp, Transport,
+        Arrived, Cluster, ClusterOptions, NodeId, Stamp, Transport,
         host::{Departure, Host},
     },
     common_values::CommonValues,
@@ -59,6 +59,7 @@ impl Node {
         self.inner.join(cluster.clone());
         cluster.begin();
         self.replicate_queues(&cluster, redundancy);
+        log::serve(self);
         // No acknowledgement depends on the confirmation.
         let _ = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
         cluster
@@ -185,6 +186,27 @@ fn read_note(value: &[u8]) -> Option<(Stamp, bool)> {
     Some((stamp, rest.first() == Some(&1)))
 }
 
+/// Handles a request of another node, or its reply to a call.
+fn take_from_node(inner: &Inner, cluster: &Cluster, Arrived { forwarded, reply_to, .. }: &Arrived) {
+    let message = &forwarded.message;
+    if message.topic().starts_with(REPLY) {
+        calls::deliver(inner, message);
+        cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
+    } else {
+        inner.channels.dispatch(cluster, message, *reply_to);
+    }
+}
+
+/// Delivers messages at a node without a face.
+fn deliver_to_program(inner: &Inner, cluster: &Cluster, messages: &[Arrived]) {
+    let mut answers = Vec::new();
+    for Arrived { forwarded, reply_to, .. } in messages {
+        inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);
+        answers.extend(reply_to.map(|to| (to, Ok(()))));
+    }
+    cluster.answer(&answers);
+}
+
 /// Node as its cluster reaches it. Does not keep the node in memory.
 #[derive(Debug)]
 struct Joined {
@@ -193,36 +215,16 @@ struct Joined {
 }
 
 impl Host for Joined {
-    fn deliver(&self, cluster: &Cluster, mut messages: Vec<Arrived>) {
+    fn deliver(&self, cluster: &Cluster, arrived: &[Arrived]) {
         let Some(inner) = self.node.upgrade() else { return };
-        let is_for = |one: &Arrived, prefix| {
-            one.audience == Audience::default() && one.forwarded.message.topic().starts_with(prefix)
-        };
-        messages
-            .extract_if(.., |one| is_for(one, replicator::TOPIC))
-            .for_each(|packet| inner.replicator.receive(packet));
-        for Arrived { forwarded, reply_to, .. } in
-            messages.extract_if(.., |one| is_for(one, REPLY) || is_for(one, log::TOPIC))
-        {
-            if forwarded.message.topic() == log::TOPIC {
-                Node { inner: Arc::clone(&inner) }.logs().receive(forwarded.message.payload());
-            } else {
-                calls::deliver(&inner, &forwarded.message);
+        // A request comes after the messages that its sender has sent before.
+        for run in arrived.chunk_by(|one, next| !one.is_of_node() && !next.is_of_node()) {
+            match (run, inner.face()) {
+                ([one], _) if one.is_of_node() => take_from_node(&inner, cluster, one),
+                (_, Some(face)) => face.deliver(run),
+                (_, None) => deliver_to_program(&inner, cluster, run),
             }
-            cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
         }
-        if messages.is_empty() {
-            return;
-        }
-        if let Some(face) = inner.face() {
-            return face.deliver(messages);
-        }
-        let mut answers = Vec::new();
-        for Arrived { forwarded, reply_to, .. } in messages {
-            inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);
-            answers.extend(reply_to.map(|to| (to, Ok(()))));
-        }
-        cluster.answer(&answers);
     }
 
     fn change_sessions(&self, keys: &[Box<str>]) {

@@ -35,7 +35,7 @@ pub trait Face: Send + Sync + std::fmt::Debug {
     /// Delivers messages of other nodes to the subscribers of the face and of the host program. The face answers each
     /// message that has a [`ReplyTo`](crate::cluster::ReplyTo), with
     /// [`Cluster::answer`](crate::cluster::Cluster::answer).
-    fn deliver(&self, messages: Vec<Arrived>);
+    fn deliver(&self, messages: &[Arrived]);
 
     /// Takes over the retained messages of these topics from the cluster
     /// ([`Cluster::retained`](crate::cluster::Cluster::retained)), because other nodes have changed them.

@@ -9,10 +9,7 @@ use primer::{
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::{
-    client_ids, notice, questions,
-    sessions::{copies, reports},
-};
+use super::sessions::copies;
 use crate::{
     hub::Hub,
     publish::{
@@ -34,8 +31,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
             Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
                 same.iter().map(|one| hold(hub, &mut batch, one)).collect()
             }
-            Some(first) if first.audience != Audience::default() => deliver_burst(hub, &mut batch, same),
-            _ => same.iter().map(|arrived| hear(hub, cluster, arrived)).collect(),
+            _ => deliver_burst(hub, &mut batch, same),
         };
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
             if taken.awaits_store || !taken.elsewhere.is_empty() {
@@ -97,19 +93,6 @@ fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
     let refused = holding.answer().err().map(|why| refusal::code_of(hub, why));
     Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::default() }
-}
-
-/// Handles a message from the other node itself, and not from one of its clients.
-fn hear(hub: &Arc<Hub>, cluster: &Cluster, arrived: &Arrived) -> Taken {
-    let message = &arrived.forwarded.message;
-    let mut taken = Taken::default();
-    match message.topic() {
-        client_ids::TOPIC => client_ids::handle(hub, cluster, arrived),
-        notice::TOPIC => taken.elsewhere.extend(reports::handle(hub, message.payload())),
-        questions::READY | questions::LEASE => taken.elsewhere.push(questions::answer(hub, message)),
-        _ => {} // of a later version
-    }
-    taken
 }
 
 fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<Taken> {

@@ -10,7 +10,6 @@ mod corrections;
 mod delayed;
 mod invitation;
 mod keys;
-pub(crate) mod notice;
 pub(crate) mod options;
 mod packet_ids;
 pub(crate) mod questions;
@@ -23,12 +22,16 @@ mod transport;
 use std::{io, sync::Arc};
 
 use primer::{
-    cluster::{Cluster, Transport},
+    cluster::{Cluster, Request, Responder, Transport},
     face::name,
 };
 use serde_json::{Value, json};
 
-use self::{keys::NodeKey, transport::TlsTransport};
+use self::{
+    keys::NodeKey,
+    questions::{MayStop, Readiness},
+    transport::TlsTransport,
+};
 use crate::{hub::Hub, limits::DRAIN_PATIENCE, session::subscription_rights};
 
 pub(crate) use self::arrivals::deliver;
@@ -68,6 +71,32 @@ fn own_address(hub: &Hub) -> String {
 /// Returns true if the broker is in the cluster after its next start as well.
 fn is_kept(hub: &Hub) -> bool {
     hub.options.cluster.secret.is_some() || hub.plane.journal().is_some()
+}
+
+/// Sets the handlers for the requests of other brokers.
+pub(crate) fn serve(hub: &Arc<Hub>) {
+    on(hub, |hub, connected, responder| {
+        client_ids::handle(&hub, connected);
+        responder.send(&());
+    });
+    on(hub, |hub, notice, responder| match sessions::reports::handle(&hub, notice) {
+        Some(carried_out) => carried_out.then(|_| responder.send(&())),
+        None => responder.send(&()),
+    });
+    on(hub, |hub, answer, responder| responder.send(&questions::settle(&hub, &answer)));
+    on(hub, |hub, MayStop, responder| {
+        tokio::spawn(async move { responder.send(&Readiness(sessions::leaving::objection(&hub).await)) });
+    });
+}
+
+/// Sets a handler that does not keep the broker in memory.
+fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder<R::Answer>)) {
+    let weak = Arc::downgrade(hub);
+    hub.plane.node.channels().serve(move |request, responder| {
+        if let Some(hub) = weak.upgrade() {
+            handle(hub, request, responder);
+        }
+    });
 }
 
 /// Prepares the node for its cluster, before the first subscription. [`Node::run_cluster`](primer::Node::run_cluster)

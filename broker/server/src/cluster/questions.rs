@@ -1,56 +1,75 @@
-//! Questions to another node whose answer is one number: may the node be stopped, and does it take a worker's
-//! answer to one of its pulls?
+//! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
 
-use std::{sync::Arc, task::Waker};
+use primer::cluster::{Answer, Cluster, NodeId, Request};
 
-use primer::cluster::{Cluster, Confirmation, Forwarded, NodeId};
-use primer_core::{
-    commit::Refused,
-    message::{Message, NEVER_MS, Parts},
-};
-use tokio::sync::oneshot;
-
-use super::sessions::leaving::{self, OBJECTIONS};
+use super::sessions::leaving::{self, Objection};
 use crate::{
     hub::Hub,
     pulls::{PullAnswer, PullError},
 };
 
-/// Topic of the question for objections against a stop. Answer: 1 for none, or 2 plus the index of an objection.
-pub(super) const READY: &str = "$cluster/ready";
-/// Topic of a [`PullAnswer`] in JSON. Answer: 1 if it was carried out, 2 if there is no such lease.
-pub(super) const LEASE: &str = "$cluster/lease";
+/// Question whether the receiver may be stopped now.
+#[derive(Debug)]
+pub(super) struct MayStop;
 
-/// Returns the answer of a node; `None` if the node is silent, or too old for the question.
-async fn ask(cluster: &Cluster, node: NodeId, topic: &str, payload: &[u8]) -> Option<u8> {
-    let message = Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
-    let (sender, answer) = oneshot::channel();
-    let mut wakers = Vec::new();
-    cluster.send_to(node, Forwarded { message, qos: 1, retain: false }, None, &mut wakers).then(|answer| {
-        // The asker may have given up.
-        let _ = sender.send(answer);
-    });
-    wakers.into_iter().for_each(Waker::wake);
-    if let Ok(Some(Err(Refused::ByNode(number)))) = answer.await { Some(number) } else { None }
+/// Answer to [`MayStop`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Readiness(pub(super) Option<Objection>);
+
+/// Answer to a [`PullAnswer`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LeaseOutcome {
+    Settled,
+    NoLease,
 }
 
-/// Answers the question of another node.
-pub(super) fn answer(hub: &Arc<Hub>, question: &Message) -> Arc<Confirmation> {
-    let hub = Arc::clone(hub);
-    let question = question.clone();
-    let answer = Confirmation::of(1);
-    let answered = Arc::clone(&answer);
-    tokio::spawn(async move {
-        let number = if question.topic() == LEASE {
-            let answer = serde_json::from_slice(question.payload()).ok();
-            let is_done = answer.is_some_and(|answer| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok());
-            if is_done { 1 } else { 2 }
-        } else {
-            leaving::objection(&hub).await.map_or(1, |index| 2 + index as u8)
-        };
-        answer.confirm(Err(Refused::ByNode(number)));
-    });
-    answered
+impl Request for MayStop {
+    const CHANNEL: &'static str = "$cluster/ready";
+    type Answer = Readiness;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn from_bytes(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+impl Answer for Readiness {
+    fn to_code(&self) -> Option<u8> {
+        Some(self.0.map_or(1, |objection| objection as u8))
+    }
+
+    fn from_code(code: Option<u8>) -> Option<Self> {
+        match code? {
+            1 => Some(Self(None)),
+            code => Objection::ALL.into_iter().find(|known| *known as u8 == code).map(|known| Self(Some(known))),
+        }
+    }
+}
+
+impl Request for PullAnswer {
+    const CHANNEL: &'static str = "$cluster/lease";
+    type Answer = LeaseOutcome;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+impl Answer for LeaseOutcome {
+    fn to_code(&self) -> Option<u8> {
+        Some(if *self == Self::Settled { 1 } else { 2 })
+    }
+
+    fn from_code(code: Option<u8>) -> Option<Self> {
+        Some(if code? == 1 { Self::Settled } else { Self::NoLease })
+    }
 }
 
 /// Passes the answer of a worker to the node that has served its pull.
@@ -58,19 +77,44 @@ pub(crate) async fn pass_on(cluster: &Cluster, node: NodeId, answer: &PullAnswer
     if !cluster.peers().iter().any(|peer| peer.id == node) {
         return Err(PullError::NoLease);
     }
-    match ask(cluster, node, LEASE, &serde_json::to_vec(answer).unwrap_or_default()).await {
-        Some(1) => Ok(()),
-        Some(_) => Err(PullError::NoLease),
+    match cluster.ask(node, answer).await {
+        Some(LeaseOutcome::Settled) => Ok(()),
+        Some(LeaseOutcome::NoLease) => Err(PullError::NoLease),
         None => Err(PullError::Unreachable),
+    }
+}
+
+/// Carries out the answer of a worker that another node has passed on.
+pub(super) fn settle(hub: &Hub, answer: &PullAnswer) -> LeaseOutcome {
+    match hub.pulls.answer(hub.plane.clock.now_ms(), answer) {
+        Ok(()) => LeaseOutcome::Settled,
+        Err(_) => LeaseOutcome::NoLease,
     }
 }
 
 /// Returns the reason why a node must not be stopped now.
 pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Option<&'static str> {
-    let index = if node == cluster.node() {
-        leaving::objection(hub).await?
-    } else {
-        ask(cluster, node, READY, &[]).await.map_or(Some(usize::MAX), |number| usize::from(number).checked_sub(2))?
-    };
-    Some(OBJECTIONS.get(index).unwrap_or(&"the node does not answer, or has another version: ask the node itself"))
+    if node == cluster.node() {
+        return leaving::objection(hub).await.map(Objection::text);
+    }
+    match cluster.ask(node, &MayStop).await {
+        Some(Readiness(objection)) => objection.map(Objection::text),
+        None => Some("the node does not answer, or has another version: ask the node itself"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_keep_the_codes_of_earlier_versions() {
+        let answers = std::iter::once(None).chain(Objection::ALL.map(Some)).map(Readiness);
+        for (answer, code) in answers.zip(1..) {
+            assert_eq!(answer.to_code(), Some(code));
+            assert_eq!(Readiness::from_code(Some(code)), Some(answer));
+        }
+        assert_eq!(Readiness::from_code(Some(99)), None, "an objection of a later version is no consent");
+        assert_eq!(Readiness::from_code(None), None, "nor is the answer of a node without the channel");
+    }
 }

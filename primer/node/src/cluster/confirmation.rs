@@ -62,14 +62,16 @@ impl Confirmation {
     /// fallen silent instead of answering. Replaces any other waiter.
     pub fn then(self: Arc<Self>, next: impl FnOnce(Option<Result<(), Refused>>) + Send + 'static) {
         let own = Arc::clone(&self);
-        let call = move || {
-            let is_unanswered = own.0.lock().is_unanswered;
-            next(own.outcome(()).filter(|_| !is_unanswered));
-        };
+        let call = move || next(own.outcome(()).filter(|_| !own.is_unanswered()));
         let waker = Waker::from(Arc::new(Callback(Mutex::new(Some(call)))));
         if !self.wake_when_complete(&waker) {
             waker.wake();
         }
+    }
+
+    /// Returns true if a node has fallen silent instead of answering.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.0.lock().is_unanswered
     }
 
     /// Stops waiting for a node that does not answer.

@@ -8,8 +8,8 @@ use super::{Cluster, state::Arrived};
 
 /// Node that takes over messages and values of other nodes. All functions may be called by several threads.
 pub(crate) trait Host: Debug + Send + Sync {
-    /// Delivers messages to the subscribers of the node, and answers them.
-    fn deliver(&self, cluster: &Cluster, messages: Vec<Arrived>);
+    /// Passes messages to the subscribers of the node, and requests to their handlers.
+    fn deliver(&self, cluster: &Cluster, arrived: &[Arrived]);
 
     /// Counts messages that were dropped because too many waited for another node.
     fn count_dropped(&self, messages: u64);

@@ -4,6 +4,7 @@
 //! `driver` opens connections and keeps the time, `state` is shared by both and by the publishers. The connections come
 //! from a [`Transport`].
 
+mod channels;
 mod confirmation;
 mod content;
 mod driver;
@@ -48,7 +49,9 @@ pub use primer_mesh::{
     wall_clock::Skew,
 };
 
+pub(crate) use self::channels::Encoded;
 pub use self::{
+    channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
     content::{FEATURE_LEVEL, Forwarded, LogMember, Member},
     peer::Peer,
@@ -211,12 +214,6 @@ impl Cluster {
     /// Tells the other nodes that a subscriber is gone.
     pub fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
         self.0.act_now(|state, now_ms| filters.for_each(|filter| state.mesh.unsubscribe(now_ms, filter)));
-    }
-
-    /// Sends a message of this node itself to all other nodes. The message arrives with an empty [`Audience`], later if
-    /// a node does not answer now.
-    pub fn tell_all(&self, message: &Forwarded) {
-        self.0.act_now(|state, _| state.mesh.tell_all(message.message.len(), message));
     }
 
     /// Makes all later stamps of this node later than `stamp`.
@@ -571,7 +568,7 @@ impl Shared {
             host.retain(&retained);
         }
         if !arrived.is_empty() {
-            host.deliver(&cluster, arrived);
+            host.deliver(&cluster, &arrived);
         }
     }
 }

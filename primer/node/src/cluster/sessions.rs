@@ -6,7 +6,10 @@ use primer_core::message::Message;
 use primer_mesh::{
     forwards::Parcel,
     id::{NodeId, Stamp},
-    replica::claim,
+    replica::{
+        claim,
+        wire::{Addressees, Message as _, Notice},
+    },
     routes::{Audience, Interest},
 };
 
@@ -66,41 +69,32 @@ impl Cluster {
         });
     }
 
-    /// Sends a message to one node, where it arrives with `addressees` in its [`Audience`]. The confirmation is
-    /// [unanswered](Confirmation::then) if the node is or falls silent; the message may still arrive later. The caller
-    /// wakes `wakers`.
-    pub fn send_to(
+    /// Sends the copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The
+    /// confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the copy may still arrive
+    /// later. The caller wakes `wakers`.
+    pub fn send_copy(
         &self,
         node: NodeId,
-        message: Forwarded,
-        addressees: Option<Arc<[u8]>>,
+        message: Message,
+        addressees: &Addressees,
         wakers: &mut Vec<Waker>,
     ) -> Arc<Confirmation> {
-        let bytes = message.message.len() + addressees.as_ref().map_or(0, |all| all.len());
-        let parcel = Parcel {
-            may_use_reserve: addressees.is_none(),
-            ..Parcel::new(bytes, Audience { addressees, ..Audience::default() }, message)
-        };
+        let addressees = addressees.encode_to_vec();
+        let bytes = message.len() + addressees.len();
+        let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
+        let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
         self.0.act(wakers, |state, _| state.send_to(node, parcel))
+    }
+
+    /// Sends a notice from this node. The receiver answers once the notice is carried out.
+    pub fn send_notice(&self, node: NodeId, notice: Notice) -> Arc<Confirmation> {
+        self.send(node, &Notice { from: self.node().0, ..notice })
     }
 
     /// Tells all nodes whether the local node is draining. A restart ends the draining. A witness is always draining,
     /// so that it gets no sessions.
     pub fn set_draining(&self, is_draining: bool) {
         self.change_member(|member| member.is_draining = is_draining || member.is_witness);
-    }
-
-    /// Sends a message of the node itself. Returns `None` if the message was not sent, and never arrives.
-    pub(crate) fn try_send(&self, node: NodeId, message: &Message) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|state, _| state.try_send_to(node, Parcel { may_use_reserve: true, ..own_parcel(message) }))
-    }
-
-    /// Sends a message of the node itself, which waits in memory while the receiver does not answer. Returns false if
-    /// the message was not sent, and never arrives.
-    pub(crate) fn send_or_keep(&self, node: NodeId, message: &Message) -> bool {
-        // A waiting message must leave the reserve to the notices that follow the end of a cut.
-        self.try_send(node, message).is_some()
-            || self.0.act_now(|state, _| state.mesh.send_or_keep(node, own_parcel(message)))
     }
 
     pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {
@@ -111,10 +105,6 @@ impl Cluster {
             }
         });
     }
-}
-
-fn own_parcel(message: &Message) -> Parcel<Forwarded> {
-    Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
 }
 
 fn session_key(key: &str) -> Vec<u8> {

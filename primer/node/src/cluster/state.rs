@@ -44,6 +44,13 @@ pub struct Arrived {
     pub reply_to: Option<ReplyTo>,
 }
 
+impl Arrived {
+    /// Returns true if the other node itself has sent the message, and not one of its publishers.
+    pub(crate) fn is_of_node(&self) -> bool {
+        self.audience == Audience::default()
+    }
+}
+
 /// Nodes that get a message.
 #[derive(Debug)]
 pub enum Receivers {

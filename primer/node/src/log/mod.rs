@@ -44,7 +44,7 @@ pub use self::{
     record::Record,
     stored::FoundBatches,
 };
-pub(crate) use self::{commands::LogCommands, delivery::LogLease, queries::TOPIC};
+pub(crate) use self::{commands::LogCommands, delivery::LogLease, queries::serve};
 use self::{driver::Driver, stored::Restored};
 use crate::{journal::StoreState, node::Node};
 

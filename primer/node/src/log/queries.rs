@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mesh::log::wire::{Bytes, Entry, Life, Message as _, Put};
 use tokio::{
     sync::oneshot,
@@ -17,10 +16,34 @@ use super::{
     shared_log::SharedLog,
     wire::{Answer, Frame, Query, Status, fault},
 };
-use crate::{cluster::NodeId, system::random};
+use crate::{
+    cluster::{Encoded, NodeId, Request, Responder},
+    node::Node,
+    system::random,
+};
 
-/// Topic of the frames between nodes.
-pub(crate) const TOPIC: &str = "$cluster/logs";
+/// Frames may be lost, so the answer says nothing. A query gets its answer in a frame of its own.
+impl Request for Frame {
+    const CHANNEL: &'static str = "$cluster/logs";
+    type Answer = ();
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(Bytes::copy_from_slice(bytes)).ok()
+    }
+}
+
+/// Lets the logs of a node take the frames of other nodes.
+pub(crate) fn serve(node: &Node) {
+    let logs = Arc::clone(node.logs());
+    node.channels().serve(move |frame, responder: Responder<()>| {
+        logs.receive(frame);
+        responder.send(&());
+    });
+}
 
 /// Query that is forgotten when nobody waits for it any more.
 struct Asked<'l>(&'l Logs, u64);
@@ -33,10 +56,7 @@ impl Drop for Asked<'_> {
 
 impl Logs {
     /// Handles a frame of another node.
-    pub(crate) fn receive(self: &Arc<Self>, bytes: &[u8]) {
-        let Ok(mut frame) = Frame::decode(Bytes::copy_from_slice(bytes)) else {
-            return tracing::warn!("Ignored a damaged packet about logs: run the same version of Primer on all nodes");
-        };
+    fn receive(self: &Arc<Self>, mut frame: Frame) {
         let Frame { from, to, number, start, .. } = frame;
         if let Some(answer) = frame.answer {
             // The asker may have given up.
@@ -66,13 +86,8 @@ impl Logs {
 
     pub(super) fn send_to(&self, to: NodeId, frame: Frame) -> bool {
         let from = self.reach.borrow().own;
-        let message = Message::new(&Parts {
-            topic: TOPIC,
-            properties: &[],
-            payload: &Frame { from, ..frame }.encode_to_vec(),
-            expires_at_ms: NEVER_MS,
-        });
-        self.node().is_some_and(|node| node.cluster().and_then(|cluster| cluster.try_send(to, &message)).is_some())
+        let frame = Encoded::new(&Frame { from, ..frame });
+        self.node().is_some_and(|node| node.cluster().and_then(|cluster| cluster.try_send(to, &frame)).is_some())
     }
 
     /// Asks one node. Returns `None` if the node does not answer, or cannot now.

@@ -24,7 +24,7 @@ use tokio::{
 use super::{reconcile, reports, rows::Rows};
 use crate::{
     access::Identity,
-    cluster::{client_ids, notice},
+    cluster::client_ids,
     hub::Hub,
     limits::{MOVE_PATIENCE, REPLICA_TURN},
     session::{SessionState, SharedSession, replica::Moving, will::Will},
@@ -193,7 +193,7 @@ pub(crate) async fn await_predecessor(hub: &Hub, client_id: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let notice = Notice { taken_over: Some(client_id.to_owned()), ..Notice::default() };
     let view = hub.replication.view();
-    if let Some(answers) = Confirmation::all(view.others().map(|node| notice::send(cluster, node, notice.clone()))) {
+    if let Some(answers) = Confirmation::all(view.others().map(|node| cluster.send_notice(node, notice.clone()))) {
         // A late answer costs only the order of two events.
         let _ = timeout(MOVE_PATIENCE, answers.wait()).await;
     }

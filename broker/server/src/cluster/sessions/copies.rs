@@ -10,7 +10,7 @@ use std::{
 
 use primer::{
     cluster::{
-        Confirmation, Forwarded, NodeId, Receivers, Short,
+        Confirmation, NodeId, Receivers, Short,
         last_values::Recipient,
         replica::{
             Dot, DotSet, Purpose, Report, Supply,
@@ -27,7 +27,6 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    cluster::notice,
     hub::Hub,
     publish::batch::{Batch, Burst, Publication},
     schema::{self, Ids},
@@ -69,8 +68,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
     for ((index, node), all) in addressed {
         let message = batch.own_message(burst, index);
         let addressees = Addressees { all, is_repair: false };
-        let forwarded = Forwarded { message: message.clone(), qos: 1, retain: false };
-        let sent = cluster.send_to(node, forwarded, Some(addressees.encode_to_vec().into()), &mut batch.wakers);
+        let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
         let hub = Arc::clone(&hub);
         let settled = Confirmation::of(1);
         answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
@@ -97,7 +95,7 @@ fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
     let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
     if let Some(cluster) = hub.plane.node.cluster() {
         // No acknowledgement depends on the confirmation.
-        let _ = notice::send(cluster, node, Notice { reports, ..Notice::default() });
+        let _ = cluster.send_notice(node, Notice { reports, ..Notice::default() });
     }
 }
 

@@ -4,10 +4,10 @@ use std::{sync::Arc, task::Waker};
 
 use primer::{
     cluster::{
-        Forwarded, NodeId,
+        NodeId,
         replica::{
             Dot, DotSet, Purpose,
-            wire::{Addressee, Addressees, Message as _, Notice},
+            wire::{Addressee, Addressees, Notice},
         },
     },
     drops::Reason,
@@ -20,7 +20,6 @@ use primer_core::{
 use tokio::sync::oneshot;
 
 use crate::{
-    cluster::notice,
     hub::Hub,
     limits::{FETCH_BYTES_MAX, FETCH_TRIES_MAX, REPLICA_TURN},
     schema,
@@ -61,8 +60,7 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let client_id = report.client_id.clone();
         let epoch = report.epoch;
         let all = vec![Addressee { client_id, epoch, actor, number, note, ..Addressee::default() }];
-        let addressees = Addressees { all, is_repair: true }.encode_to_vec().into();
-        last = Some(cluster.send_to(to, Forwarded { message, qos: 1, retain: false }, Some(addressees), &mut wakers));
+        last = Some(cluster.send_copy(to, message, &Addressees { all, is_repair: true }, &mut wakers));
     }
     wakers.into_iter().for_each(Waker::wake);
     // The next page is requested once this page is stored, which leaves the link and the disk to publishers in between.
@@ -71,7 +69,7 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let _ = last.wait().await;
     }
     // No acknowledgement depends on the confirmation.
-    let _ = notice::send(cluster, to, Notice { reports: vec![report], ..Notice::default() });
+    let _ = cluster.send_notice(to, Notice { reports: vec![report], ..Notice::default() });
 }
 
 /// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.

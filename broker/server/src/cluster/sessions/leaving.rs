@@ -69,34 +69,58 @@ async fn check_view(hub: &Hub) {
     }
 }
 
-/// Reasons against a stop. Nodes exchange the indexes, so new reasons go at the end.
-pub(crate) const OBJECTIONS: [&str; 6] = [
-    "all other nodes are lost or draining",
-    "messages of sessions are still being copied, or a node has no room for them",
-    "cluster.copies is 1: run `primer cluster drain` first",
-    "messages of queues are still being copied, or the other nodes are full, or of feature level 0",
-    "records of logs have no copy yet, or too few other voters answer: see `primer log ls`",
-    "the disk of another node takes no writes: see `primer cluster status`",
-];
+/// Reason against a stop. The numbers travel between nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Objection {
+    NoSuccessor = 2,
+    SessionsNotCopied = 3,
+    OnlyCopy = 4,
+    QueuesNotCopied = 5,
+    LogsNotCopied = 6,
+    OtherDiskFailed = 7,
+}
 
-/// Returns the first of the [`OBJECTIONS`] against a stop of the local node.
-pub(crate) async fn objection(hub: &Hub) -> Option<usize> {
+impl Objection {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::NoSuccessor,
+        Self::SessionsNotCopied,
+        Self::OnlyCopy,
+        Self::QueuesNotCopied,
+        Self::LogsNotCopied,
+        Self::OtherDiskFailed,
+    ];
+
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Self::NoSuccessor => "all other nodes are lost or draining",
+            Self::SessionsNotCopied => "messages of sessions are still being copied, or a node has no room for them",
+            Self::OnlyCopy => "cluster.copies is 1: run `primer cluster drain` first",
+            Self::QueuesNotCopied => {
+                "messages of queues are still being copied, or the other nodes are full, or of feature level 0"
+            }
+            Self::LogsNotCopied => {
+                "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
+            }
+            Self::OtherDiskFailed => "the disk of another node takes no writes: see `primer cluster status`",
+        }
+    }
+}
+
+/// Returns the first objection against a stop of the local node.
+pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     // Both questions can wait for a disk that hangs.
     let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.queues_at_risk()).await;
     let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.are_logs_safe()).await == Ok(true);
     check_view(hub).await;
     let view = hub.replication.view();
-    let is_only_copy = hub.options.cluster.node.redundancy.copies < 2 && !hub.replication.is_draining();
-    [
-        !has_successor(hub),
-        !hub.replication.is_in_step(),
-        is_only_copy,
-        !at_risk.is_ok_and(|queues| queues.is_empty()),
-        !are_logs_safe,
-        view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
-    ]
-    .iter()
-    .position(|is_so| *is_so)
+    Objection::ALL.into_iter().find(|objection| match objection {
+        Objection::NoSuccessor => !has_successor(hub),
+        Objection::SessionsNotCopied => !hub.replication.is_in_step(),
+        Objection::OnlyCopy => view.copies < 2 && !hub.replication.is_draining(),
+        Objection::QueuesNotCopied => !at_risk.as_ref().is_ok_and(Vec::is_empty),
+        Objection::LogsNotCopied => !are_logs_safe,
+        Objection::OtherDiskFailed => view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
+    })
 }
 
 /// Drops the sessions and rows of a cluster that the local node has left.

@@ -6,14 +6,13 @@ use primer::cluster::{
     Confirmation, NodeId, Stamp,
     replica::{
         DotSet, Purpose, Report,
-        wire::{Message as _, Notice, SessionReport, UrgentRow},
+        wire::{Notice, SessionReport, UrgentRow},
     },
 };
 use tokio::time::timeout;
 
 use super::{fetches, reconcile, rows::Rows};
 use crate::{
-    cluster::notice,
     hub::Hub,
     limits::{NODES_PATIENCE, SWEEP_PAUSE_MS},
     session::{SessionState, SharedSession},
@@ -34,7 +33,7 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !reports.is_empty()) else { return };
     let hub = Arc::clone(hub);
     let clients = reports.iter().map(|one| one.client_id.clone()).collect::<Vec<_>>();
-    notice::send(cluster, node, Notice { reports, ..Notice::default() }).then(move |answer| {
+    cluster.send_notice(node, Notice { reports, ..Notice::default() }).then(move |answer| {
         // An offer repeats everything that the node may have missed.
         for session in clients.iter().filter(|_| answer.is_none()).filter_map(|id| hub.registry.get(id)) {
             let mut state = session.lock();
@@ -46,11 +45,8 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
 }
 
 /// Carries out a notice. Returns the confirmation that the answer has to wait for.
-pub(crate) fn handle(hub: &Arc<Hub>, payload: &[u8]) -> Option<Arc<Confirmation>> {
-    let Ok(Notice { from, rows, reports, taken_over }) = Notice::decode(payload) else {
-        tracing::warn!("Ignored a damaged notice from another node: run the same version of Primer on all nodes");
-        return None;
-    };
+pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>> {
+    let Notice { from, rows, reports, taken_over } = notice;
     let from = NodeId(from);
     let mut merged = Vec::new();
     let mut unknown = Vec::new();

@@ -22,7 +22,7 @@ use primer::{
 };
 
 use crate::{
-    cluster::{notice, replication::StoredRows},
+    cluster::replication::StoredRows,
     hub::Hub,
     schema,
     session::{SessionState, SharedSession},
@@ -190,7 +190,7 @@ impl<'h> Rows<'h> {
         };
         let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };
         let view = self.hub.replication.view();
-        let answers = view.others().map(|node| notice::send(self.cluster, node, notice.clone()));
+        let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
         Confirmation::all(answers.chain(self.cluster.subscribe(std::iter::empty())))
     }
 

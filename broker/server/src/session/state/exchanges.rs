@@ -24,7 +24,6 @@ use primer_mqtt::{
 
 use super::{SessionState, orphans};
 use crate::{
-    cluster::notice,
     hub::Hub,
     limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},
     schema::{self, INBOUND, OUTBOUND, by_packet_id},
@@ -167,7 +166,7 @@ impl SessionState {
         replica.told = open.has_exactly_once().then(|| Box::new(open));
         for (node, report) in replica.messages.progress(&hub.replication.view()) {
             let reports = vec![self.encode(hub, &report)];
-            self.add_gate([notice::send(cluster, node, Notice { reports, ..Notice::default() })]);
+            self.add_gate([cluster.send_notice(node, Notice { reports, ..Notice::default() })]);
         }
     }
 }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
@@ -15,8 +14,8 @@ use primer_mesh::{
 };
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::replicator::{Replicator, TOPIC};
-use crate::cluster::Cluster;
+use super::replicator::Replicator;
+use crate::cluster::{Cluster, Encoded};
 
 /// Maximum number of pages from the store in memory, for each node.
 const READS_MAX: usize = 64;
@@ -27,7 +26,7 @@ pub(super) struct Outbox {
     pub(super) reads: Arc<Semaphore>,
     /// Encoded packets. Packets that are joined decode as one packet.
     filling: Vec<u8>,
-    unsent: VecDeque<Message>,
+    unsent: VecDeque<Encoded<Packet>>,
     window: Arc<Mutex<CongestionWindow>>,
     /// Keys of the queues waiting for room.
     line: BTreeSet<u64>,
@@ -80,7 +79,7 @@ impl Outbox {
     pub(super) fn send(&mut self, cluster: &Cluster, to: NodeId, replicator: &Arc<Replicator>, now_ms: u64) {
         self.seal();
         while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
-            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.payload().len());
+            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.len());
             let window = Arc::clone(&self.window);
             let replicator = Arc::clone(replicator);
             let sent = Instant::now();
@@ -97,12 +96,7 @@ impl Outbox {
     fn seal(&mut self) {
         let payload = &std::mem::take(&mut self.filling);
         if !payload.is_empty() {
-            self.unsent.push_back(Message::new(&Parts {
-                topic: TOPIC,
-                properties: &[],
-                payload,
-                expires_at_ms: NEVER_MS,
-            }));
+            self.unsent.push_back(Encoded::of_bytes(payload));
         }
     }
 }

@@ -9,12 +9,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use primer_mesh::queue::wire::Packet;
 use tokio::sync::Notify;
 
-use crate::cluster::{Arrived, Confirmation, Redundancy};
+use crate::cluster::{Confirmation, Redundancy, Responder};
 
-/// Topic of the packets about queues.
-pub(crate) const TOPIC: &str = "$cluster/queues";
 /// Shared table with the last summary of each deleted queue.
 pub(crate) const DELETED: &str = "$deleted";
 /// Shared table with the nodes that never return.
@@ -47,7 +46,7 @@ pub(crate) struct Replicator {
 /// Work for the task. Queues are given by their keys.
 #[derive(Debug, Default)]
 pub(super) struct Work {
-    pub(super) packets: Vec<Arrived>,
+    pub(super) packets: Vec<(Packet, Responder<()>)>,
     pub(super) changed: Vec<u64>,
     /// Queue and former position of each message that is safe in another queue.
     pub(super) moved: Vec<(u64, u64)>,
@@ -61,10 +60,6 @@ impl Replicator {
     pub(super) fn add(&self, change: impl FnOnce(&mut Work)) {
         change(&mut self.work.lock());
         self.has_work.notify_one();
-    }
-
-    pub(crate) fn receive(&self, packet: Arrived) {
-        self.add(|work| work.packets.push(packet));
     }
 
     pub(crate) fn change_nodes(&self) {

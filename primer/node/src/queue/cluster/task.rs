@@ -13,7 +13,7 @@ use primer_core::{
 };
 use primer_mesh::{
     limits::TURN_MS,
-    queue::wire::{Message as _, Packet, Part},
+    queue::wire::{Packet, Part},
     replica::View,
     stall::StallDetector,
 };
@@ -24,7 +24,7 @@ use super::{
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
-    cluster::{Arrived, Cluster, CopySync, NodeId, Redundancy, Short},
+    cluster::{Cluster, CopySync, NodeId, Redundancy, Short},
     drops::Reason,
     inner::Inner,
     journal::CommitId,
@@ -47,6 +47,8 @@ impl Node {
     pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
         // Only the first call has an effect.
         let _ = self.inner.replicator.redundancy.set(redundancy);
+        let replicator = Arc::clone(&self.inner.replicator);
+        self.channels().serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
         Task::new(cluster).tell_disk_state(&self.inner);
         self.inner.replicator.is_on.store(true, Ordering::Release);
     }
@@ -127,7 +129,8 @@ impl Task {
             let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
             queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
         }
-        Self::receive(inner, &packets);
+        let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
+        Self::receive(inner, packets);
         for _ in 0..SLICE {
             let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
@@ -139,7 +142,7 @@ impl Task {
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
         }
         inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
-        self.cluster.answer(&packets.iter().filter_map(|one| Some((one.reply_to?, Ok(())))).collect::<Vec<_>>());
+        responders.into_iter().for_each(|responder| responder.send(&()));
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
 
@@ -160,13 +163,9 @@ impl Task {
         }
     }
 
-    fn receive(inner: &Arc<Inner>, packets: &[Arrived]) {
+    fn receive(inner: &Arc<Inner>, packets: Vec<Packet>) {
         let mut wakers = Vec::new();
-        for packet in packets {
-            let Ok(Packet { from, parts }) = Packet::decode(packet.forwarded.message.payload()) else {
-                tracing::warn!("Ignored a damaged packet about queues: run the same version of Primer on all nodes");
-                continue;
-            };
+        for Packet { from, parts } in packets {
             for part in parts {
                 let Ok(queue) = inner.registry.get_or_add(&part.queue) else { continue };
                 queue.with(inner, |state, now_ms| {
