@@ -105,7 +105,7 @@ impl DeviceHost {
         let Some(session) = self.0.registry.get(client_id) else { return };
         let connection = {
             let mut state = session.lock();
-            if state.connected.is_none() && state.replica.as_ref().is_some_and(|replica| !replica.is_home) {
+            if state.connected.is_none() && state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home()) {
                 return;
             }
             state.cancel_will(&self.0);

@@ -291,7 +291,7 @@ impl Found {
         let note = known.entries.get(schema::REPLICA).and_then(|value| ReplicaNote::read(value));
         state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
-        replica.gone_at_ms = Some(hub.plane.clock.from_steady_ms(Some(gone_at)));
+        replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));
         match known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok()) {
             Some(later) if later.claim_ms > replica.note.served_ms => replica.foreign = Some(Box::new(later)),
             adopted => replica.resume(adopted.unwrap_or_default()),

@@ -46,7 +46,7 @@ fn has_more_to_come(hub: &Hub, recipient: &Recipient) -> bool {
     let Recipient::Session(client_id) = recipient else { return false };
     let Some(session) = hub.registry.get(client_id) else { return false };
     let state = session.lock();
-    let Some(replica) = state.replica.as_ref().filter(|replica| replica.is_home) else { return false };
+    let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_home()) else { return false };
     state.connected.is_none() || state.queue.has_ready() || replica.is_parking()
 }
 

@@ -317,15 +317,18 @@ impl Console {
 
     fn info(&self, session: &SharedSession) -> SessionInfo {
         let state = session.lock();
-        let foreign = state.replica.as_ref().filter(|replica| !replica.is_home && state.connected.is_none());
+        let foreign =
+            state.replica.as_ref().filter(|replica| !replica.ownership.is_home() && state.connected.is_none());
         let visit = state.visit.filter(|_| foreign.is_none());
         let in_flight = state.machine.in_flight();
         SessionInfo {
             number: session.key.0,
             id: Arc::clone(&session.client_id),
             identity: state.reader().cloned(),
-            home: foreign.zip(self.hub.plane.node.cluster()).map(|(replica, cluster)| cluster.name_of(replica.home)),
-            is_connected: foreign.map_or(state.connected.is_some(), |replica| replica.gone_at_ms.is_none()),
+            home: foreign
+                .zip(self.hub.plane.node.cluster())
+                .map(|(replica, cluster)| cluster.name_of(replica.ownership.home())),
+            is_connected: foreign.map_or(state.connected.is_some(), |replica| replica.ownership.gone_at_ms().is_none()),
             is_durable: state.durable.is_some(),
             connected_unix_ms: visit.map(|visit| visit.connected_at_ms),
             disconnected_unix_ms: visit.filter(|_| state.connected.is_none()).map(|visit| visit.left_at_ms),

@@ -191,7 +191,11 @@ impl Inquiry<'_> {
         let state = session.lock();
         let identity = state.connected.clone();
         let waiting = state.queue.len();
-        let elsewhere = state.replica.as_ref().filter(|replica| !replica.is_home).map(|replica| replica.home);
+        let elsewhere = state
+            .replica
+            .as_ref()
+            .filter(|replica| !replica.ownership.is_home())
+            .map(|replica| replica.ownership.home());
         drop(state);
         match (&identity, elsewhere.zip(self.hub.plane.node.cluster())) {
             (Some(identity), _) => {

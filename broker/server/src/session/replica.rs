@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer::cluster::{
-    NodeId, Stamp,
+    NodeId,
     replica::{
         Dot, DotSet, Replica,
+        ownership::Ownership,
         wire::{Exchanges, SentPublish},
     },
 };
@@ -22,16 +23,9 @@ use crate::{
 pub(crate) struct SessionReplica {
     pub(crate) messages: Replica,
     pub(crate) note: ReplicaNote,
-    pub(crate) home: NodeId,
-    pub(crate) is_home: bool,
-    /// Stamp and home of the row that was carried out last.
-    pub(crate) applied: Option<(Stamp, NodeId)>,
-    /// Number of the view for which the holders were chosen; `None` after a change of the home.
-    pub(crate) placed: Option<u64>,
-    /// End of the last connection at any node; `None` during a connection.
-    pub(crate) gone_at_ms: Option<u64>,
-    /// Step of a move to the local node.
-    pub(crate) moving: Option<Moving>,
+    pub(crate) ownership: Ownership,
+    /// Number of the view and home for which the holders were chosen.
+    pub(crate) placed: Option<(u64, NodeId)>,
     pub(crate) parked: Parked,
     /// True from a change of the view to the next message, which must not overtake messages that are not offered yet.
     pub(crate) may_lack: bool,
@@ -55,15 +49,6 @@ pub(crate) struct SessionReplica {
     pub(crate) settled: Vec<u32>,
 }
 
-/// Step of a session's move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Moving {
-    /// The former home is ending its connection.
-    Claiming,
-    /// The other nodes are saying which messages are done.
-    Asking,
-}
-
 /// New messages that wait while older messages are fetched. Their positions leave room for the older messages, so that
 /// the order is right after a restart as well.
 #[derive(Debug, Default)]
@@ -82,12 +67,8 @@ impl SessionReplica {
         Self {
             messages: Replica::new(actor, done),
             note,
-            home: own,
-            is_home: true,
-            applied: None,
+            ownership: Ownership::new(own),
             placed: None,
-            gone_at_ms: None,
-            moving: None,
             parked: Parked::default(),
             is_scheduled: false,
             may_lack: false,
@@ -102,12 +83,9 @@ impl SessionReplica {
         }
     }
 
-    pub(crate) fn set_home(&mut self, home: NodeId, own: NodeId) {
-        if self.home != home {
-            self.home = home;
-            self.is_home = home == own;
-            self.placed = None;
-        }
+    /// Returns true if the holders are those of the present view and home.
+    pub(crate) fn is_placed(&self, view_number: u64) -> bool {
+        self.placed == Some((view_number, self.ownership.home()))
     }
 
     /// Returns true while new messages have to wait for older messages.

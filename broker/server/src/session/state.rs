@@ -499,7 +499,7 @@ impl SessionState {
         self.forget_retained_will(hub);
         self.leave_queues(hub, leaving);
         self.connected = None;
-        self.replica.iter_mut().for_each(|replica| (replica.gone_at_ms, replica.applied) = (Some(now_ms), None));
+        self.replica.iter_mut().for_each(|replica| replica.ownership.handle_disconnect(now_ms));
         self.announce_all(hub);
         self.waker = None;
         self.outbox = Vec::new();

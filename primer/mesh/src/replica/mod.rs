@@ -13,7 +13,9 @@ mod catch_up;
 pub mod claim;
 mod dots;
 mod held;
+pub mod ownership;
 mod report;
+pub mod take_over;
 #[cfg(test)]
 mod tests;
 mod view;

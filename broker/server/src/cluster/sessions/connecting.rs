@@ -10,7 +10,7 @@ use std::sync::Arc;
 use primer::cluster::{
     Confirmation,
     replica::{
-        DotSet, claim,
+        DotSet, ownership,
         wire::{Message as _, Notice, SessionRow},
     },
 };
@@ -27,7 +27,7 @@ use crate::{
     cluster::client_ids,
     hub::Hub,
     limits::{MOVE_PATIENCE, REPLICA_TURN},
-    session::{SessionState, SharedSession, replica::Moving, will::Will},
+    session::{SessionState, SharedSession, will::Will},
 };
 
 /// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
@@ -48,7 +48,7 @@ pub(crate) async fn await_nodes(hub: &Hub, stream: &mut (impl AsyncRead + Unpin)
 pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {
     hub.replication.awake(&hub.plane.clock).await;
     let Some(session) = begin_move(hub, identity) else { return };
-    session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.moving.is_none())).await;
+    session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
     if terms.clean_start && session.lock().subscriptions.any(|filter| filter.starts_with(SHARE)) {
         // The session is about to end, and hands its messages to other members.
         let has_all = session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.is_parking()));
@@ -59,9 +59,7 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
 
 /// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
 ///
-/// A claim needs no consent: any node may become the home, also in a partition, because replicas merge in any order.
-/// The waits of `finish_move` spare the client duplicates, and may time out without a loss of messages. Of two
-/// concurrent claims the higher one wins, and the other node closes its connection.
+/// The waits of `finish_move` spare the client duplicates, and may time out without a loss of messages.
 fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
     let rows = Rows::lock(hub)?;
     let client_id = &*identity.client_id;
@@ -72,9 +70,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let mut state = session.lock();
     let may_move = state.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
-    let is_here = row.home == rows.own.0 && claim::is_by(stamp, rows.own) && replica.note.served_ms == stamp.unix_ms;
-    if !is_here && replica.moving.is_none() {
-        replica.moving = Some(Moving::Claiming);
+    if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
         replica.messages.catch_up();
         // A will without a delay is the business of the former home. If that node is dead, the client is back in time.
         let is_pending =
@@ -103,7 +99,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     // Waits for the end of an earlier connection at this node, but not for long.
     let _ = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
     reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
-    session.lock().replica.iter_mut().for_each(|replica| replica.moving = Some(Moving::Asking));
+    session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
     reports::poll(&hub, [Arc::clone(&session)]);
     let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
     // A node that does not answer in time merges its state later.
@@ -112,8 +108,8 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
     let is_free = state.connected.is_none();
     if let Some(replica) = &mut state.replica {
-        replica.moving = None;
-        if replica.is_home && is_free {
+        replica.ownership.end_move();
+        if replica.ownership.is_home() && is_free {
             replica.note.served_ms = claim_ms;
             state.adopt_exchanges(&hub);
             state.store_note();
@@ -151,18 +147,11 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         state.replicate(hub, None, DotSet::default(), |_| None);
     }
     if let Some(replica) = &mut state.replica {
-        // Replicas of a lower epoch are discarded. A clean start therefore takes the time of its claim, which is above
-        // all known epochs. Otherwise the epoch follows from the last row alone: two nodes that begin a session without
-        // hearing each other choose the same epoch, and merge later.
-        replica.note.epoch = match &before {
-            _ if !is_new => replica.note.epoch,
-            _ if terms.clean_start => claim.unix_ms,
-            Some((Some(row), _)) if row.is_persistent => row.epoch,
-            Some((_, ended)) => ended.unix_ms + 1,
-            None => 0,
-        };
+        if is_new {
+            replica.note.epoch = ownership::first_epoch(claim, terms.clean_start, before.as_ref());
+        }
         replica.note.served_ms = claim.unix_ms;
-        replica.gone_at_ms = None;
+        replica.ownership.handle_connect();
         replica.foreign = None;
         state.store_note();
         state.count_dropped(hub); // also notifies the store

@@ -45,8 +45,9 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
         for session in hub.registry.all() {
             let mut state = session.lock();
             let Some(replica) = &state.replica else { continue };
-            is_drained &=
-                !replica.is_home && replica.messages.is_idle() && replica.placed == Some(hub.replication.view_number());
+            is_drained &= !replica.ownership.is_home()
+                && replica.messages.is_idle()
+                && replica.is_placed(hub.replication.view_number());
             if state.connected.is_some() && state.close.is_none() {
                 state.close = Some(ReasonCode::USE_ANOTHER_SERVER);
                 state.wake();
@@ -127,7 +128,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
 pub(crate) fn forget_all(hub: &Hub) {
     let _order_guard = hub.replication.order.lock();
     for session in hub.registry.all() {
-        if session.lock().replica.as_ref().is_some_and(|replica| !replica.is_home) {
+        if session.lock().replica.as_ref().is_some_and(|replica| !replica.ownership.is_home()) {
             end::discard(hub, &session);
         }
         session.lock().stop_replicating();

@@ -1,11 +1,15 @@
 //! Reconciliation of the sessions of a node with the rows of the cluster. Each function reads the present row, so that
-//! late and repeated calls do no harm.
+//! late and repeated calls do no harm. [`ownership`] makes the decisions.
 
 use std::sync::Arc;
 
 use primer::cluster::{
     NodeId, Stamp,
-    replica::{DotSet, claim, wire::SessionRow},
+    replica::{
+        DotSet, claim,
+        ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict},
+        wire::SessionRow,
+    },
 };
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 
@@ -81,11 +85,7 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
         if state.is_leaving || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
             return hub.replication.defer(client_id);
         }
-        // A higher epoch in the row means that the session has ended since, so the messages here are void. A lower
-        // epoch comes from a node that has missed an end. The replica is then the newer one: it stays, and takes the
-        // row's epoch.
-        let goes_on = |epoch| row.as_ref().is_some_and(|row| row.is_persistent && row.epoch <= epoch);
-        if state.replica.as_ref().is_some_and(|replica| !goes_on(replica.note.epoch)) {
+        if state.replica.as_ref().is_some_and(|replica| !ownership::continues(row.as_ref(), replica.note.epoch)) {
             drop(state);
             if !end::discard(hub, &local) {
                 return hub.replication.defer(client_id);
@@ -97,10 +97,7 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
     }
 }
 
-/// Decides between a connection at the local node and the row.
-///
-/// The later claim wins [MQTT-3.1.4-3]. All nodes order the claims alike, so of two connections one stays. Within one
-/// claim the local node is right, because it has the connection and other nodes only presume its end.
+/// Carries out a row while the client is connected to the local node.
 fn while_connected(
     rows: &Rows<'_>,
     session: &SharedSession,
@@ -110,35 +107,38 @@ fn while_connected(
 ) {
     let hub = rows.hub;
     // A connection without a claim is about to make one.
-    let Some(own) = state.claim.as_deref().copied() else { return };
-    let is_here = row.is_some_and(|row| row.home == rows.own.0);
-    if claim::of(stamp) > own {
-        state.yield_to_later(hub);
-        if let Some((replica, row)) = state.replica.as_mut().zip(row) {
-            replica.set_home(NodeId(row.home), rows.own);
+    let Some(claim) = state.claim.as_deref().copied() else { return };
+    let client_id = &*session.client_id;
+    let is_waking = rows.cluster.membership().is_waking(hub.plane.clock.now_ms());
+    let connection = LocalConnection { node: rows.own, claim, is_closing: state.close.is_some(), is_waking };
+    match connection.judge(row, stamp) {
+        Verdict::Keep => {}
+        Verdict::Yield => {
+            state.yield_to_later(hub);
+            if let Some((replica, row)) = state.replica.as_mut().zip(row) {
+                replica.ownership.handle_yield(NodeId(row.home));
+            }
+            hub.replication.defer(client_id);
         }
-        hub.replication.defer(&session.client_id);
-    } else if claim::of(stamp) < own {
-        if row.is_some() {
-            rows.write(&session.client_id, rows.row_of(state).as_deref(), own); // an earlier session that was not known
+        Verdict::Replace => rows.write(client_id, rows.row_of(state).as_deref(), claim),
+        Verdict::CancelWill => {
+            state.cancel_will(hub);
+            hub.replication.defer(client_id);
         }
-    } else if !is_here && state.close.is_some() {
-        state.cancel_will(hub); // the successor has published the will
-        hub.replication.defer(&session.client_id);
-    } else if !is_here && hub.replication.membership().is_waking(hub.plane.clock.now_ms()) {
-        hub.replication.defer(&session.client_id); // the end of the connection may be unread in the socket
-    } else if let Some(row) = rows.row_of(state).filter(|_| !is_here) {
-        // Another node has presumed the client gone.
-        rows.revise(&session.client_id, Some(&row), stamp);
-        state.replica.iter_mut().for_each(|replica| replica.placed = None);
-        state.place(hub);
+        Verdict::Wait => hub.replication.defer(client_id),
+        Verdict::TakeBack => {
+            // A session without a will that ends with its connection needs no row.
+            let Some(row) = rows.row_of(state) else { return };
+            rows.revise(client_id, Some(&row), stamp);
+            state.replica.iter_mut().for_each(|replica| replica.placed = None); // the successor had other holders
+            state.place(hub);
+        }
     }
 }
 
 /// Makes a session without a connection equal to its row.
 fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
-    let home = NodeId(row.home);
     let mut guard = session.lock();
     let state = &mut *guard;
     if state.connected.is_some() || state.is_leaving || state.ended {
@@ -152,20 +152,15 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
         state.replicate(hub, None, DotSet::default(), |_| None);
         state.opened = true;
     }
-    let Some(replica) = state.replica.as_mut().filter(|one| one.applied != Some((stamp, home))) else { return };
-    let is_same_claim = state.claim.as_deref() == Some(&claim::of(stamp));
-    // A successor has only presumed the time at which the client has left.
-    let was_presumed = replica.applied.is_some() && replica.home != home && claim::is_by(stamp, home);
-    let stays_home = !is_new && is_same_claim && replica.is_home && home == rows.own;
+    let Some(replica) = &mut state.replica else { return };
+    let known_claim = state.claim.as_deref().copied().filter(|_| !is_new);
+    let followed = replica.ownership.handle_row(hub.plane.clock.now_ms(), row, stamp, known_claim);
+    if followed == Followed::Known {
+        return;
+    }
     let has_new_epoch = std::mem::replace(&mut replica.note.epoch, row.epoch) != row.epoch;
-    replica.applied = Some((stamp, home));
-    replica.set_home(home, rows.own);
     state.claim = Some(Box::new(claim::of(stamp)));
-    if !stays_home {
-        // A move to this node is no connection yet, so that an expired session stays expired.
-        let known_ms = replica.gone_at_ms.filter(|_| is_same_claim && !was_presumed || replica.moving.is_some());
-        replica.gone_at_ms =
-            (!row.is_connected || replica.is_home).then(|| known_ms.unwrap_or(hub.plane.clock.now_ms()));
+    if followed == Followed::NewTerms {
         take_terms(hub, session, state, row);
     }
     state.store_note();
@@ -180,7 +175,9 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
 
 /// Takes over expiry, identity and will. Only the home has a will and timers.
 fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row: &SessionRow) {
-    let Some((is_home, gone_at_ms)) = state.replica.as_ref().map(|one| (one.is_home, one.gone_at_ms)) else { return };
+    let Some(replica) = &state.replica else { return };
+    let is_home = replica.ownership.is_home();
+    let gone_at_ms = replica.ownership.gone_at_ms();
     state.session_expiry_s = row.expiry_s;
     state.will = row.will.as_deref().filter(|_| is_home).and_then(Will::from_stored).map(Box::new);
     if let Some(identity) = schema::read_identity(&row.identity) {
@@ -212,33 +209,25 @@ pub(super) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
 /// Carries out the row of a subscription.
 fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
     let Some(epoch) = session.lock().replica.as_ref().map(|replica| replica.note.epoch) else { return };
-    if !rows
-        .session(&session.client_id)
-        .and_then(|(row, _)| row)
-        .is_some_and(|row| row.is_persistent && row.epoch <= epoch)
-    {
+    let session_row = rows.session(&session.client_id).and_then(|(row, _)| row);
+    if !ownership::continues(session_row.as_ref(), epoch) {
         return; // the replica is about to be discarded
     }
     let hub = rows.hub;
     let key = key_of(&session.client_id, whole);
-    let (value, stamp) = rows.cluster.session_row(&key).unzip();
-    let value = value.flatten();
-    let valid =
-        value.as_deref().and_then(<[u8]>::split_first_chunk).filter(|(of, _)| u64::from_le_bytes(**of) >= epoch);
-    // Only an UNSUBSCRIBE, whose stamp is a claim without a revision, removes a subscription from a session that goes
-    // on. Other deletions come from an end of the session that has lost against a later CONNECT.
-    let is_unsubscribed = value.is_none() && stamp.is_some_and(|stamp| claim::of(stamp) == stamp);
-    match (valid, stored_subscription::get(hub, session, whole)) {
-        (Some((_, wanted)), own) if own.as_deref() != Some(wanted) => {
-            stored_subscription::set(hub, session, whole, Some(wanted));
+    let row = rows.cluster.session_row(&key);
+    let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
+    let own = stored_subscription::get(hub, session, whole);
+    match ownership::merge_subscription(epoch, own.as_deref(), row) {
+        SubscriptionStep::Keep => {}
+        SubscriptionStep::Set(wanted) => stored_subscription::set(hub, session, whole, Some(wanted)),
+        SubscriptionStep::Remove => stored_subscription::set(hub, session, whole, None),
+        SubscriptionStep::Restore(own) => {
+            let stamp = match row {
+                Some((_, stamp)) => claim::revise(stamp, rows.own),
+                None => claim::of(rows.cluster.first_stamp()),
+            };
+            rows.write(&key, Some(&subscription_row(epoch, own)), stamp);
         }
-        (None, Some(_)) if is_unsubscribed => stored_subscription::set(hub, session, whole, None),
-        // The subscription is from before the cluster, or another node has presumed the session over.
-        (None, Some(own)) => {
-            let stamp =
-                stamp.map_or_else(|| claim::of(rows.cluster.first_stamp()), |stamp| claim::revise(stamp, rows.own));
-            rows.write(&key, Some(&subscription_row(epoch, &own)), stamp);
-        }
-        _ => {}
     }
 }

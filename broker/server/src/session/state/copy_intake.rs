@@ -53,7 +53,7 @@ impl SessionState {
         answer: &mut impl FnMut(usize, Delivered),
     ) -> bool {
         let first = burst.first();
-        let is_home = self.replica.as_ref().is_some_and(|replica| replica.is_home);
+        let is_home = self.replica.as_ref().is_some_and(|replica| replica.ownership.is_home());
         let wish = Wish { qos: wish.qos.min(first.qos), ..*wish };
         let is_kept = |qos| qos != QoS::AtMostOnce || hub.options.queue_qos0;
         let is_addressed = is_kept(first.qos) && !wish.is_direct && !access::is_of_one_node(first.topic);
@@ -89,8 +89,8 @@ impl SessionState {
                 }
                 answer(index, delivered);
             } else if let Some(replica) = &self.replica {
-                if replica.gone_at_ms.is_none() {
-                    batch.address(index, replica.home, addressee.clone());
+                if replica.ownership.gone_at_ms().is_none() {
+                    batch.address(index, replica.ownership.home(), addressee.clone());
                 } else {
                     self.count_drops(hub, Reason::Offline, 1);
                 }
@@ -219,7 +219,7 @@ impl SessionState {
     /// a follower hears late of acknowledgements.
     fn check_room(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(replica) = &self.replica else { return Ok(()) };
-        let is_follower = !replica.is_home && !held.is_first;
+        let is_follower = !replica.ownership.is_home() && !held.is_first;
         let bounds = hub.options.queue;
         let share = if is_follower { 2 } else { 1 };
         let messages = self.queue.len() + replica.parked.messages.len();
@@ -303,7 +303,7 @@ impl SessionState {
             return Delivered::Queued(Ok(self.queue.confirm()));
         };
         // The node with the connection reports the client's acknowledgement, which then spares the write here.
-        let is_connected_elsewhere = replica.gone_at_ms.is_none() && !replica.is_home;
+        let is_connected_elsewhere = replica.ownership.gone_at_ms().is_none() && !replica.ownership.is_home();
         if qos == QoS::AtLeastOnce
             && is_connected_elsewhere
             && let Some(journal) = hub.plane.journal()

@@ -24,7 +24,8 @@ use crate::{
 impl SessionState {
     /// Returns the open packet identifiers of a former home. Forgets the exchanges once a later home has settled them.
     pub(super) fn orphans(&mut self) -> Vec<u32> {
-        let is_former = self.replica.as_ref().is_some_and(|replica| !replica.is_home || replica.foreign.is_some());
+        let is_former =
+            self.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home() || replica.foreign.is_some());
         if !is_former || self.connected.is_some() {
             return Vec::new();
         }
@@ -51,11 +52,11 @@ impl SessionState {
         if !orphans.is_empty() && !replica.orphans.contains(&orphans) {
             replica.orphans.push(orphans);
         }
-        if replica.moving.is_some() {
+        if replica.ownership.moving().is_some() {
             return;
         }
         let mut lists = std::mem::take(&mut replica.orphans);
-        lists.retain(|list| replica.is_home && replica.foreign.is_none() && replica.settle(list));
+        lists.retain(|list| replica.ownership.is_home() && replica.foreign.is_none() && replica.settle(list));
         let mut numbers: BTreeSet<u32> = lists.into_iter().flatten().collect();
         if !numbers.is_empty() {
             replica.resumed.values().for_each(|one| _ = numbers.remove(&one.packet_id));

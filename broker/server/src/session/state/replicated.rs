@@ -7,6 +7,7 @@ use primer::{
         Interest, NodeId,
         replica::{
             Dot, DotSet, Purpose, Report,
+            ownership::Moving,
             wire::{Message as _, Runs, SessionReport},
         },
     },
@@ -26,7 +27,7 @@ use crate::{
     schema::{self, ReplicaNote},
     session::{
         delivery::Queued,
-        replica::{Moving, SessionReplica},
+        replica::SessionReplica,
         subscription_rights::{is_routed, split},
     },
 };
@@ -80,11 +81,14 @@ impl SessionState {
 
     /// Chooses the holders anew if the view or the home has changed.
     pub(crate) fn place(&mut self, hub: &Hub) {
-        let number = Some(hub.replication.view_number());
-        let Some(replica) = self.replica.as_mut().filter(|replica| replica.placed != number) else { return };
-        replica.may_lack |= replica.placed.is_some() || !replica.is_home;
-        replica.placed = number;
-        replica.messages.place(&hub.replication.view(), &self.client_id, replica.home);
+        let number = hub.replication.view_number();
+        let Some(replica) = self.replica.as_mut().filter(|replica| !replica.is_placed(number)) else { return };
+        let home = replica.ownership.home();
+        let before = replica.placed.replace((number, home));
+        // A session that begins here, or moves here, gets its older messages by the move.
+        let has_just_come = replica.ownership.is_home() && before.is_none_or(|(_, former)| former != home);
+        replica.may_lack |= !has_just_come;
+        replica.messages.place(&hub.replication.view(), &self.client_id, home);
         if replica.told.as_ref().is_some_and(|told| told.has_exactly_once()) {
             replica.messages.offer(0); // a new follower lacks the exchanges
         }
@@ -136,7 +140,7 @@ impl SessionState {
     /// Lets the replica act. Returns the reports for other nodes.
     pub(crate) fn poll_replica(&mut self, hub: &Hub) -> Vec<(NodeId, SessionReport)> {
         self.place(hub);
-        let Some(replica) = self.replica.as_mut().filter(|one| one.moving != Some(Moving::Claiming)) else {
+        let Some(replica) = self.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
             return Vec::new();
         };
         let was_parking = replica.is_parking();

@@ -1,0 +1,95 @@
+//! Tests of the ownership of sessions.
+
+use super::*;
+
+const A: NodeId = NodeId(1 << 32);
+const B: NodeId = NodeId(2 << 32);
+const C: NodeId = NodeId(3 << 32);
+
+fn claim_by(node: NodeId, unix_ms: u64) -> Stamp {
+    claim::of(Stamp { unix_ms, node })
+}
+
+fn row(home: NodeId, is_connected: bool) -> SessionRow {
+    SessionRow { home: home.0, is_connected, is_persistent: true, epoch: 7, ..SessionRow::default() }
+}
+
+fn connection(node: NodeId, unix_ms: u64) -> LocalConnection {
+    LocalConnection { node, claim: claim_by(node, unix_ms), is_closing: false, is_waking: false }
+}
+
+#[test]
+fn of_two_connections_exactly_one_yields() {
+    for (at_a_ms, at_b_ms) in [(5, 6), (6, 5), (5, 5)] {
+        let at_a = connection(A, at_a_ms);
+        let at_b = connection(B, at_b_ms);
+        let verdicts = [at_a.judge(Some(&row(B, true)), at_b.claim), at_b.judge(Some(&row(A, true)), at_a.claim)];
+        assert!(verdicts.contains(&Verdict::Yield) && verdicts.contains(&Verdict::Replace), "{verdicts:?}");
+        assert_eq!(verdicts[1] == Verdict::Yield, at_a_ms > at_b_ms);
+    }
+}
+
+#[test]
+fn a_home_takes_its_session_back_only_for_a_connection_that_lives() {
+    let living = connection(A, 5);
+    let judge = |connection: LocalConnection| connection.judge(Some(&row(B, false)), claim::revise(living.claim, B));
+    assert_eq!(judge(living), Verdict::TakeBack);
+    assert_eq!(judge(LocalConnection { is_waking: true, ..living }), Verdict::Wait);
+    assert_eq!(judge(LocalConnection { is_waking: true, is_closing: true, ..living }), Verdict::CancelWill);
+    assert_eq!(living.judge(Some(&row(A, true)), living.claim), Verdict::Keep);
+}
+
+#[test]
+fn the_expiry_runs_from_the_end_that_the_home_reports_and_not_from_a_presumed_one() {
+    let claim = claim_by(A, 5);
+    let mut at_c = Ownership::new(C);
+    assert_eq!(at_c.handle_row(100, &row(A, true), claim, None), Followed::NewTerms);
+    assert_eq!(at_c.handle_row(150, &row(A, true), claim, Some(claim)), Followed::Known);
+    assert_eq!((at_c.home(), at_c.gone_at_ms()), (A, None));
+
+    let presumed = claim::revise(claim, B);
+    at_c.handle_row(200, &row(B, false), presumed, Some(claim));
+    at_c.handle_row(250, &row(B, false), claim::revise(presumed, B), Some(claim));
+    assert_eq!(at_c.gone_at_ms(), Some(200));
+
+    at_c.handle_row(900, &row(A, false), claim::revise(claim, A), Some(claim));
+    assert_eq!(at_c.gone_at_ms(), Some(900));
+}
+
+#[test]
+fn a_move_begins_once_and_does_not_renew_an_expired_session() {
+    let old = claim_by(A, 5);
+    let mut at_b = Ownership::new(B);
+    at_b.handle_row(100, &row(A, false), old, None);
+    assert!(at_b.begin_move(&row(A, false), old, 0));
+    assert!(!at_b.begin_move(&row(A, false), old, 0), "a second CONNECT waits for the same move");
+
+    let new = claim_by(B, 9);
+    at_b.handle_row(900, &row(B, false), new, Some(old));
+    assert!(at_b.is_home());
+    assert_eq!(at_b.gone_at_ms(), Some(100));
+
+    at_b.end_move();
+    assert!(!at_b.begin_move(&row(B, false), new, new.unix_ms), "the last connection was here");
+}
+
+#[test]
+fn both_sides_of_a_cut_begin_the_same_session_unless_it_starts_clean() {
+    let ended = (None, claim_by(C, 50));
+    let [at_a, at_b] = [claim_by(A, 60), claim_by(B, 70)].map(|claim| first_epoch(claim, false, Some(&ended)));
+    assert_eq!((at_a, at_b), (51, 51));
+    let clean = SessionRow { epoch: first_epoch(claim_by(B, 70), true, Some(&ended)), ..row(B, true) };
+    assert!(!continues(Some(&clean), at_a));
+    assert!(continues(Some(&SessionRow { epoch: at_a, ..row(A, true) }), clean.epoch));
+}
+
+#[test]
+fn only_an_unsubscribe_removes_a_subscription() {
+    let claim = claim_by(A, 5);
+    let own = Some(&b"own"[..]);
+    let value = [&7_u64.to_le_bytes()[..], b"new"].concat();
+    assert_eq!(merge_subscription(7, own, Some((None, claim))), SubscriptionStep::Remove);
+    assert_eq!(merge_subscription(7, own, Some((None, claim::revise(claim, B)))), SubscriptionStep::Restore(b"own"));
+    assert_eq!(merge_subscription(7, own, Some((Some(&value), claim))), SubscriptionStep::Set(b"new"));
+    assert_eq!(merge_subscription(8, None, Some((Some(&value), claim))), SubscriptionStep::Keep, "of an older session");
+}
