@@ -130,10 +130,10 @@ fn enforce(hub: &Hub) {
 }
 
 pub(crate) fn enforce_on(hub: &Hub, session: &SharedSession) {
-    let identity = session.lock().connected.clone();
+    let identity = session.lock().identity().cloned();
     if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
         let mut state = session.lock();
-        state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
         state.wake();
     }
 }

@@ -394,7 +394,7 @@ impl Broker {
         while Instant::now() < end {
             unheard.retain(|session| {
                 let state = session.lock();
-                state.connected.is_some() && !state.is_heard_out
+                state.attachment.connected().is_some_and(|connected| !connected.is_heard_out)
             });
             if unheard.is_empty() {
                 return;
@@ -412,8 +412,8 @@ impl Broker {
                 ask_at = Instant::now() + Duration::from_millis(200);
                 for session in self.hub.registry.all() {
                     let mut state = session.lock();
-                    if state.connected.is_some() {
-                        state.close.get_or_insert(ReasonCode::SERVER_SHUTTING_DOWN);
+                    if state.is_connected() {
+                        state.attachment.request_close(ReasonCode::SERVER_SHUTTING_DOWN);
                         if state.must_close(&self.hub).is_some() {
                             state.wake();
                         }

@@ -77,7 +77,7 @@ impl DeviceHost {
     pub fn totals(&self, client_id: &str) -> Option<Totals> {
         let session = self.0.registry.get(client_id)?;
         let state = session.lock();
-        state.connected.is_some().then(|| state.traffic.totals())
+        state.is_connected().then(|| state.traffic.totals())
     }
 
     /// Calls `visit` for each retained message that matches a filter.
@@ -105,12 +105,12 @@ impl DeviceHost {
         let Some(session) = self.0.registry.get(client_id) else { return };
         let connection = {
             let mut state = session.lock();
-            if state.connected.is_none() && state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home()) {
+            if !state.is_connected() && state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home()) {
                 return;
             }
             state.cancel_will(&self.0);
-            if state.connected.is_some() {
-                state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+            if state.is_connected() {
+                state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
                 state.wake();
             }
             state.connection

@@ -183,11 +183,11 @@ fn wake_silent(hub: &Hub, now_ms: u64) {
         let Some(note) = hub.keep_alives.lock().pop_due(now_ms) else { return };
         let Some(session) = hub.registry.at(note.place) else { continue };
         let mut state = session.lock();
-        if state.connected.is_none() || state.connection != note.connection {
+        if !state.is_connected() || state.connection != note.connection {
             continue; // the new connection has its own entry
         }
-        let mut due_ms = session.heard_at_ms() + u64::from(state.silence_ms_max);
-        if keep_alive::has_timed_out(session.heard_at_ms(), state.silence_ms_max, now_ms) {
+        let mut due_ms = session.heard_at_ms() + u64::from(state.silence_ms_max());
+        if keep_alive::has_timed_out(session.heard_at_ms(), state.silence_ms_max(), now_ms) {
             state.wake();
             due_ms = now_ms + RETRY_MS; // in case the connection cannot end yet
         }
@@ -212,12 +212,12 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         // late would keep that memory.
         state.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
         if state.queue.has_ready() {
-            if state.connected.is_none() {
+            if !state.is_connected() {
                 state.queue.chill();
             }
             state.queue.expire(now_ms);
             state.count_dropped(hub);
-            if state.connected.is_none() {
+            if !state.is_connected() {
                 state.account(hub);
             }
         }

@@ -30,6 +30,7 @@ use crate::{
     schema::{self, Ids, ReplicaNote},
     session::{
         SharedSession, StoredRest,
+        attachment::Stage,
         delivery::{self, Queued},
         end, handover,
         state::durable::Durable,
@@ -230,7 +231,7 @@ impl Found {
         let mut guard = session.lock();
         let state = &mut *guard;
         let mut durable = Durable::new(queue, session);
-        state.opened = true;
+        state.stage = Stage::Established;
         state.session_expiry_s = entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes);
         let gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
         // Without this entry, the client was connected when the process ended.

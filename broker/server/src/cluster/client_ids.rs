@@ -55,7 +55,7 @@ pub(super) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connect
     let Some(session) = hub.registry.get(&client_id) else { return };
     let mut state = session.lock();
     let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);
-    let Some(identity) = state.connected.clone().filter(|_| is_later) else { return };
+    let Some(identity) = state.identity().cloned().filter(|_| is_later) else { return };
     state.yield_to_later(hub);
     drop(state);
     let here = identity.peer;

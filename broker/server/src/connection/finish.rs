@@ -34,7 +34,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return Ok(false);
             }
             self.last_bytes = 0;
-            self.session.lock().is_heard_out = true;
+            if let Some(connected) = self.session.lock().attachment.connected_mut() {
+                connected.is_heard_out = true;
+            }
         }
         match (close, &self.lost_because) {
             (Some(reason), _) => {
@@ -77,7 +79,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(crate) async fn finish(mut self, ending: Ending) {
         if self.hub.plane.node.cluster().is_some() {
             // After a pause of the process, another node may have published the will.
-            self.session.lock().close.get_or_insert(ReasonCode::UNSPECIFIED_ERROR);
+            self.session.lock().attachment.request_close(ReasonCode::UNSPECIFIED_ERROR);
             self.hub.replication.awake(&self.hub.plane.clock).await;
         }
         self.await_last_confirmation().await;

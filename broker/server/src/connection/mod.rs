@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let limiter = Limiter::of(&hub, permit);
         let (silence_ms_max, queue) = {
             let state = session.lock();
-            (state.silence_ms_max, state.durable.as_ref().map(|durable| durable.queue))
+            (state.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
         };
         let bytes_max = if identity.is_provisioning() { PROVISION_BYTES_MAX } else { u32::MAX };
         let rules = Rules {
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.writing.clear();
             self.written = 0;
             let mut state = self.session.lock();
-            state.unwritten = 0;
+            state.note_unwritten(0, false);
             if state.outbox.is_empty() {
                 if !state.may_pump() {
                     return;
@@ -250,7 +250,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             taken += 1;
             std::mem::swap(&mut state.outbox, &mut self.writing);
-            state.unwritten = self.writing.len();
+            state.note_unwritten(self.writing.len(), false);
             state.traffic.bytes += self.writing.len() as u64;
             self.gate = state.take_gate(&self.hub);
             drop(state);
@@ -300,9 +300,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn set_blocked(&mut self, is_blocked: bool) {
         if is_blocked || self.is_blocked {
-            let mut state = self.session.lock();
-            state.is_blocked = is_blocked;
-            state.unwritten = self.writing.len() - self.written;
+            self.session.lock().note_unwritten(self.writing.len() - self.written, is_blocked);
             self.is_blocked = is_blocked;
         }
     }
@@ -445,7 +443,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Leaves the waker in the session. Returns false if there is work to do already.
     fn go_to_sleep(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.session.lock();
-        state.waker = Some(cx.waker().clone());
+        if let Some(connected) = state.attachment.connected_mut() {
+            connected.waker = Some(cx.waker().clone());
+        }
         if state.durable.as_mut().is_some_and(|durable| durable.take_has_loaded()) {
             return false; // loaded while there was no waker
         }

@@ -125,10 +125,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 let read = bytes.get(used..used + parsed.used).unwrap_or_default();
                 if let Some((at, answer)) =
                     hub.watch.read(batch.now_ms, &self.identity.client_id, read, &self.rules, &steps)
-                    && let timer = &mut self.session.lock().ack_timer
-                    && !timer.as_deref().is_some_and(AckTimer::has_sample)
+                    && let Some(connected) = self.session.lock().attachment.connected_mut()
+                    && !connected.ack_timer.as_deref().is_some_and(AckTimer::has_sample)
                 {
-                    *timer = AckTimer::of(&steps, at, self.acks.len(), Some(answer));
+                    connected.ack_timer = AckTimer::of(&steps, at, self.acks.len(), Some(answer));
                 }
             }
             used += parsed.used;
@@ -228,8 +228,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
-        if tally.answerable() > 0 && state.ack_timer.is_none() {
-            state.ack_timer = AckTimer::sample(steps, self.acks.len());
+        if tally.answerable() > 0
+            && let Some(connected) = state.attachment.connected_mut()
+            && connected.ack_timer.is_none()
+        {
+            connected.ack_timer = AckTimer::sample(steps, self.acks.len());
         }
         if state.never_reads(&self.hub) && parsed.violation.is_none() {
             self.hub.counters.slow_closed.add(1);

@@ -181,7 +181,7 @@ impl Console {
         let session = self.own_session(client)?;
         let connection = {
             let mut state = session.lock();
-            state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+            state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
             state.wake();
             state.connection
         };
@@ -191,7 +191,7 @@ impl Console {
             // The caller waits for the commit.
             let _ = end::end_session(&self.hub, &session);
         }
-        if discards && !session.lock().ended {
+        if discards && !session.lock().has_ended() {
             return Err(SessionError::Refused("the client has connected again: ban the client first".to_owned()));
         }
         Ok(())
@@ -245,7 +245,9 @@ impl Console {
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());
-            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some() && !session.lock().ended {
+            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some()
+                && !session.lock().has_ended()
+            {
                 stored_subscription::set(hub, &session, whole, None);
                 return Err(refused(&"has too many levels"));
             }
@@ -256,7 +258,7 @@ impl Console {
             let _ = confirmation.wait().await;
         }
         let mut state = session.lock();
-        if state.ended {
+        if state.has_ended() {
             // The session has ended meanwhile, perhaps without seeing the new route and charge.
             drop((state.end(hub), state));
             subscribe::forget(hub, &session, std::iter::once(whole.into()));
@@ -268,7 +270,7 @@ impl Console {
         {
             state.replays.add(Replay::new(whole, options.qos, None));
         }
-        if state.connected.is_some() {
+        if state.is_connected() {
             state.join_queues_anew(hub);
             state.wake();
         }
@@ -317,8 +319,7 @@ impl Console {
 
     fn info(&self, session: &SharedSession) -> SessionInfo {
         let state = session.lock();
-        let foreign =
-            state.replica.as_ref().filter(|replica| !replica.ownership.is_home() && state.connected.is_none());
+        let foreign = state.replica.as_ref().filter(|replica| !replica.ownership.is_home() && !state.is_connected());
         let visit = state.visit.filter(|_| foreign.is_none());
         let in_flight = state.machine.in_flight();
         SessionInfo {
@@ -328,10 +329,10 @@ impl Console {
             home: foreign
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.home())),
-            is_connected: foreign.map_or(state.connected.is_some(), |replica| replica.ownership.gone_at_ms().is_none()),
+            is_connected: foreign.map_or(state.is_connected(), |replica| replica.ownership.gone_at_ms().is_none()),
             is_durable: state.durable.is_some(),
             connected_unix_ms: visit.map(|visit| visit.connected_at_ms),
-            disconnected_unix_ms: visit.filter(|_| state.connected.is_none()).map(|visit| visit.left_at_ms),
+            disconnected_unix_ms: visit.filter(|_| !state.is_connected()).map(|visit| visit.left_at_ms),
             level: visit.map(|visit| visit.level),
             keep_alive_s: visit.map(|visit| visit.keep_alive_s),
             clean_start: visit.is_some_and(|visit| visit.clean_start),

@@ -134,9 +134,9 @@ fn topic(fields: &mut Fields) -> Result<Option<String>, String> {
 
 fn disconnect(hub: &Hub, client: &str) -> Result<Value, String> {
     let session = hub.registry.get(client);
-    let state = session.as_ref().map(|session| session.lock()).filter(|state| state.connected.is_some());
+    let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
     let mut state = state.ok_or_else(|| format!("the client {:?} is not connected to this node", cut(client)))?;
-    state.close.get_or_insert(ReasonCode::ADMINISTRATIVE_ACTION);
+    state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
     state.wake();
     Ok(json!({"name": client}))
 }

@@ -164,7 +164,7 @@ type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
 
 fn note_consumer(all: &mut Consumers, session: &SharedSession) {
     let state = session.lock();
-    if state.connected.is_none() || state.consuming.is_none() {
+    if !state.is_connected() || state.consuming.is_none() {
         return;
     }
     let owes_answer = state.owes_answer();
@@ -188,7 +188,7 @@ async fn let_others_run() -> Duration {
 fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, seconds: f64) -> (ClientRow, Traffic<u32>) {
     let state = session.lock();
     let traffic = state.traffic.snapshot();
-    let from = state.connected.as_ref().map(|identity| identity.peer);
+    let from = state.identity().map(|identity| identity.peer);
     let row = ClientRow {
         id: cut(&session.client_id).to_owned(),
         user: state.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),

@@ -189,7 +189,7 @@ impl Inquiry<'_> {
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
         let state = session.lock();
-        let identity = state.connected.clone();
+        let identity = state.identity().cloned();
         let waiting = state.queue.len();
         let elsewhere = state
             .replica
@@ -405,7 +405,7 @@ impl Inquiry<'_> {
         let in_flight = state.machine.in_flight();
         let credit = state.machine.credit();
         let is_full = state.queue.is_full();
-        let unread = state.is_blocked.then(|| state.backlog());
+        let unread = state.is_blocked().then(|| state.backlog());
         let oldest_ms = state.oldest_ms(self.now_ms);
         let packet_bytes_max = state.machine.packet_bytes_max().unwrap_or(0);
         drop(state);

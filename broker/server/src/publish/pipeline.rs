@@ -504,7 +504,10 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
         match outcome {
             Outcome::Committed(proof) => state.machine.acknowledge(proof, &mut state.outbox),
             Outcome::Refused { token, why } => {
-                state.ack_timer.iter_mut().for_each(|timer| timer.refuse(before - acks.len(), reason_of(why)));
+                if let Some(timer) = state.attachment.connected_mut().and_then(|connected| connected.ack_timer.as_mut())
+                {
+                    timer.refuse(before - acks.len(), reason_of(why));
+                }
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }
@@ -514,7 +517,9 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
         }
     }
     hub.counters.packets_sent.add((before - acks.len()) as u64);
-    state.ack_timer.take_if(|timer| timer.advance(&hub.counters, before - acks.len()));
+    if let Some(connected) = state.attachment.connected_mut() {
+        connected.ack_timer.take_if(|timer| timer.advance(&hub.counters, before - acks.len()));
+    }
     state.count_dropped(hub);
     result
 }

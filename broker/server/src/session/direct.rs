@@ -47,7 +47,7 @@ impl Direct {
     fn room(&self) -> Option<bool> {
         let state = self.session.lock();
         let is_held = state.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
-        let is_there = state.connected.is_some() && !state.ended && state.connection == self.connection;
+        let is_there = state.is_connected() && !state.has_ended() && state.connection == self.connection;
         is_there.then(|| !is_held && state.backlog() < self.hub.options.outbox_bytes_max / 4)
     }
 

@@ -14,7 +14,9 @@ use crate::{
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
     publish::{batch::Batch, uncommitted::Due},
     schema,
-    session::{SharedSession, ending::Farewell, handover, lease::Leaving, subscribe, will::StoredWill},
+    session::{
+        SharedSession, attachment::Attachment, ending::Farewell, handover, lease::Leaving, subscribe, will::StoredWill,
+    },
 };
 
 /// Releases the session at the end of a connection. Calls `told` to announce the end, publishes or schedules the will,
@@ -31,7 +33,6 @@ pub(crate) fn let_go(
     let mut guard = session.lock();
     let state = &mut *guard;
     session.set_online(false);
-    state.is_leaving = true;
     if let Some(seconds) = session_expiry_s {
         state.session_expiry_s = seconds.min(hub.options.protocol.session_expiry_max_s);
     }
@@ -76,7 +77,7 @@ pub(crate) fn let_go(
         hub.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
     Rows::lock(hub).iter().for_each(|rows| rows.update(session));
-    session.lock().is_leaving = false;
+    session.lock().attachment = Attachment::Free;
     session.changed.notify_waiters();
 }
 
@@ -101,7 +102,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
     let is_replica;
     let (queue, (left, stored), subscriptions, will, will_queue) = {
         let mut state = session.lock();
-        if state.ended || state.connected.is_some() {
+        if state.has_ended() || state.is_connected() {
             return None;
         }
         let queue = state.durable.as_ref().map(|durable| durable.queue);
@@ -180,7 +181,7 @@ pub(crate) fn publish_will_if_due(
 ) {
     let due = {
         let mut state = session.lock();
-        if state.connected.is_some() || !is_due(state.will_due_ms) { None } else { state.take_will() }
+        if state.is_connected() || !is_due(state.will_due_ms) { None } else { state.take_will() }
     };
     if let Some((will, store)) = due {
         Due { client_id: Arc::clone(&session.client_id), will: Some(will), store }.publish(hub, batch);

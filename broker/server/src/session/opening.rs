@@ -31,8 +31,8 @@ use crate::{
     inspect::traffic::Visit,
     schema,
     session::{
-        SessionState, SharedSession, delivery::Queued, end, keep_alive::KeepAliveCheck, state::durable::Durable,
-        will::Will,
+        SessionState, SharedSession, attachment::Attachment, delivery::Queued, end, keep_alive::KeepAliveCheck,
+        state::durable::Durable, will::Will,
     },
 };
 
@@ -97,7 +97,7 @@ struct Claim<'c> {
 
 impl<'c> Claim<'c> {
     fn new(session: &'c SharedSession, accepted: u64) -> Self {
-        session.lock().claims.insert(accepted);
+        session.lock().contenders.waiting.insert(accepted);
         session.changed.notify_waiters(); // older connections give up
         Self { session, accepted }
     }
@@ -105,7 +105,7 @@ impl<'c> Claim<'c> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.session.lock().claims.remove(&self.accepted);
+        self.session.lock().contenders.waiting.remove(&self.accepted);
         self.session.changed.notify_waiters();
     }
 }
@@ -124,8 +124,8 @@ impl Drop for Reserved<'_> {
             return;
         }
         let mut state = self.session.lock();
-        state.is_leaving = false;
-        let is_nobodys = !state.opened && state.claims.len() <= 1;
+        state.attachment = Attachment::Free;
+        let is_nobodys = !state.is_established() && state.contenders.waiting.len() <= 1;
         state.store_terms(self.hub, Some(self.hub.plane.clock.now_ms())); // in place of those of this connection
         drop(state);
         if is_nobodys {
@@ -182,12 +182,12 @@ impl Entering<'_> {
                     let mut reserved = Reserved { hub: self.hub, session, is_kept: false };
                     let is_durable = self.is_durable(commit).await;
                     let state = session.lock();
-                    if state.ended {
+                    if state.has_ended() {
                         return Ok(false); // an operator has ended the session meanwhile
                     }
                     // An existing session is opened even if the disk has failed, because its messages can
                     // still be read.
-                    let is_read = state.opened && self.is_read_only();
+                    let is_read = state.is_established() && self.is_read_only();
                     if !is_durable && !is_read {
                         drop(state);
                         return Err(NOT_STORED);
@@ -228,8 +228,8 @@ impl Entering<'_> {
     /// packets to handle.
     fn is_overtaken(&self, state: &SessionState) -> bool {
         let accepted = self.arrival.accepted;
-        let is_last = state.claims.last().is_none_or(|last| *last <= accepted);
-        let is_before_holder = accepted < state.accepted && self.arrival.last() < state.answered;
+        let is_last = state.contenders.waiting.last().is_none_or(|last| *last <= accepted);
+        let is_before_holder = accepted < state.contenders.accepted && self.arrival.last() < state.contenders.answered;
         is_before_holder || !(is_last || self.has_more)
     }
 
@@ -239,7 +239,7 @@ impl Entering<'_> {
         let Self { hub, terms, greeting, .. } = *self;
         let mut machine = Session::default();
         let mut packets = Vec::new();
-        let is_present = state.opened && !terms.clean_start;
+        let is_present = state.is_established() && !terms.clean_start;
         machine.accept(commit_opening(is_present, &state.queue), terms, &hub.options.protocol, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
         hub.counters.taken_over.add(1);
@@ -248,7 +248,7 @@ impl Entering<'_> {
 
     /// Returns true if an earlier connection is still waiting, because its client has sent more than a CONNECT.
     fn is_after_others(&self, state: &SessionState) -> bool {
-        state.claims.first().is_some_and(|first| *first < self.arrival.accepted)
+        state.contenders.waiting.first().is_some_and(|first| *first < self.arrival.accepted)
     }
 
     fn try_open(&self, session: &Arc<SharedSession>) -> Attempt {
@@ -256,7 +256,7 @@ impl Entering<'_> {
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
         let state = &mut *guard;
-        if state.ended {
+        if state.has_ended() {
             return Attempt::Again;
         }
         if state.is_anothers(hub, self.identity) {
@@ -268,20 +268,22 @@ impl Entering<'_> {
         if self.is_after_others(state) {
             return Attempt::Held;
         }
-        if state.connected.is_some() {
-            state.close = Some(ReasonCode::SESSION_TAKEN_OVER);
+        if state.is_connected() {
+            state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
             state.wake();
             return Attempt::Held;
         }
-        if state.is_leaving {
+        if !state.is_free() {
             return Attempt::Held;
         }
-        if state.opened && (terms.clean_start || state.is_expired(now_ms) || state.is_planted(hub, self.identity)) {
+        if state.is_established()
+            && (terms.clean_start || state.is_expired(now_ms) || state.is_planted(hub, self.identity))
+        {
             drop(guard);
             return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
         }
         if let Some(commit) = store_opening(hub, session, state, self.identity, terms, will) {
-            state.is_leaving = true;
+            state.attachment = Attachment::Reserved;
             return Attempt::Stored(commit);
         }
         self.attach(session, guard);
@@ -295,16 +297,15 @@ impl Entering<'_> {
         let Self { hub, identity, terms, will, greeting, arrival, .. } = *self;
         let now_ms = hub.plane.clock.now_ms();
         let state = &mut *guard;
-        state.is_leaving = false;
-        state.accepted = arrival.accepted;
-        state.answered = arrival.answered();
-        let proof = commit_opening(state.opened, &state.queue);
+        state.contenders.accepted = arrival.accepted;
+        state.contenders.answered = arrival.answered();
+        let proof = commit_opening(state.is_established(), &state.queue);
         let is_another = state.read_by(hub, identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
         state.ask_anew(hub, is_another);
         if !state.machine.accept(proof, terms, &hub.options.protocol, greeting, &mut state.outbox) {
-            state.close = Some(ReasonCode::PACKET_TOO_LARGE);
+            state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
         state.watch_grant(hub);
         state.set_prefetch(self.prefetch);
@@ -314,7 +315,7 @@ impl Entering<'_> {
         session.set_heard(now_ms);
         session.note_room(state);
         let connection = state.connection;
-        let silence_ms_max = state.silence_ms_max;
+        let silence_ms_max = state.silence_ms_max();
         drop(guard);
         if silence_ms_max > 0 {
             let note = KeepAliveCheck { place: hub.registry.place(session), connection };
@@ -347,10 +348,11 @@ fn store_opening(
         state.durable = Some(Box::new(Durable::define(journal, session)));
     }
     let has_will = state.will.is_some();
+    let is_established = state.is_established();
     let has_new_rights = state.reader().is_some_and(|reader| !reader.has_grant_of(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
-        || !state.opened
+        || !is_established
         || state.session_expiry_s != terms.session_expiry_s
         || has_new_rights
         || has_will

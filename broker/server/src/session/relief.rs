@@ -37,7 +37,7 @@ pub(crate) async fn relieve(hub: &Hub) {
             break;
         }
         let mut state = session.lock();
-        if !state.ended {
+        if !state.has_ended() {
             excess = excess.saturating_sub(state.let_go(hub));
         }
     }

@@ -23,7 +23,7 @@ mod replicated;
 mod rights;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -33,7 +33,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use primer::{
-    cluster::{Confirmation, Stamp},
+    cluster::Stamp,
     face::{Charge, SubscriberKey},
     journal::{self, Change, QueueId, Whereabouts},
 };
@@ -51,12 +51,13 @@ use tokio::sync::Notify;
 use crate::{
     access::Identity,
     hub::Hub,
-    inspect::traffic::{AckTimer, Ages, Traffic, Visit},
+    inspect::traffic::{Ages, Traffic, Visit},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     loops::Claim,
     publish::batch::{Batch, Burst},
     schema::{self, Share},
     session::{
+        attachment::{Attachment, Connected, Contenders, Stage},
         buffers::{self, KEPT_BYTES_MAX},
         delivery::{Delivered, Queued, Wish},
         filters::Filters,
@@ -94,28 +95,17 @@ pub(crate) struct SessionState {
     pub(crate) queue: Backlog<Queued>,
     /// Encoded packets that the connection has not taken yet.
     pub(crate) outbox: Vec<u8>,
-    /// Number of bytes that the connection has taken and not written yet.
-    pub(crate) unwritten: usize,
-    pub(crate) waker: Option<Waker>,
-    /// True while the socket is full. New output then does not wake the connection, because the socket will.
-    pub(crate) is_blocked: bool,
-    /// Identity of the connected client; `None` without a connection.
-    pub(crate) connected: Option<Arc<Identity>>,
+    pub(crate) attachment: Attachment,
+    pub(crate) stage: Stage,
+    pub(crate) contenders: Contenders,
     /// Time in the cluster at which the client has last connected, at any node.
     pub(crate) claim: Option<Box<Stamp>>,
     /// Part of a persistent session in a cluster.
     pub(crate) replica: Option<Box<SessionReplica>>,
-    /// Answers of other nodes that the output waits for.
-    gate: Option<Arc<Confirmation>>,
     /// Identity of the client that is connected or was connected last, also before a restart. `None` if there was none.
     reader: Option<Arc<Identity>>,
     /// True if the client may not read all messages of its subscriptions or of the queue. Each message is then checked.
     pub(crate) is_restricted: bool,
-    /// Request to end the connection, with the reason for the client.
-    pub(crate) close: Option<ReasonCode>,
-    /// True once the connection has handled all input that had arrived when its end was requested or the
-    /// broker stopped.
-    pub(crate) is_heard_out: bool,
     /// Look-ups of retained messages that are not finished.
     pub(crate) replays: Replays,
     /// Packet identifier of the PUBREC that is being handled.
@@ -136,30 +126,14 @@ pub(crate) struct SessionState {
     pub(crate) subscriptions: Filters,
     /// Bytes charged for the subscriptions.
     pub(crate) subscription_bytes: usize,
-    /// Bytes charged for the client's topic aliases.
-    alias_bytes: usize,
-    /// True while a connection releases the session, or waits for the store to open it. No other connection may open
-    /// the session then.
-    pub(crate) is_leaving: bool,
-    /// Places in the order of arrival of the last connection that opened the session, and of its CONNACK.
-    pub(crate) accepted: u64,
-    pub(crate) answered: u64,
-    /// Places in the order of arrival of the connections that wait for the session.
-    pub(crate) claims: BTreeSet<u64>,
-    /// True once the session has ended and must not be used any more.
-    pub(crate) ended: bool,
-    /// True once a connection has opened the session, also before a restart.
-    pub(crate) opened: bool,
     /// Number of the current connection, so that references to earlier connections are recognized.
     pub(crate) connection: u32,
-    /// Longest permitted silence of the client in milliseconds; 0 for no limit.
-    pub(crate) silence_ms_max: u32,
     charge: Charge,
     pub(crate) membership: Membership,
     pub(crate) traffic: Traffic,
     pub(crate) visit: Option<Visit>,
-    pub(crate) ack_timer: Option<Box<AckTimer>>,
-    /// Numbers of bridged messages whose publishes have no outcome yet, oldest first.
+    /// Numbers of bridged messages whose publishes have no outcome yet, oldest first. The inlet of a bridge has some
+    /// too, without a connection.
     #[expect(clippy::box_collection, reason = "most sessions have none")]
     pub(crate) marks: Option<Box<VecDeque<(PublishToken, Claim)>>>,
     /// Age of the queue; `None` if the last sweep has found no message.
@@ -193,17 +167,13 @@ impl SharedSession {
             machine: Session::default(),
             queue,
             outbox: Vec::new(),
-            unwritten: 0,
-            waker: None,
-            is_blocked: false,
-            connected: None,
+            attachment: Attachment::Free,
+            stage: Stage::New,
+            contenders: Contenders::default(),
             claim: None,
             replica: None,
-            gate: None,
             reader: None,
             is_restricted: false,
-            close: None,
-            is_heard_out: false,
             replays: Replays::default(),
             receiving: None,
             consuming: None,
@@ -215,20 +185,11 @@ impl SharedSession {
             durable: None,
             subscriptions: Filters::default(),
             subscription_bytes: 0,
-            alias_bytes: 0,
-            is_leaving: false,
-            accepted: 0,
-            answered: 0,
-            claims: BTreeSet::new(),
-            ended: false,
-            opened: false,
             connection: 0,
-            silence_ms_max: 0,
             charge: Charge::default(),
             membership: Membership::default(),
             traffic: Traffic::default(),
             visit: None,
-            ack_timer: None,
             marks: None,
             ages: None,
         };
@@ -261,7 +222,7 @@ impl SharedSession {
 
     /// Updates the numbers for [`Self::room`].
     pub(crate) fn note_room(&self, state: &SessionState) {
-        let is_open = state.connected.is_some() && state.backlog() < PUMP_BYTES_MAX;
+        let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
         let credit = if state.queue.has_ready() { 0 } else { state.machine.credit() };
         for (room, now) in self.room.iter().zip([if is_open { usize::MAX } else { 0 }, credit]) {
             room.store(now, Ordering::Relaxed);
@@ -303,7 +264,7 @@ impl SharedSession {
         mut answer: impl FnMut(usize, Delivered),
     ) {
         let mut state = self.lock();
-        if state.ended {
+        if state.has_ended() {
             drop(state);
             which.for_each(|index| answer(index, Delivered::Gone));
             return;
@@ -316,7 +277,7 @@ impl SharedSession {
         state.ensure_buffer();
         let qos = wish.qos.min(burst.first().qos);
         // While QoS 0 messages are queued, new ones wait behind the queued ones.
-        let waits = hub.options.queue_qos0 && (state.connected.is_none() || state.queue.has_ready());
+        let waits = hub.options.queue_qos0 && (!state.is_connected() || state.queue.has_ready());
         if state.replica.is_some() && state.deliver_to_holders(hub, batch, wish, burst, which.clone(), &mut answer) {
             // the holders have the messages
         } else if qos == QoS::AtMostOnce && !waits {
@@ -334,7 +295,7 @@ impl SessionState {
     /// Provides a buffer for output. A connection whose socket is full gets none, because it might hold the
     /// buffer for long.
     pub(crate) fn ensure_buffer(&mut self) {
-        if self.outbox.capacity() == 0 && self.connected.is_some() && !self.is_blocked {
+        if self.outbox.capacity() == 0 && self.attachment.connected().is_some_and(|connected| !connected.is_blocked) {
             self.outbox = buffers::take();
         }
     }
@@ -342,15 +303,14 @@ impl SessionState {
     /// Accounts for new output. Moves the waker of a sleeping connection to `wakers`, so that the connection is woken
     /// once, at the end of the batch.
     pub(crate) fn touch(&mut self, hub: &Hub, wakers: &mut Vec<Waker>) {
-        if self.connected.is_none() || (self.is_blocked && self.close.is_none()) {
-            self.account(hub);
-        } else if self.waker.is_none() {
-            if self.queue.memory() + self.outbox.len() > self.charge.bytes() + UNACCOUNTED_BYTES_MAX {
-                self.account(hub);
-            }
-        } else if let Some(waker) = self.waker.take() {
+        // A connection with a full socket is woken by the socket.
+        let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
+        let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(hub) };
+        if let Some(waker) = connected.waker.take() {
             self.account(hub);
             wakers.push(waker);
+        } else if self.queue.memory() + self.outbox.len() > self.charge.bytes() + UNACCOUNTED_BYTES_MAX {
+            self.account(hub);
         }
     }
 
@@ -368,9 +328,17 @@ impl SessionState {
         self.ages.as_ref()?.age_ms(now_ms, self.queue.floor().0)
     }
 
+    /// Records the bytes that the connection has taken and not written, and whether its socket is full.
+    pub(crate) const fn note_unwritten(&mut self, bytes: usize, is_blocked: bool) {
+        if let Some(connected) = self.attachment.connected_mut() {
+            connected.unwritten = bytes;
+            connected.is_blocked = is_blocked;
+        }
+    }
+
     /// Wakes the connection immediately.
     pub(crate) fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
+        if let Some(waker) = self.attachment.connected_mut().and_then(|connected| connected.waker.take()) {
             waker.wake();
         }
     }
@@ -380,7 +348,7 @@ impl SessionState {
         let names = self.reader.as_ref().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
             + names
-            + self.alias_bytes
+            + self.attachment.connected().map_or(0, |connected| connected.alias_bytes)
             + self.subscription_bytes
             + self.will.as_ref().map_or(0, |will| will.bytes());
         // Buffers of the usual size are passed on between connections, so that only the content is charged here.
@@ -389,7 +357,7 @@ impl SessionState {
         let bytes = fixed
             + self.queue.memory()
             + outbox
-            + self.unwritten
+            + self.unwritten()
             + held
             + self.replica.as_ref().map_or(0, |one| one.memory());
         self.charge.set(&hub.plane.budget, bytes);
@@ -399,8 +367,8 @@ impl SessionState {
     /// Updates the charge if the topic aliases have changed.
     pub(crate) fn account_aliases(&mut self, hub: &Hub) {
         let bytes = self.machine.alias_bytes();
-        if bytes != self.alias_bytes {
-            self.alias_bytes = bytes;
+        if let Some(connected) = self.attachment.connected_mut().filter(|connected| connected.alias_bytes != bytes) {
+            connected.alias_bytes = bytes;
             self.account(hub);
         }
     }
@@ -419,12 +387,12 @@ impl SessionState {
     /// Frees memory of a session whose party exceeds its share. Closes a connection that does not read, or else drops
     /// the oldest queued messages. Returns the number of bytes that this frees.
     pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
-        if self.connected.is_some() && self.is_blocked && self.close.is_none() {
+        if self.is_blocked() && self.attachment.close_reason().is_none() {
             tracing::warn!(
                 client = &*self.client_id,
                 "does not read, and its user or address has its share of the memory"
             );
-            self.close = Some(ReasonCode::QUOTA_EXCEEDED);
+            self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
             hub.counters.slow_closed.add(1);
             self.wake();
             return self.backlog();
@@ -438,7 +406,7 @@ impl SessionState {
 
     /// Returns the number of bytes on their way to the client.
     pub(crate) fn backlog(&self) -> usize {
-        self.outbox.len() + self.unwritten + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
+        self.outbox.len() + self.unwritten() + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
     }
 
     /// Returns true if the client keeps causing answers without reading them.
@@ -453,21 +421,53 @@ impl SessionState {
     pub(crate) fn has_room_for_retained(&self) -> bool {
         let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
             || self.replica.as_ref().is_some_and(|replica| replica.is_parking());
-        self.connected.is_some() && !holds && !self.queue.has_ready() && self.backlog() < PUMP_BYTES_MAX
+        self.is_connected() && !holds && !self.queue.has_ready() && self.backlog() < PUMP_BYTES_MAX
     }
 
     /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
     /// open until the client has taken all waiting messages, or until the time for that is up.
     pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
-        let drains = self.close == Some(ReasonCode::SERVER_SHUTTING_DOWN) && !hub.is_cutting();
+        let drains = self.attachment.close_reason() == Some(ReasonCode::SERVER_SHUTTING_DOWN) && !hub.is_cutting();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
         let waits = !self.queue.is_empty() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
-        self.close.filter(|_| !(drains && waits))
+        self.attachment.close_reason().filter(|_| !(drains && waits))
     }
 
     /// Returns true if no connection has the session, or is opening or releasing it.
     pub(crate) const fn is_free(&self) -> bool {
-        self.connected.is_none() && !self.is_leaving
+        matches!(self.attachment, Attachment::Free)
+    }
+
+    pub(crate) const fn is_connected(&self) -> bool {
+        self.attachment.connected().is_some()
+    }
+
+    pub(crate) const fn has_ended(&self) -> bool {
+        matches!(self.stage, Stage::Ended)
+    }
+
+    /// Returns true if a connection has opened the session, and the session has not ended.
+    pub(crate) const fn is_established(&self) -> bool {
+        matches!(self.stage, Stage::Established)
+    }
+
+    /// Returns the identity of the connected client.
+    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+        self.attachment.connected().map(|connected| &connected.identity)
+    }
+
+    /// Returns true while the socket of the connection is full.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.attachment.connected().is_some_and(|connected| connected.is_blocked)
+    }
+
+    /// Returns the longest permitted silence of the client in milliseconds; 0 for no limit.
+    pub(crate) fn silence_ms_max(&self) -> u32 {
+        self.attachment.connected().map_or(0, |connected| connected.silence_ms_max)
+    }
+
+    fn unwritten(&self) -> usize {
+        self.attachment.connected().map_or(0, |connected| connected.unwritten)
     }
 
     /// Starts a connection.
@@ -475,35 +475,27 @@ impl SessionState {
         if let Some(durable) = &mut self.durable {
             durable.attach();
         }
-        self.connected = Some(identity);
-        self.close = None;
-        self.is_heard_out = false;
+        self.attachment =
+            Attachment::Connected(Connected::new(identity, keep_alive::silence_ms_max(terms.keep_alive_s)));
         self.claim = None;
-        self.gate = None;
         self.will = will;
         self.session_expiry_s = terms.session_expiry_s;
-        self.opened = true;
+        self.stage = Stage::Established;
         self.connection = self.connection.wrapping_add(1);
-        self.silence_ms_max = keep_alive::silence_ms_max(terms.keep_alive_s);
-        self.is_blocked = false;
-        self.unwritten = 0;
         self.outbox.clear();
     }
 
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
         self.machine.detach();
-        self.ack_timer = None;
         self.marks = None;
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);
         self.leave_queues(hub, leaving);
-        self.connected = None;
+        self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
         self.replica.iter_mut().for_each(|replica| replica.ownership.handle_disconnect(now_ms));
         self.announce_all(hub);
-        self.waker = None;
         self.outbox = Vec::new();
-        self.unwritten = 0;
         self.ends_at_ms = match self.session_expiry_s {
             SESSION_NEVER_EXPIRES => u64::MAX,
             seconds => now_ms + u64::from(seconds) * 1000,
@@ -539,8 +531,8 @@ impl SessionState {
 
     /// Returns true if the session has expired.
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        self.connected.is_none()
-            && self.opened
+        !self.is_connected()
+            && self.is_established()
             && self.session_expiry_s != SESSION_NEVER_EXPIRES
             && now_ms >= self.ends_at_ms
     }
@@ -549,7 +541,7 @@ impl SessionState {
     /// [`handover::end`](super::handover::end) removes from the store.
     pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
         let mut rest = None;
-        self.ended = true;
+        self.stage = Stage::Ended;
         self.announce_all(hub);
         self.stop_replicating();
         self.machine.clear();

@@ -177,7 +177,7 @@ pub(crate) fn subscribe(
     let is_held = state.durable.is_some() && journal.is_some() || confirmation.is_some();
     let out = if is_held { &mut held } else { &mut state.outbox };
     if !state.machine.answer_subscribe(packet.packet_id, &codes, why, out) {
-        state.close = Some(ReasonCode::PACKET_TOO_LARGE);
+        state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
     let mut commit = None;
     if let (Some(durable), Some(journal)) = (&mut state.durable, journal) {
@@ -247,7 +247,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     let mut held = Vec::new();
     let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
     if !state.machine.answer_unsubscribe(packet.packet_id, &codes, out) {
-        state.close = Some(ReasonCode::PACKET_TOO_LARGE);
+        state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
         packet.filters.iter().for_each(|(whole, _)| durable.remove(schema::filter_key(whole)));

@@ -98,7 +98,7 @@ pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, 
     let Some(service) = hub.devices.service() else { return };
     let (totals, close) = {
         let state = session.lock();
-        (state.traffic.totals(), state.close)
+        (state.traffic.totals(), state.attachment.close_reason())
     };
     // A client that moves may close its old socket before the broker does.
     let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);

@@ -116,7 +116,7 @@ impl Snapshot {
         let mut queued_bytes = 0;
         for session in &sessions {
             let state = session.lock();
-            connected += u64::from(state.connected.is_some());
+            connected += u64::from(state.is_connected());
             queued += state.queue.len() as u64;
             queued_bytes += state.queue.bytes() as u64;
         }

@@ -114,7 +114,7 @@ impl Fixture {
         drop(client);
         let session = self.broker.hub.registry.get(client_id).unwrap();
         timeout(async {
-            while session.lock().connected.is_some() {
+            while session.lock().is_connected() {
                 sleep(Duration::from_millis(1)).await;
             }
         })

@@ -194,7 +194,7 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     assert!(store.ended(durable.submit(hub.plane.journal().unwrap())).await);
     let mut state = session.lock();
     state.durable = Some(Box::new(durable));
-    state.opened = true;
+    state.stage = crate::session::attachment::Stage::Established;
     state.session_expiry_s = u32::MAX;
     drop(state);
     session

@@ -106,7 +106,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     let _ = timeout(MOVE_PATIENCE, all_have_answered).await;
     let mut state = session.lock();
     let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
-    let is_free = state.connected.is_none();
+    let is_free = !state.is_connected();
     if let Some(replica) = &mut state.replica {
         replica.ownership.end_move();
         if replica.ownership.is_home() && is_free {

@@ -48,8 +48,8 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
             is_drained &= !replica.ownership.is_home()
                 && replica.messages.is_idle()
                 && replica.is_placed(hub.replication.view_number());
-            if state.connected.is_some() && state.close.is_none() {
-                state.close = Some(ReasonCode::USE_ANOTHER_SERVER);
+            if state.is_connected() && state.attachment.close_reason().is_none() {
+                state.attachment.force_close(ReasonCode::USE_ANOTHER_SERVER);
                 state.wake();
             }
         }

@@ -18,7 +18,9 @@ use crate::{
     hub::{Hub, Timer},
     limits::SWEEP_PAUSE_MS,
     schema,
-    session::{SessionState, SharedSession, end, state::durable::Durable, stored_subscription, will::Will},
+    session::{
+        SessionState, SharedSession, attachment::Stage, end, state::durable::Durable, stored_subscription, will::Will,
+    },
 };
 
 /// Carries out rows that other nodes have changed.
@@ -49,7 +51,7 @@ pub(super) fn begin(rows: &Rows<'_>) {
         if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
             rows.write(&one.client_id, Some(&row), first);
         }
-        if state.will.is_some() && state.connected.is_none() {
+        if state.will.is_some() && !state.is_connected() {
             // After a quick restart, the client has as much time to return as after the loss of the node.
             state.will_due_ms = state.will_due_ms.max(hub.replication.lost_at_ms(rows.own));
             hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&one.client_id)));
@@ -79,10 +81,10 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
     }
     if let Some(local) = hub.registry.get(client_id) {
         let mut state = local.lock();
-        if state.connected.is_some() {
+        if state.is_connected() {
             return stamp.into_iter().for_each(|stamp| while_connected(rows, &local, &mut state, row.as_ref(), stamp));
         }
-        if state.is_leaving || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
+        if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
             return hub.replication.defer(client_id);
         }
         if state.replica.as_ref().is_some_and(|replica| !ownership::continues(row.as_ref(), replica.note.epoch)) {
@@ -110,7 +112,8 @@ fn while_connected(
     let Some(claim) = state.claim.as_deref().copied() else { return };
     let client_id = &*session.client_id;
     let is_waking = rows.cluster.membership().is_waking(hub.plane.clock.now_ms());
-    let connection = LocalConnection { node: rows.own, claim, is_closing: state.close.is_some(), is_waking };
+    let connection =
+        LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
     match connection.judge(row, stamp) {
         Verdict::Keep => {}
         Verdict::Yield => {
@@ -141,7 +144,7 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     let hub = rows.hub;
     let mut guard = session.lock();
     let state = &mut *guard;
-    if state.connected.is_some() || state.is_leaving || state.ended {
+    if !state.is_free() || state.has_ended() {
         return hub.replication.defer(&session.client_id);
     }
     let is_new = state.replica.is_none();
@@ -150,7 +153,7 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
             state.durable = Some(Box::new(Durable::define(journal, session)));
         }
         state.replicate(hub, None, DotSet::default(), |_| None);
-        state.opened = true;
+        state.stage = Stage::Established;
     }
     let Some(replica) = &mut state.replica else { return };
     let known_claim = state.claim.as_deref().copied().filter(|_| !is_new);

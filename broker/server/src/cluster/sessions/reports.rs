@@ -106,7 +106,7 @@ fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
 }
 
 const fn is_ending(state: &SessionState) -> bool {
-    !state.is_free() && state.close.is_some()
+    state.attachment.close_reason().is_some()
 }
 
 /// Returns a confirmation for the time at which a closing connection has ended, and all nodes have its last messages.

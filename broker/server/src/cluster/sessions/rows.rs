@@ -76,7 +76,7 @@ impl<'h> Rows<'h> {
             home: self.own.0,
             epoch: state.replica.as_ref().map_or(0, |replica| replica.note.epoch),
             is_persistent: state.replica.is_some(),
-            is_connected: state.connected.is_some(),
+            is_connected: state.is_connected(),
             expiry_s: state.session_expiry_s,
             identity: state.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
             will: state.will.as_ref().map(|will| will.to_stored().into()),
@@ -103,7 +103,7 @@ impl<'h> Rows<'h> {
         self.share_positions(session);
         if let Some(stamp) = self.own_stamp(session) {
             let state = session.lock();
-            if !state.ended {
+            if !state.has_ended() {
                 self.revise(&session.client_id, self.row_of(&state).as_deref(), stamp);
             }
         }

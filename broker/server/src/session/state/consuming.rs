@@ -332,9 +332,9 @@ impl SessionState {
 
     fn may_consume(&self) -> bool {
         let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
-        self.connected.is_some()
+        self.is_connected()
             && !holds
-            && self.close.is_none()
+            && self.attachment.close_reason().is_none()
             && !self.may_pump()
             && self.machine.credit() > 0
             && self.backlog() < PUMP_BYTES_MAX

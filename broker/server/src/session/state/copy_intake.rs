@@ -167,7 +167,7 @@ impl SessionState {
         let is_hung = !held.is_first && journal.is_some_and(|journal| journal.is_hung()) && accepts_short();
         let unwritable =
             if is_hung { Some(Refused::DiskFailed) } else { journal.and_then(|one| one.takes_writes().err()) };
-        let is_volatile = unwritable.is_some() && !decides && self.connected.is_some() && accepts_short();
+        let is_volatile = unwritable.is_some() && !decides && self.is_connected() && accepts_short();
         let room = self.check_room(hub, held).and_then(|()| match unwritable {
             _ if is_volatile => Ok(()),
             Some(why) => Err(why),
@@ -208,7 +208,7 @@ impl SessionState {
             },
         };
         batch.dot = None;
-        if !decides && self.connected.is_some() {
+        if !decides && self.is_connected() {
             self.pump(hub, batch.now_ms);
         }
         self.schedule(hub);
@@ -234,7 +234,7 @@ impl SessionState {
     /// known to be missing.
     fn check_disk(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(journal) = hub.plane.journal() else { return Ok(()) };
-        let is_awaited = held.is_first || self.connected.is_some() && !self.queue.has_ready();
+        let is_awaited = held.is_first || self.is_connected() && !self.queue.has_ready();
         if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
             return Err(Refused::DiskLimit);
         }
@@ -296,7 +296,7 @@ impl SessionState {
         }
         assert!(replica.messages.insert(position.0, dot), "an admitted message is new");
         hub.counters.repaired.add(u64::from(held.supply == Supply::Repaired));
-        if self.queue.ready_len() > READY_KEPT_MAX || self.connected.is_none() {
+        if self.queue.ready_len() > READY_KEPT_MAX || self.attachment.connected().is_none() {
             self.queue.chill();
         }
         let Some(durable) = self.durable.as_mut().filter(|_| is_stored) else {

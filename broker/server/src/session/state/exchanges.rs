@@ -139,7 +139,9 @@ impl SessionState {
 
     /// Makes all output that the connection has not taken yet wait for other nodes.
     pub(crate) fn add_gate(&mut self, confirmations: impl IntoIterator<Item = Arc<Confirmation>>) {
-        self.gate = Confirmation::all(self.gate.take().into_iter().chain(confirmations));
+        if let Some(connected) = self.attachment.connected_mut() {
+            connected.gate = Confirmation::all(connected.gate.take().into_iter().chain(confirmations));
+        }
     }
 
     /// Returns the confirmation that the present output has to wait for.
@@ -148,7 +150,7 @@ impl SessionState {
         if self.replica.is_some() {
             self.tell_exchanges(hub);
         }
-        self.gate.take()
+        self.attachment.connected_mut()?.gate.take()
     }
 
     /// Sends changed exchanges at QoS 2 to the followers.

@@ -35,7 +35,7 @@ impl SessionState {
         burst: Burst<'_, '_>,
         which: impl ExactSizeIterator<Item = usize>,
     ) {
-        if self.connected.is_none() {
+        if !self.is_connected() {
             // Figures and events of the broker itself do not count as lost messages.
             if !burst.first().topic.starts_with("$SYS/") {
                 self.note_drops(hub, Reason::Offline, which.len() as u64, burst.first().topic);
@@ -73,8 +73,8 @@ impl SessionState {
         }
         if self.backlog() > hub.options.outbox_bytes_max {
             self.drop_unsent(hub, Reason::SlowConsumer, publication);
-            if hub.options.disconnect_slow_consumers && self.close.is_none() {
-                self.close = Some(ReasonCode::QUOTA_EXCEEDED);
+            if hub.options.disconnect_slow_consumers && self.attachment.close_reason().is_none() {
+                self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
                 hub.counters.slow_closed.add(1);
             }
             return;
@@ -156,7 +156,7 @@ impl SessionState {
         if goes_at_all {
             self.pump(hub, batch.now_ms);
         } else {
-            if self.queue.ready_len() > READY_KEPT_MAX || self.connected.is_none() {
+            if self.queue.ready_len() > READY_KEPT_MAX || !self.is_connected() {
                 self.queue.chill();
             }
             self.count_dropped(hub);

@@ -26,7 +26,7 @@ impl SessionState {
     pub(super) fn orphans(&mut self) -> Vec<u32> {
         let is_former =
             self.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home() || replica.foreign.is_some());
-        if !is_former || self.connected.is_some() {
+        if !is_former || self.is_connected() {
             return Vec::new();
         }
         let orphans = packet_ids(&self.open_exchanges(false));

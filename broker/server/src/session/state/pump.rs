@@ -255,7 +255,7 @@ impl SessionState {
         hub.plane.drops.add(reason, count);
         hub.session_drops.add(&self.client_id, reason, count);
         self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
-        let identity = self.connected.as_deref();
+        let identity = self.identity().map(|identity| &**identity);
         hub.note(&Event {
             kind: Kind::Drop,
             client: &self.client_id,

@@ -44,8 +44,11 @@ impl SessionState {
         let Some(cluster) = hub.plane.node.cluster() else { return };
         let actor = || hub.replication.new_actor(cluster);
         let is_new = note.is_none();
-        let note =
-            note.unwrap_or_else(|| ReplicaNote { epoch: 0, served_ms: u64::from(self.opened), first_actor: actor() });
+        let note = note.unwrap_or_else(|| ReplicaNote {
+            epoch: 0,
+            served_ms: u64::from(self.is_established()),
+            first_actor: actor(),
+        });
         let first = |position: u64| Dot { actor: note.first_actor, number: position + 1 };
         if is_new && !self.queue.is_empty() {
             // Other nodes would search for the messages that were delivered before.
@@ -126,7 +129,7 @@ impl SessionState {
         let view = hub.replication.view();
         replica.resumed.retain(|dot, _| !replica.messages.is_done(*dot)); // these have had their PUBREL
         let mut removed = replica.messages.handle_report(&view, from, report);
-        if self.connected.is_none() && self.machine.in_flight() == 0 {
+        if self.attachment.connected().is_none() && self.machine.in_flight() == 0 {
             removed.extend(replica.messages.take_misplaced(&view));
         }
         if let Some(durable) = &mut self.durable {
@@ -245,7 +248,8 @@ impl SessionState {
     /// Ends the connection, because the client has connected to another node. After a partition that may be long ago,
     /// and the will would declare a connected client dead.
     pub(crate) fn yield_to_later(&mut self, hub: &Hub) {
-        let is_new = self.close.replace(ReasonCode::SESSION_TAKEN_OVER) != Some(ReasonCode::SESSION_TAKEN_OVER);
+        let is_new = self.attachment.close_reason() != Some(ReasonCode::SESSION_TAKEN_OVER);
+        self.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
         let now_ms = hub.plane.clock.now_ms();
         hub.replication.note_yield(now_ms);
         if hub.replication.membership().is_healing(now_ms) {
@@ -296,10 +300,12 @@ impl SessionState {
     /// Updates the routes of the cluster for one filter. A connected client needs routes for QoS 0 and for its share
     /// groups. All other messages are addressed by name.
     pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
-        let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else { return };
-        let exists =
-            !self.ended && self.subscriptions.contains(whole) && is_routed(&hub.plane.node, hub.address_of(whole));
-        let is_online = exists && self.connected.is_some();
+        let Some(cluster) = hub.plane.node.cluster().filter(|_| self.replica.is_some()) else { return };
+        let exists = !self.has_ended()
+            && self.subscriptions.contains(whole)
+            && is_routed(&hub.plane.node, hub.address_of(whole));
+        let is_online = exists && self.is_connected();
+        let Some(replica) = &mut self.replica else { return };
         let set = |known: &mut BTreeSet<Box<str>>, interest, route: &str, is_wanted| {
             if if is_wanted { known.insert(whole.into()) } else { known.remove(whole) } {
                 cluster.set_interest(interest, route, is_wanted);

@@ -86,15 +86,15 @@ impl SessionState {
     /// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and
     /// publishing of the will that is not permitted any more.
     pub(crate) fn access_changed(&mut self, hub: &Hub) {
-        if let Some(identity) = &self.connected
+        if let Some(identity) = self.identity()
             && !hub.may_stay(identity)
         {
             tracing::info!(client = &*self.client_id, "is not let in any more, and is disconnected");
-            self.close.get_or_insert(ReasonCode::NOT_AUTHORIZED);
+            self.attachment.request_close(ReasonCode::NOT_AUTHORIZED);
         }
         self.ask_anew(hub, true);
         self.ask_about_will(hub);
-        if self.connected.is_some() {
+        if self.is_connected() {
             self.join_queues_anew(hub);
             self.wake();
         }
@@ -103,11 +103,11 @@ impl SessionState {
     /// Disconnects a client with an expired grant, or sets the timer for the expiry. The expiry is a time of the wall
     /// clock, so the housekeeper calls this again at each sweep.
     pub(crate) fn watch_grant(&mut self, hub: &Hub) {
-        let Some(end_s) = self.grant_end_s().filter(|_| self.close.is_none()) else { return };
+        let Some(end_s) = self.grant_end_s().filter(|_| self.attachment.close_reason().is_none()) else { return };
         let clock = &hub.plane.clock;
         let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
         if left_ms == 0 {
-            self.close = Some(ReasonCode::NOT_AUTHORIZED);
+            self.attachment.force_close(ReasonCode::NOT_AUTHORIZED);
             self.wake();
         } else if u128::from(left_ms) <= 2 * SWEEP_INTERVAL.as_millis() {
             hub.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(&self.client_id)));
@@ -115,7 +115,7 @@ impl SessionState {
     }
 
     fn grant_end_s(&self) -> Option<u64> {
-        self.connected.as_ref()?.grant.as_ref()?.expires_unix_s
+        self.identity()?.grant.as_ref()?.expires_unix_s
     }
 
     /// Drops a will that the client may not publish any more.

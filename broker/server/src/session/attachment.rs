@@ -1,0 +1,117 @@
+//! States of a session: whether it has a connection, whether it has begun or ended, and which connections wait for it.
+
+use std::{collections::BTreeSet, sync::Arc, task::Waker};
+
+use primer::cluster::Confirmation;
+use primer_mqtt::ReasonCode;
+
+use crate::{access::Identity, inspect::traffic::AckTimer};
+
+/// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
+#[derive(Debug)]
+pub(crate) enum Attachment {
+    /// Any connection may open the session.
+    Free,
+    /// A connection waits for the store, and then opens the session.
+    Reserved,
+    Connected(Connected),
+    /// The connection has ended. The next one waits until the will and the end are published.
+    Releasing {
+        /// Reason for which the broker has ended the connection.
+        close: Option<ReasonCode>,
+    },
+}
+
+/// Part of a session that lasts as long as its connection.
+#[derive(Debug)]
+pub(crate) struct Connected {
+    pub(crate) identity: Arc<Identity>,
+    /// Waker of the connection while it sleeps.
+    pub(crate) waker: Option<Waker>,
+    /// Number of bytes that the connection has taken and not written yet.
+    pub(crate) unwritten: usize,
+    /// True while the socket is full. New output then does not wake the connection, because the socket will.
+    pub(crate) is_blocked: bool,
+    /// Answers of other nodes that the output waits for.
+    pub(crate) gate: Option<Arc<Confirmation>>,
+    /// Request to end the connection, with the reason for the client.
+    pub(crate) close: Option<ReasonCode>,
+    /// True once the connection has handled all input that had arrived when its end was requested or the
+    /// broker stopped.
+    pub(crate) is_heard_out: bool,
+    /// Longest permitted silence of the client in milliseconds; 0 for no limit.
+    pub(crate) silence_ms_max: u32,
+    /// Bytes charged for the client's topic aliases.
+    pub(crate) alias_bytes: usize,
+    pub(crate) ack_timer: Option<Box<AckTimer>>,
+}
+
+/// Stage in the life of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The first connection has not opened the session yet.
+    New,
+    /// A connection has opened the session, also before a restart or at another node.
+    Established,
+    /// The session must not be used any more.
+    Ended,
+}
+
+/// Connections that compete for a session, each by its place in the order of arrival.
+#[derive(Debug, Default)]
+pub(crate) struct Contenders {
+    /// Place of the last connection that opened the session.
+    pub(crate) accepted: u64,
+    /// Place of that connection's CONNACK.
+    pub(crate) answered: u64,
+    pub(crate) waiting: BTreeSet<u64>,
+}
+
+impl Attachment {
+    pub(crate) const fn connected(&self) -> Option<&Connected> {
+        if let Self::Connected(connected) = self { Some(connected) } else { None }
+    }
+
+    pub(crate) const fn connected_mut(&mut self) -> Option<&mut Connected> {
+        if let Self::Connected(connected) = self { Some(connected) } else { None }
+    }
+
+    /// Returns the reason for which the broker ends the connection, until the session is free again.
+    pub(crate) const fn close_reason(&self) -> Option<ReasonCode> {
+        match self {
+            Self::Connected(Connected { close, .. }) | Self::Releasing { close } => *close,
+            Self::Free | Self::Reserved => None,
+        }
+    }
+
+    /// Requests the end of the connection, if there is one. The reason of an earlier request stays.
+    pub(crate) fn request_close(&mut self, reason: ReasonCode) {
+        if let Self::Connected(connected) = self {
+            connected.close.get_or_insert(reason);
+        }
+    }
+
+    /// Requests the end of the connection, if there is one, and replaces the reason of an earlier request.
+    pub(crate) const fn force_close(&mut self, reason: ReasonCode) {
+        if let Self::Connected(connected) = self {
+            connected.close = Some(reason);
+        }
+    }
+}
+
+impl Connected {
+    pub(crate) const fn new(identity: Arc<Identity>, silence_ms_max: u32) -> Self {
+        Self {
+            identity,
+            waker: None,
+            unwritten: 0,
+            is_blocked: false,
+            gate: None,
+            close: None,
+            is_heard_out: false,
+            silence_ms_max,
+            alias_bytes: 0,
+            ack_timer: None,
+        }
+    }
+}
