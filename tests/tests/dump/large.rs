@@ -34,6 +34,10 @@ pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
 /// Returns the peak memory of the process in KiB, as measured by the system.
 fn memory_kib(child: &Child) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+    // `spawn` can return a moment before the child has left the memory of this process. Its name changes afterwards.
+    if !status.starts_with("Name:\tprimer") {
+        return 0;
+    }
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0)
 }
@@ -118,6 +122,7 @@ fn memory_does_not_follow_the_payloads() {
         println!("{what:8} {:6.2} s  {:6} KiB of memory at most", took.as_secs_f64(), peak_kib);
         // Only the index of the compaction and the ledger of the recovery grow with the number of messages.
         let allowed_kib = 64 * 1024 + messages / 8;
+        assert!(peak_kib > 0, "the memory of {what} was not measured");
         assert!(peak_kib < allowed_kib, "{what} took {peak_kib} KiB of memory, more than {allowed_kib}");
     }
     let count = |path: &str| fs::read(path).expect("a dump").split(|byte| *byte == b'\n').count();
