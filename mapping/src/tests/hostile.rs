@@ -162,7 +162,7 @@ fn what_closures_capture_is_freed() {
     ] {
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         for _ in 0..3 {
-            // It may fail.
+            // The call may fail, and must only return.
             let _ = call(&rules.rules()[0], &message("a", ""));
         }
         assert_eq!(ALIVE.load(Ordering::Relaxed), 0, "{script}");

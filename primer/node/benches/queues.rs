@@ -204,7 +204,7 @@ fn main() {
         let base = std::env::var_os("PRIMER_BENCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let directory = base.join(format!("primer-bench-{}", std::process::id()));
         throughput("durable", Some(&directory), 500_000);
-        // It is gone.
+        // A folder that stays behind does no harm.
         let _ = std::fs::remove_dir_all(&directory);
     }
     if is("rest") {

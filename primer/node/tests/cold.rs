@@ -97,7 +97,7 @@ async fn groups_empty_a_cold_backlog_from_different_places() {
                 while count(&got) < wanted {
                     let Ok(Some(job)) = timeout(Duration::from_millis(500), worker.next()).await else { continue };
                     note(&got, &job);
-                    // Once has nothing to say.
+                    // An at-most-once job needs no acknowledgement.
                     let _ = job.ack();
                 }
             }));

@@ -145,7 +145,7 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
         let cancelled = publisher.flush();
         let mut cancelled = std::pin::pin!(cancelled);
         let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
-        // It waits for the disk.
+        // The future is pending, because it waits for the disk.
         let _pending = Future::poll(cancelled.as_mut(), cx);
     }
     publisher.flush().await.unwrap();

@@ -90,9 +90,9 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
         extra.remove();
         drop(pulled);
         let other = node.queue("other").unwrap();
-        // It may be deleted.
+        // Another task may have deleted the queue.
         let _ = other.push("x").await;
-        // It is there.
+        // The queue may be gone already.
         let _ = node.delete_queue("other");
         drop(node.infos());
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -24,7 +24,7 @@ impl ScratchDir {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("primer-{name}-{}-{number}", std::process::id()));
         // Removes the directory of an older process with the same id.
-        // There was none.
+        // Usually no earlier run has left the folder.
         let _ = fs::remove_dir_all(&path);
         or_panic(&path, fs::create_dir_all(&path));
         Self(path)
@@ -82,7 +82,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            // It may be gone.
+            // The test may have removed the folder.
             let _ = fs::remove_dir_all(&self.0);
         }
     }

@@ -179,7 +179,7 @@ fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
             _ => break,
         }
     }
-    // Both may be gone.
+    // Both sockets may be closed already.
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
         // The program may stop reading before the end of the input.
-        // It may not want all.
+        // The program may exit before it has read all.
         let _ = stdin.write_all(&input);
     });
     let output = child.wait_with_output().expect("the program ends");

@@ -27,7 +27,7 @@ fn counting(output: &str) -> String {
 /// Starts a broker whose rules directory contains the script.
 fn serve_rules(place: &ScratchDir, data: &str, name: &str, script: &str) -> Broker {
     let rules = place.file("rules");
-    // None was left.
+    // The folder may not exist.
     let _ = fs::remove_dir_all(&rules);
     fs::create_dir_all(&rules).expect("a directory");
     fs::write(rules.join(name), script).expect("a script");

@@ -59,7 +59,7 @@ struct Running(Child);
 
 impl Running {
     fn stop(&mut self) {
-        // It is told.
+        // The process may have ended.
         let _ = Command::new("kill").arg(self.0.id().to_string()).status();
         assert!(self.0.wait().expect("its end").success());
     }
@@ -67,9 +67,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have ended.
         let _ = self.0.kill();
-        // It may have ended.
         let _ = self.0.wait();
     }
 }

@@ -33,7 +33,7 @@ fn unfinished_connects_take_their_share_and_no_more() {
     connect.resize(300_000, 0);
     let mut strangers: Vec<Raw> = (0..300).map(|_| Raw::connect(broker.addr())).collect();
     for stranger in &mut strangers {
-        // It may be sent away.
+        // The broker may have closed the connection.
         let _ = stranger.try_send(&connect);
     }
     let mut newcomer = Client::v5(broker.addr(), "newcomer");

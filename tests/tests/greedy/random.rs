@@ -73,7 +73,7 @@ fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
     if random.one_in(3) {
         packet = packet.will(wire::Will::new("a/b", &vec![b'w'; random.below(3_000)]).qos(1));
     }
-    // It may be sent away.
+    // The broker may have closed the connection.
     let _ = client.try_send(&packet.build());
     client
 }

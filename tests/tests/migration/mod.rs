@@ -51,7 +51,7 @@ const RIGHTS: &str = "# Everybody, with or without a name\n\
 
 impl Place {
     fn new() -> Option<Self> {
-        // It is there.
+        // Skips the test if mosquitto is not installed.
         let _ = peers::mosquitto("mosquitto")?;
         let folder = ScratchDir::new("migration");
         let mut authority = Authority::new("plant");
@@ -154,9 +154,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may be over.
+        // The process may have ended.
         let _ = self.0.kill();
-        // It is over.
         let _ = self.0.wait();
     }
 }

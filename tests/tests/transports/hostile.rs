@@ -112,7 +112,7 @@ fn noise_is_closed_on_every_transport() {
     for (name, address, _) in beginnings(&broker) {
         for length in [1, 2, 7, 100, 20_000] {
             let mut stream = TcpStream::connect(address).unwrap();
-            // It may be closed already.
+            // The broker may have closed the connection.
             let _ = stream.write_all(&noise(length));
             assert!(closes(&mut stream, TIMEOUT), "{name}: {length} bytes");
         }

@@ -67,7 +67,7 @@ fn the_header_stands_before_tls() {
         let mut b = server;
         // Copies until the connection closes.
         let _ = std::io::copy(&mut b, &mut a);
-        // It is over.
+        // The socket may be closed already.
         let _ = a.shutdown(std::net::Shutdown::Both);
         up.join().unwrap();
     });

@@ -118,9 +118,8 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have ended.
         let _ = self.child.kill();
-        // It has ended.
         let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("output of a worker:\n{}", self.output());

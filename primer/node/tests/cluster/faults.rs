@@ -52,7 +52,7 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
         workers.spawn(async move {
             while let Some(result) = reader.next().await {
                 got.lock().insert(result.text().unwrap().to_owned());
-                // It may come again.
+                // If the acknowledgement fails, the result comes again.
                 let _ = result.ack();
             }
         });

@@ -79,7 +79,7 @@ async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
 
 fn retained(hub: &Hub) -> Vec<String> {
     let mut found = Vec::new();
-    // One look finds all of it.
+    // The budget is enough for one look-up to find all topics.
     let _rest = hub.plane.retained.look_up("+", None, &mut 100, 0, |kept| {
         found.push(String::from_utf8_lossy(kept.message.payload()).into_owned());
         true

@@ -81,7 +81,7 @@ impl Site {
         let now_ms = self.now_ms;
         loop {
             if let Some((_, job)) = self.workers[index].busy.take_if(|(done_ms, _)| *done_ms <= now_ms) {
-                // It may be late.
+                // The lease may be over.
                 let _ = job.settle(&mut self.queue, now_ms, Verdict::Ack);
                 self.deal();
             }

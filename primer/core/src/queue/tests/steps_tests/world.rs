@@ -449,7 +449,7 @@ impl World {
                     note!(self, "{} is refused by the store", letter.id);
                     letter.is_void.set(true);
                     if let Some((id, _)) = id {
-                        // It was known.
+                        // The queue may have forgotten the identifier already.
                         let _ = self.queue.unremember(&[id], Position(position));
                     }
                     return;
