@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{
+    copies::{self, Waiters},
     error::LogError,
     limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
     logs::Logs,
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::{
     budget::{Budget, Charge},
-    cluster::Confirmation,
+    cluster::{Confirmation, Short},
     drops::{Reason, reason_of},
     journal::{Draft, Patience},
     log_port::Origin,
@@ -49,6 +50,7 @@ pub struct Appender {
     has_record: Notify,
     /// Earliest time of the next warning about duplicates.
     warn_at_ms: AtomicU64,
+    waiters: Arc<Waiters>,
     /// Locked by the task that empties the outbox.
     pub(super) draining: tokio::sync::Mutex<()>,
 }
@@ -67,12 +69,28 @@ struct AppenderState {
 #[derive(Debug)]
 struct Chunk {
     request: Append,
+    arrivals: Vec<Arrival>,
     charge: (Arc<Budget>, Charge),
     confirmations: Vec<Arc<Confirmation>>,
     receipt: Arc<OnceLock<Receipt>>,
     result: Result<(), Refused>,
     /// Least patience of the publishers; `None` if none of them waits for an answer.
     patience: Option<Patience>,
+}
+
+/// Circumstances of one record of a request.
+#[derive(Debug)]
+struct Arrival {
+    at_ms: u64,
+    /// True if the publisher waits for an acknowledgement.
+    is_awaited: bool,
+}
+
+/// Copies of records that the log or the outbox has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Copies {
+    Enough,
+    TooFew,
 }
 
 /// Record on its way into a log.
@@ -102,12 +120,40 @@ impl Appending {
     }
 }
 
-impl Drop for Chunk {
-    fn drop(&mut self) {
-        self.charge.1.set(&self.charge.0, 0);
+impl Chunk {
+    /// Answers the publishers.
+    fn finish(mut self, node: &Node, result: Result<(), Refused>) {
+        if let Err(why) = result {
+            node.inner.drops.add(reason_of(why), self.confirmations.len() as u64);
+        }
+        self.result = result;
+    }
+
+    /// Answers the publishers that wait for no acknowledgement, and returns the confirmations of the others.
+    fn into_awaited(mut self) -> Vec<Arc<Confirmation>> {
+        self.mark_duplicates();
+        let mut awaited = Vec::new();
+        for (confirmation, arrival) in std::mem::take(&mut self.confirmations).into_iter().zip(&self.arrivals) {
+            if arrival.is_awaited {
+                awaited.push(confirmation);
+            } else {
+                confirmation.confirm(Ok(()));
+            }
+        }
+        awaited
+    }
+
+    fn mark_duplicates(&self) {
         for duplicate in self.receipt.get().iter().flat_map(|receipt| &receipt.duplicates) {
             self.confirmations.get(duplicate.place as usize).inspect(|confirmation| confirmation.mark_duplicate());
         }
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.charge.1.set(&self.charge.0, 0);
+        self.mark_duplicates();
         // The last one first, so that a connection that wakes up finds all of its answers.
         self.confirmations.iter().rev().for_each(|confirmation| confirmation.confirm(self.result));
     }
@@ -148,6 +194,7 @@ impl Appender {
             state: Mutex::default(),
             has_record: Notify::new(),
             warn_at_ms: AtomicU64::new(0),
+            waiters: Arc::default(),
             draining: Default::default(),
         })
     }
@@ -187,10 +234,12 @@ impl Appender {
         origin: Origin<'_>,
         draft: &mut Draft,
     ) -> Result<(), Refused> {
-        let request = self.prepare(message, origin).map(|record| Append { records: vec![record], ..Append::default() });
-        request
-            .and_then(|request| outbox::push_in_draft(node, &self.log, &request, draft))
-            .inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+        let push = |record| {
+            let mut request = Append { records: vec![record], ..Append::default() };
+            outbox::date(node, &self.log, &mut request, std::iter::once(node.inner.clock.now_ms()));
+            outbox::push_in_draft(node, &self.log, &request, draft)
+        };
+        self.prepare(message, origin).and_then(push).inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
     }
 
     pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
@@ -218,6 +267,7 @@ impl Appender {
         let open = state.chunks.pop_back_if(|chunk| chunk.charge.1.bytes() + bytes <= self.request_bytes());
         let mut chunk = open.unwrap_or_else(|| Chunk {
             request: Append { appender: self.id, number: state.number, ..Append::default() },
+            arrivals: Vec::new(),
             charge: (Arc::clone(&logs.budget), Charge::default()),
             confirmations: Vec::new(),
             receipt: Arc::default(),
@@ -234,6 +284,7 @@ impl Appender {
         chunk.charge.1.set(&logs.budget, chunk.charge.1.bytes() + bytes);
         chunk.confirmations.push(Arc::clone(&appending.confirmation));
         chunk.request.records.push(submission);
+        chunk.arrivals.push(Arrival { at_ms: logs.clock.now_ms(), is_awaited: patience.is_some() });
         state.chunks.push_back(chunk);
         state.number += 1;
         state.bytes += bytes;
@@ -251,6 +302,7 @@ impl Appender {
         let waiting =
             std::mem::replace(&mut *self.state.lock(), AppenderState { is_closed: true, ..AppenderState::default() });
         drop(waiting);
+        self.waiters.close();
     }
 
     pub(super) fn request_bytes(&self) -> usize {
@@ -259,16 +311,26 @@ impl Appender {
 
     /// Returns once all replicas have the records of a request.
     pub(super) async fn send(&self, logs: &Arc<Logs>, request: Append) -> Result<Receipt, LogError> {
-        self.ask(logs, Query { append: Some(request), ..Query::default() }).await
+        self.ask(logs, Query { append: Some(request), ..Query::default() }).await.map(|(receipt, _)| receipt)
     }
 
-    async fn ask(&self, logs: &Arc<Logs>, query: Query) -> Result<Receipt, LogError> {
+    async fn ask(&self, logs: &Arc<Logs>, query: Query) -> Result<(Receipt, Copies), LogError> {
         let log = logs.find(&self.log).await?;
-        let receipt = logs.ask_head(&log, &query).await?.receipt.ok_or(LogError::Blocked)?;
-        if let Some((first, request)) = receipt.duplicates.first().zip(query.append) {
-            self.count_duplicates(logs, receipt.duplicates.len(), request.records.get(first.place as usize));
+        let answer = logs.ask_head(&log, &query).await?;
+        let receipt = answer.receipt.ok_or(LogError::Blocked)?;
+        let records = query.append.map(|request| request.records).unwrap_or_default();
+        if let Some(first) = receipt.duplicates.first() {
+            self.count_duplicates(logs, receipt.duplicates.len(), records.get(first.place as usize));
         }
-        Ok(receipt)
+        let is_short =
+            |node: &Node| answer.copies.is_some_and(|chain| copies::are_too_few(node, &self.log, chain as usize));
+        let Some(node) = logs.node().filter(is_short) else { return Ok((receipt, Copies::Enough)) };
+        if copies::policy(&node) == Short::Wait {
+            let new = records.len().saturating_sub(receipt.duplicates.len()) as u64;
+            let first = receipt.duplicates.iter().map(|duplicate| duplicate.offset).fold(receipt.offset, u64::min);
+            self.waiters.add_offsets(first..receipt.offset.saturating_add(new));
+        }
+        Ok((receipt, Copies::TooFew))
     }
 
     fn count_duplicates(&self, logs: &Logs, count: usize, first: Option<&Submission>) {
@@ -287,19 +349,49 @@ impl Appender {
 
     async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {
         while let Some(mut chunk) = self.gather(&node).await {
-            let is_behind = self.has_outbox && !outbox::catch_up(&node, &self).await;
-            let is_unawaited = chunk.patience.is_none();
-            let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
-            let sent = if is_behind { Err(LogError::Blocked) } else { self.ask(node.logs(), query).await };
-            chunk.result = match sent {
-                Ok(receipt) => chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked),
-                Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(()), // deleted
-                Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
-                Err(_) if self.has_outbox => outbox::push(&node, &self, &chunk.request).await,
-                Err(_) => node.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked)),
-            };
-            if let Err(why) = chunk.result {
-                node.inner.drops.add(reason_of(why), chunk.confirmations.len() as u64);
+            // The policy is about proofs, so it does not apply if no publisher waits for one.
+            let short = chunk.patience.map_or(Short::Accept, |_| copies::policy(&node));
+            match (self.store(&node, &mut chunk, short).await, short) {
+                // Also with enough copies: a record may repeat one that still lacks them.
+                (Ok(copies), Short::Wait) if copies == Copies::TooFew || self.waiters.is_any() => {
+                    self.waiters.add(node.logs(), &self.log, chunk.into_awaited());
+                }
+                // A replica has failed during the append.
+                (Ok(Copies::TooFew), Short::Reject) => chunk.finish(&node, Err(Refused::TooFewCopies)),
+                (Ok(Copies::TooFew), _) => {
+                    let awaited = chunk.arrivals.iter().filter(|arrival| arrival.is_awaited);
+                    node.inner.replicator.count_short(awaited.count() as u64);
+                    chunk.finish(&node, Ok(()));
+                }
+                (stored, _) => chunk.finish(&node, stored.map(drop)),
+            }
+        }
+    }
+
+    /// Gives the records of a request to the log, or else to the outbox.
+    async fn store(self: &Arc<Self>, node: &Node, chunk: &mut Chunk, short: Short) -> Result<Copies, Refused> {
+        if short == Short::Reject && copies::is_chain_short(node, &self.log) {
+            return Err(Refused::TooFewCopies);
+        }
+        let is_behind = self.has_outbox && !outbox::catch_up(node, self).await;
+        let is_unawaited = chunk.patience.is_none();
+        let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
+        let sent = if is_behind { Err(LogError::Blocked) } else { self.ask(node.logs(), query).await };
+        match sent {
+            Ok((receipt, copies)) => {
+                chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked)?;
+                Ok(copies)
+            }
+            Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(Copies::Enough), // deleted
+            Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
+            Err(_) if !self.has_outbox => {
+                node.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
+            }
+            Err(_) if short == Short::Reject && copies::are_too_few(node, &self.log, 1) => Err(Refused::TooFewCopies),
+            Err(_) => {
+                outbox::date(node, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
+                outbox::push(node, self, &chunk.request).await?;
+                Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }
         }
     }

@@ -410,8 +410,12 @@ impl Driver {
             if let Some((shared, replica)) = self.shared.get(&log).zip(self.machine.replica(log)) {
                 shared.state.lock().last_index = replica.end().index;
             }
-            match self.machine.replica(log).map(|replica| replica.outcome(&admitted)) {
-                Some(Some(true)) => drop(asker.send(Answer { receipt: Some(admitted.receipt), ..Answer::default() })),
+            let replica = self.machine.replica(log);
+            let copies = replica.map(|replica| replica.layout().chain.len() as u32);
+            match replica.map(|replica| replica.outcome(&admitted)) {
+                Some(Some(true)) => {
+                    drop(asker.send(Answer { receipt: Some(admitted.receipt), copies, ..Answer::default() }));
+                }
                 Some(None) if !asker.is_closed() => self.waiting.push((log, admitted, asker)),
                 _ => {}
             }

@@ -2,6 +2,7 @@
 
 mod appender;
 mod commands;
+mod copies;
 mod dealing;
 mod definition;
 mod delivery;

@@ -184,7 +184,10 @@ impl LogImport {
         let Some(end) = end.filter(|end| (self.next_offset..end.offset).contains(&offset)) else { return false };
         end.unix_ms = end.unix_ms.max(unix_ms);
         self.next_offset = offset + 1;
-        let record = record::encode(message, origin);
+        let mut record = record::encode(message, origin);
+        if unix_ms < end.unix_ms {
+            record = record::dated(&record, unix_ms); // the times of blocks never go back
+        }
         self.rows.1 += record.len();
         self.rows.0.push((offset, end.unix_ms, record));
         true

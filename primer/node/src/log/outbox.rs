@@ -7,12 +7,16 @@ use primer_core::{
     commit::Refused,
     queue::name::{DEFAULT_GROUP, OUTBOX},
 };
-use primer_mesh::log::wire::{Append, Message};
+use primer_mesh::{
+    log::wire::{Append, Message},
+    wall_clock::WallTime,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
     appender::Appender,
     limits::{BEAT, RETRY, TICK},
+    record,
 };
 use crate::{
     journal::Draft,
@@ -49,6 +53,25 @@ pub(super) async fn catch_up(node: &Node, appender: &Appender) -> bool {
         }
     };
     timeout(BEAT / 2, emptied).await.is_ok() && bytes(node, &appender.log) == 0
+}
+
+/// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.
+///
+/// A time of day on which the members have not agreed may be that of 1970. It counts only if it is not before the last
+/// record that the node has. Otherwise the records get the time of their append.
+pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
+    let clock = &node.inner.clock;
+    let log = node.logs().catalog.borrow().named(log);
+    let last_unix_ms = log.map(|log| log.state.lock().committed.unix_ms).filter(|unix_ms| *unix_ms > 0);
+    let unix_ms = match clock.wall_time() {
+        WallTime::Agreed(unix_ms) => unix_ms,
+        WallTime::InDoubt(unix_ms) if last_unix_ms.is_some_and(|last_ms| unix_ms >= last_ms) => unix_ms,
+        WallTime::InDoubt(_) => return,
+    };
+    let now_ms = clock.now_ms();
+    for (one, arrival_ms) in request.records.iter_mut().zip(arrivals_ms) {
+        one.record = record::dated(&one.record, unix_ms.saturating_sub(now_ms.saturating_sub(arrival_ms)));
+    }
 }
 
 pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append) -> Result<(), Refused> {

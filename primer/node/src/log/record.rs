@@ -19,7 +19,8 @@ use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KE
 pub struct Record {
     /// Place in the log, from 0.
     pub offset: u64,
-    /// Time at which the head has taken the record. Times of a log never go back.
+    /// Time at which the head has taken the record. A record that has waited in an outbox has the time of its publish,
+    /// which can be before that of earlier records.
     pub time: SystemTime,
     message: Message,
     publisher: Option<String>,
@@ -29,7 +30,9 @@ pub struct Record {
 
 impl Record {
     pub(super) fn decode((offset, unix_ms, bytes): (u64, u64, Bytes)) -> Option<Self> {
-        let Content { message, publisher, key, hops } = Content::decode(bytes).ok()?;
+        let Content { message, publisher, key, hops, published_unix_ms } = Content::decode(bytes).ok()?;
+        // A publisher's node whose clock is ahead dates nothing in the future.
+        let unix_ms = published_unix_ms.map_or(unix_ms, |published_ms| published_ms.min(unix_ms));
         let message = message_bytes::message(&message, NEVER_MS)?;
         let key = key.as_deref().map(Box::from);
         Some(Self { offset, time: time_of(unix_ms), message, publisher, key, hops: hops as u8 })
@@ -105,9 +108,17 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
         publisher: publisher.map(str::to_owned),
         key: key.map(Bytes::copy_from_slice),
         hops: hops.into(),
+        published_unix_ms: None,
     }
     .encode_to_vec()
     .into()
+}
+
+/// Returns an encoded record with the time of its publish.
+pub(super) fn dated(encoded: &[u8], unix_ms: u64) -> Bytes {
+    // Encoded messages that are joined decode as one message.
+    let time = Content { published_unix_ms: Some(unix_ms), ..Content::default() };
+    [encoded, &time.encode_to_vec()].concat().into()
 }
 
 /// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.

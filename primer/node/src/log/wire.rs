@@ -1,5 +1,7 @@
 //! Records, and queries between nodes, in the encoding of Protocol Buffers.
 
+use std::ops::Range;
+
 use primer_mesh::{
     log::wire::{Append, Bytes, Life, LogId, Message, Packet, Put, Receipt},
     queue::wire::VerdictKind,
@@ -27,6 +29,9 @@ pub(crate) struct Content {
     pub(crate) key: Option<Bytes>,
     #[prost(uint32, tag = "4")]
     pub(crate) hops: u32,
+    /// Time of the publish, for a record that has waited in an outbox.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) published_unix_ms: Option<u64>,
 }
 
 /// Consecutive records. Also the body of a block.
@@ -155,6 +160,9 @@ pub(crate) struct Answer {
     pub(crate) found: Option<u64>,
     #[prost(message, repeated, tag = "6")]
     pub(crate) deals: Vec<Deal>,
+    /// Length of the chain that has committed an append; `None` from an older version.
+    #[prost(uint32, optional, tag = "7")]
+    pub(crate) copies: Option<u32>,
 }
 
 /// Record for a consumer.
@@ -344,7 +352,13 @@ impl Status {
 
     /// Returns the number of records that the node lacks.
     pub(super) fn missing(&self) -> u64 {
-        let held = self.held.iter().map(|span| self.count(span.first.max(self.first), span.end.min(self.end)));
-        held.fold(self.count(self.first, self.end), u64::saturating_sub)
+        self.missing_of(0..self.end)
+    }
+
+    /// Returns the number of records among `offsets` that the log keeps and the node lacks.
+    pub(super) fn missing_of(&self, offsets: Range<u64>) -> u64 {
+        let first = offsets.start.max(self.first);
+        let held = self.held.iter().map(|span| self.count(span.first.max(first), span.end.min(offsets.end)));
+        held.fold(self.count(first, offsets.end), u64::saturating_sub)
     }
 }

@@ -10,7 +10,11 @@ use std::{
     time::Duration,
 };
 
-use primer::{Node, cluster::NodeId, system};
+use primer::{
+    Node,
+    cluster::{NodeId, Short},
+    system,
+};
 use primer_broker::{Broker, StartError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -31,6 +35,8 @@ pub(crate) struct Machine {
     pub(crate) disk: SimDisk,
     pub(crate) clock: WallClock,
     pub(crate) level: u32,
+    /// Policy for too few copies, from the next start on.
+    pub(crate) short: Short,
     pub(crate) process: Option<Process>,
     does_disk_hang: Arc<AtomicBool>,
     dice: Dice,
@@ -58,6 +64,7 @@ impl Machine {
             disk: SimDisk::new(),
             clock: WallClock::new(time.clone()),
             level,
+            short: Short::Accept,
             process: None,
             does_disk_hang: Arc::default(),
         };

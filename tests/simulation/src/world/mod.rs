@@ -193,6 +193,7 @@ impl World {
                 name: format!("node{at}"),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
+                redundancy: cluster::Redundancy { short: machine.short, ..Default::default() },
                 feature_level: Some(machine.level),
                 ..Default::default()
             },

@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 1_000;
 /// Counters about the copies of queues since the start of the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueCopies {
-    /// Messages acknowledged with too few copies.
+    /// Messages of queues and records of logs that were acknowledged with too few copies.
     pub short: u64,
     /// Queues taken over from another home.
     pub adopted: u64,
@@ -72,6 +72,11 @@ impl Replicator {
             let own = Arc::clone(self);
             copied.unwrap_or_default().then(move |_| own.add(|work| work.moved.push((queue, position))));
         }
+    }
+
+    /// Counts messages that were acknowledged with too few copies.
+    pub(crate) fn count_short(&self, messages: u64) {
+        self.counters.lock().short += messages;
     }
 
     pub(super) fn count_merged(&self, queue: &Arc<str>) {

@@ -314,7 +314,7 @@ impl QueueState {
                 continue;
             }
             if is_short {
-                inner.replicator.counters.lock().short += messages;
+                inner.replicator.count_short(messages);
             }
             waiter.confirm(Ok(()));
         }

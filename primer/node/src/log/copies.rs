@@ -1,0 +1,120 @@
+//! Records with too few copies: those in a chain that is shorter than the definition says, and those in an outbox.
+//! [`Short`] decides what their publishers are told.
+
+use std::{ops::Range, sync::Arc};
+
+use parking_lot::Mutex;
+use primer_core::commit::Refused;
+use tokio::time::sleep;
+
+use super::{limits::TICK, logs::Logs, outbox};
+use crate::{
+    cluster::{Confirmation, Short},
+    node::Node,
+};
+
+/// Publishers of one appender that wait for copies, under [`Short::Wait`].
+#[derive(Debug, Default)]
+pub(super) struct Waiters(Mutex<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    confirmations: Vec<Arc<Confirmation>>,
+    /// Offsets that cover all records that were committed with too few copies.
+    offsets: Option<Range<u64>>,
+    /// True while a task watches the replicas.
+    is_watched: bool,
+}
+
+impl Waiters {
+    /// Records that these offsets were committed with too few copies.
+    pub(super) fn add_offsets(&self, new: Range<u64>) {
+        let offsets = &mut self.0.lock().offsets;
+        let known = offsets.take().unwrap_or_else(|| new.clone());
+        *offsets = Some(known.start.min(new.start)..known.end.max(new.end));
+    }
+
+    /// Confirms once the outbox is empty, and all replicas have the [offsets](Self::add_offsets).
+    pub(super) fn add(self: &Arc<Self>, logs: &Arc<Logs>, log: &str, confirmations: Vec<Arc<Confirmation>>) {
+        let mut waiting = self.0.lock();
+        waiting.confirmations.extend(confirmations);
+        if !std::mem::replace(&mut waiting.is_watched, true) {
+            logs.spawn(Arc::clone(self).watch(Arc::clone(logs), log.to_owned()));
+        }
+    }
+
+    /// Returns true if any publisher waits.
+    pub(super) fn is_any(&self) -> bool {
+        self.0.lock().is_watched
+    }
+
+    /// Refuses all publishers, because the node stops.
+    pub(super) fn close(&self) {
+        let confirmations = std::mem::take(&mut self.0.lock().confirmations);
+        confirmations.iter().for_each(|confirmation| confirmation.confirm(Err(Refused::Stopping)));
+    }
+
+    async fn watch(self: Arc<Self>, logs: Arc<Logs>, log: String) {
+        while let Some(count) = self.count_or_end() {
+            // Read in this order, the offsets cover all records of the first `count` publishers.
+            let is_appended = logs.node().is_some_and(|node| outbox::bytes(&node, &log) == 0);
+            let offsets = self.0.lock().offsets.clone();
+            if logs.knows(&log) && !(is_appended && are_copied(&logs, &log, offsets.clone()).await) {
+                sleep(TICK).await;
+                continue;
+            }
+            let mut waiting = self.0.lock();
+            waiting.offsets.take_if(|known| Some(&*known) == offsets.as_ref());
+            let count = count.min(waiting.confirmations.len());
+            let answered: Vec<_> = waiting.confirmations.drain(..count).collect();
+            drop(waiting);
+            answered.iter().for_each(|confirmation| confirmation.confirm(Ok(())));
+        }
+    }
+
+    /// Forgets the publishers that have left, and returns the number of the others. Ends the watch if there are none.
+    fn count_or_end(&self) -> Option<usize> {
+        let mut waiting = self.0.lock();
+        waiting.confirmations.retain(|confirmation| Arc::strong_count(confirmation) > 1);
+        waiting.is_watched = !waiting.confirmations.is_empty();
+        waiting.is_watched.then_some(waiting.confirmations.len())
+    }
+}
+
+/// Returns the policy of the node.
+pub(super) fn policy(node: &Node) -> Short {
+    node.inner.replicator.redundancy.get().map_or(Short::Accept, |redundancy| redundancy.short)
+}
+
+/// Returns true if a record of a log should have more than `copies` copies. A log wants no more than one for each
+/// member that stores messages.
+pub(super) fn are_too_few(node: &Node, log: &str, copies: usize) -> bool {
+    let Some(cluster) = node.cluster().filter(|cluster| !cluster.has_ended()) else { return false };
+    let log = node.logs().catalog.borrow().named(log);
+    let wanted = log.map_or(usize::MAX, |log| log.state.lock().layout.copies as usize);
+    copies < wanted && copies < cluster.peers().iter().filter(|peer| !peer.member.is_witness).count()
+}
+
+/// Returns true if the present chain of a log is too short.
+pub(super) fn is_chain_short(node: &Node, name: &str) -> bool {
+    let log = node.logs().catalog.borrow().named(name);
+    log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_too_few(node, name, copies))
+}
+
+/// Returns true if the chain of a log is long enough, and each replica has those of the offsets that the log keeps.
+async fn are_copied(logs: &Arc<Logs>, name: &str, offsets: Option<Range<u64>>) -> bool {
+    let Some(offsets) = offsets else { return true };
+    let log = logs.catalog.borrow().named(name);
+    let Some(log) = log.filter(|_| logs.node().is_some_and(|node| !is_chain_short(&node, name))) else { return false };
+    let chain = log.state.lock().layout.chain.clone();
+    let mut end = None;
+    for life in chain {
+        let Some(status) = logs.status_at(&log, life).await.filter(|status| status.is_member) else { return false };
+        // The head comes first. Offsets beyond its end are those of an earlier log with the same name.
+        let end = *end.get_or_insert(offsets.end.min(status.end));
+        if status.missing_of(offsets.start..end) > 0 {
+            return false;
+        }
+    }
+    true
+}
