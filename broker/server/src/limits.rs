@@ -236,9 +236,6 @@ pub(crate) const REPLICA_BYTES: usize = 1024;
 /// Bytes charged for the identifier of each message of a replica.
 pub(crate) const DOT_BYTES: usize = 48;
 
-/// Positions between the end of a queue and its first parked message. Older messages can take half of the positions.
-pub(crate) const PARKING_DISTANCE: u64 = 1 << 24;
-
 /// Interval at which busy replicas send reports. Acknowledgements of this long can be lost with a node, so that the
 /// client gets the messages again.
 pub(crate) const REPLICA_TURN: Duration = Duration::from_millis(10);

@@ -118,6 +118,16 @@ pub const OFFER_PAUSE_MS_MAX: u64 = 8_000;
 /// Maximum number of runs of done messages that a replica remembers. Each restart of a publisher's node adds one run.
 pub const DONE_RUNS_MAX: usize = 256;
 
+/// Positions between the end of a queue and its first parked message. Older messages can take half of the positions.
+pub const PARKING_DISTANCE: u64 = 1 << 24;
+
+/// Places between the first parked message and the first deferred one: room for 500 interruptions of one merge.
+pub const DEFERRAL_DISTANCE: u64 = 1 << 34;
+
+/// Time for which deferred messages wait for the older ones of a silent node, in milliseconds: 10 minutes. The node may
+/// be dead, and order is then not worth a longer delay.
+pub const DEFERRAL_MS: u64 = 600_000;
+
 /// Maximum number of places kept free before a parked message, for older messages of its actor.
 pub const PARKING_GAP_MAX: u64 = 1 << 16;
 

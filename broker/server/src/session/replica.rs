@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer::cluster::{
-    NodeId,
+    NodeId, PARKING_DISTANCE,
     replica::{
         Dot, DotSet, Replica,
         ownership::Ownership,
@@ -13,7 +13,7 @@ use primer::cluster::{
 use primer_core::backlog::{Item, Position};
 
 use crate::{
-    limits::{DOT_BYTES, PARKING_DISTANCE, REPLICA_BYTES},
+    limits::{DOT_BYTES, REPLICA_BYTES},
     schema::ReplicaNote,
     session::delivery::Queued,
 };
@@ -56,6 +56,8 @@ pub(crate) struct Parked {
     pub(crate) messages: VecDeque<(Position, Queued)>,
     /// Positions given to parked messages.
     pub(crate) used: Option<std::ops::Range<u64>>,
+    /// Position up to which the queue may grow before it meets a parked message.
+    limit: u64,
     pub(crate) bytes: usize,
     /// Bytes of the messages whose content is in memory.
     memory: usize,
@@ -89,7 +91,12 @@ impl SessionReplica {
     }
 
     /// Returns true while new messages have to wait for older messages.
-    pub(crate) const fn is_parking(&self) -> bool {
+    pub(crate) fn is_parking(&self) -> bool {
+        self.awaits_older() && !self.messages.is_suspended()
+    }
+
+    /// Returns true until a catch-up has ended and its parked messages are in the queue.
+    pub(crate) const fn awaits_older(&self) -> bool {
         self.parked.used.is_some() || self.messages.is_catching_up()
     }
 
@@ -104,12 +111,25 @@ impl Parked {
     /// Adds a message behind a queue whose next position is `next`. Returns the position of the message.
     pub(crate) fn insert(&mut self, next: Position, place: u64, item: Queued) -> Position {
         let used = self.used.get_or_insert(next.0 + PARKING_DISTANCE..next.0 + PARKING_DISTANCE);
+        self.limit = self.limit.max(used.start);
         let position = Position(used.start + place);
         used.end = used.end.max(position.0 + 1);
         self.bytes += item.cost();
         self.memory += item.message.as_ref().map_or(0, |message| message.len());
         self.messages.insert(self.messages.partition_point(|(other, _)| *other < position), (position, item));
         position
+    }
+
+    /// Gives `places` to the queue. Removes and returns the messages before them, which the caller appends.
+    pub(crate) fn release(&mut self, places: &std::ops::Range<u64>) -> Self {
+        let Some(first) = self.used.as_ref().map(|used| used.start) else { return Self::default() };
+        let end = first + places.start;
+        self.limit = first + places.end;
+        let mut released = Self { used: Some(first..end), ..Self::default() };
+        while let Some(&(position, _)) = self.messages.front().filter(|(position, _)| position.0 < end) {
+            released.messages.extend(self.remove(position).map(|item| (position, item)));
+        }
+        released
     }
 
     pub(crate) fn remove(&mut self, position: Position) -> Option<Queued> {
@@ -125,7 +145,7 @@ impl Parked {
 
     /// Returns true if the queue has used half of the room before the parked messages.
     pub(crate) fn is_near(&self, next: Position) -> bool {
-        self.used.as_ref().is_some_and(|used| next.0 + PARKING_DISTANCE / 2 > used.start)
+        self.used.is_some() && next.0 + PARKING_DISTANCE / 2 > self.limit
     }
 
     fn index_of(&self, position: Position) -> Option<usize> {

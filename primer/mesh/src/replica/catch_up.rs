@@ -1,15 +1,19 @@
 //! Catch-up of a replica that may lack messages: ask all nodes, then fetch from one node after another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use super::{
     dots::{Dot, DotSet},
+    parking::Parking,
     report::{Purpose, Report},
     view::View,
 };
 use crate::{
     id::NodeId,
-    limits::{ASK_PATIENCE_MS, FETCH_PATIENCE_MS, GAP_GRACE_MS, GAP_PATIENCE_MS, PARKING_GAP_MAX},
+    limits::{ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, FETCH_PATIENCE_MS, GAP_GRACE_MS, GAP_PATIENCE_MS},
 };
 
 /// State of one catch-up.
@@ -36,11 +40,10 @@ pub(super) struct CatchUp {
     /// End of the search for the messages in `gaps`.
     gaps_until_ms: u64,
     /// Messages that wait for the end of the catch-up.
-    parked: DotSet,
-    /// Number of places that parked messages have taken or kept free.
-    places: u64,
-    /// Free places for the missing messages before a parked message: last number and first place, by first dot.
-    free: BTreeMap<Dot, (u64, u64)>,
+    parked: Parking,
+    deferral: Option<Deferral>,
+    /// See [`is_suspended`](Self::is_suspended).
+    is_suspended: bool,
     /// Nodes that get a receipt at the end.
     pub(super) offerers: BTreeSet<NodeId>,
 }
@@ -50,7 +53,48 @@ pub(super) enum Step {
     Wait,
     Ask(Purpose),
     Fetch(NodeId, DotSet),
+    /// The parked messages go on, and the queue may use these places.
+    Release(Range<u64>),
     End,
+}
+
+/// Node that has sent a new message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sender {
+    /// The node of the publisher.
+    pub node: NodeId,
+    /// True shortly after a start or a reunion, when a gap stands for a backlog that may not be offered yet.
+    pub is_merging: bool,
+}
+
+/// Messages that wait for the backlog of their sender (see `parking`).
+#[derive(Debug)]
+struct Deferral {
+    messages: Parking,
+    /// Nodes whose new messages are deferred, also those of a later process.
+    senders: BTreeSet<NodeId>,
+    /// Gaps before the messages.
+    backlog: DotSet,
+    /// True while all senders are silent.
+    is_cut_off: bool,
+    /// Time at which the messages go on without the backlog; `None` while the fetch makes progress.
+    until_ms: Option<u64>,
+}
+
+impl Deferral {
+    fn new() -> Self {
+        let messages = Parking::at(DEFERRAL_DISTANCE);
+        Self { messages, senders: BTreeSet::new(), backlog: DotSet::default(), is_cut_off: false, until_ms: None }
+    }
+
+    /// Returns true if the messages have to go on waiting, although no node that answers has their backlog.
+    ///
+    /// The area is released as a whole. While any sender answers it is not held, because this side of the cut goes on.
+    fn must_wait(&mut self, now_ms: u64, seen: &DotSet) -> bool {
+        self.is_cut_off
+            && !self.backlog.without(seen).is_empty()
+            && now_ms < *self.until_ms.get_or_insert(now_ms + DEFERRAL_MS)
+    }
 }
 
 impl CatchUp {
@@ -58,6 +102,7 @@ impl CatchUp {
     pub(super) fn ask(&mut self) {
         self.ask_at_ms = Some(0);
         self.must_ask = true;
+        self.is_suspended = false;
     }
 
     /// Records missing messages, which are usually on their way.
@@ -65,39 +110,24 @@ impl CatchUp {
         if self.gaps.is_empty() {
             self.gaps_until_ms = now_ms + GAP_PATIENCE_MS;
         }
+        self.is_suspended = false;
         self.gaps.insert_run(first, last);
         self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
     }
 
-    /// Returns the place of a message among the parked messages; `None` for a message that goes before all of them.
-    /// `before` is the highest lower number of the actor that the replica has seen.
-    pub(super) fn park(&mut self, now_ms: u64, dot: Dot, before: u64, is_new: bool) -> Option<u64> {
-        let missing = (dot.number - before).saturating_sub(1);
-        let is_behind = self.parked.run_up_to(dot).is_some();
-        let free = self
-            .free
-            .range(dot.with(0)..=dot)
-            .next_back()
-            .filter(|(_, (last, _))| dot.number <= *last && !self.parked.contains(dot));
-        let free = free.map(|(first, (_, place))| place + (dot.number - first.number));
-        let fits = free.is_some() || self.parked.run_up_to(dot.with(u64::MAX)).is_none();
-        if !(is_behind || fits && (is_new || missing > 0)) {
-            return None;
-        }
-        if self.parked.is_empty() {
+    /// Returns the place of a message that has to wait; `None` for a message that goes before all such messages.
+    /// `before` is the highest lower number of the actor that the replica has seen. A fetched message has no `sender`.
+    pub(super) fn park(&mut self, now_ms: u64, dot: Dot, before: u64, sender: Option<Sender>) -> Option<u64> {
+        let is_first = self.parked.dots().is_empty() && self.deferral.is_none();
+        let place = match self.defer(dot, before, sender) {
+            None if !self.is_suspended => self.parked.park(dot, before, sender.is_some()),
+            place => place,
+        };
+        if is_first && place.is_some() {
             // The search so far may have failed for lack of room, and has delayed no message.
             self.gaps_until_ms = now_ms + GAP_PATIENCE_MS;
         }
-        self.parked.insert(dot);
-        if free.is_some() {
-            return free;
-        }
-        if (1..=PARKING_GAP_MAX).contains(&missing) {
-            self.free.insert(dot.with(before + 1), (dot.number - 1, self.places));
-            self.places += missing;
-        }
-        self.places += 1;
-        Some(self.places - 1)
+        place
     }
 
     /// Records the messages that a node holds.
@@ -125,6 +155,7 @@ impl CatchUp {
                 // Without progress, there is no room. The source repeats its offer later.
                 if rest.len() != before {
                     self.sources.insert(from, rest);
+                    self.deferral.iter_mut().for_each(|deferral| deferral.until_ms = None);
                 }
             }
             _ => {}
@@ -146,7 +177,8 @@ impl CatchUp {
         best.truncate(copies);
         let safe = best.iter().map(|(_, whole)| whole.clone()).reduce(|a, b| a.intersection(&b)).unwrap_or_default();
         safe.without(seen).runs().for_each(|(first, _)| misplaced.insert_run(first, u64::MAX));
-        misplaced = misplaced.intersection(&safe).intersection(held).without(&self.parked);
+        misplaced = misplaced.intersection(&safe).intersection(held).without(self.parked.dots());
+        self.deferral.iter().for_each(|deferral| misplaced.subtract(deferral.messages.dots()));
         best.into_iter().for_each(|(node, _)| self.sources.entry(node).or_default().add(&misplaced));
         misplaced
     }
@@ -154,6 +186,7 @@ impl CatchUp {
     /// Returns the next action. `round` is a number that no earlier question had.
     pub(super) fn step(&mut self, now_ms: u64, view: &View, seen: &DotSet, round: u64) -> Step {
         self.give_up_on_absent(now_ms, view);
+        self.watch_senders(view, seen);
         self.gaps = self.gaps.without(seen);
         let is_due = !self.gaps.is_empty() && self.ask_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if self.must_ask || is_due && self.asked.is_empty() && self.fetching.is_none() {
@@ -173,12 +206,13 @@ impl CatchUp {
         }
         self.whole.clear();
         if let Some((node, missing)) = self.next_source(seen) {
+            self.is_suspended = false;
             self.fetching = self.sources.get(&node).map(|held| (node, held.len()));
             self.patience_ms = now_ms + FETCH_PATIENCE_MS;
             return Step::Fetch(node, missing);
         }
         if self.gaps.is_empty() || now_ms >= self.gaps_until_ms {
-            return Step::End;
+            return self.end_or_suspend(now_ms, seen);
         }
         self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
         Step::Wait
@@ -187,6 +221,54 @@ impl CatchUp {
     /// Returns true until all nodes have answered.
     pub(super) fn is_asking(&self) -> bool {
         self.must_ask || !self.asked.is_empty()
+    }
+
+    /// Returns true while only deferred messages wait, for a node that is silent.
+    pub(super) const fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    /// Returns the last step, now that no node that answers has a missing message.
+    fn end_or_suspend(&mut self, now_ms: u64, seen: &DotSet) -> Step {
+        if !self.deferral.as_mut().is_some_and(|deferral| deferral.must_wait(now_ms, seen)) {
+            return Step::End;
+        }
+        if std::mem::replace(&mut self.is_suspended, true) {
+            return Step::Wait;
+        }
+        self.gaps = DotSet::default();
+        self.parked.release().map_or(Step::End, Step::Release)
+    }
+
+    /// Returns the place of a message among the deferred ones, if it belongs there.
+    fn defer(&mut self, dot: Dot, before: u64, sender: Option<Sender>) -> Option<u64> {
+        let follows_backlog = |sender: &Sender| {
+            let is_offered = || self.sources.values().any(|held| held.contains(dot.with(before + 1)));
+            before + 1 < dot.number && (sender.is_merging || is_offered())
+        };
+        if let Some(sender) = sender.filter(follows_backlog) {
+            let deferral = self.deferral.get_or_insert_with(Deferral::new);
+            deferral.senders.insert(sender.node);
+            deferral.backlog.insert_run(dot.with(before + 1), dot.number - 1);
+        }
+        let deferral = self.deferral.as_mut()?;
+        let is_of_sender = sender.is_some_and(|sender| deferral.senders.contains(&sender.node));
+        if !is_of_sender && deferral.messages.last_of(dot).is_none() {
+            return None;
+        }
+        deferral.messages.park(dot, before, sender.is_some())
+    }
+
+    /// Notes whether the senders of deferred messages answer, and fetches their backlog when one returns.
+    fn watch_senders(&mut self, view: &View, seen: &DotSet) {
+        let Some(deferral) = &mut self.deferral else { return };
+        let answering = deferral.senders.iter().copied().find(|node| view.get(*node).is_some());
+        let was_cut_off = std::mem::replace(&mut deferral.is_cut_off, answering.is_none());
+        if let Some(returned) = answering.filter(|_| was_cut_off) {
+            // On a thin link, the node's offer and its answer can take longer than the wait for them.
+            self.sources.entry(returned).or_default().add(&deferral.backlog.without(seen));
+            self.ask();
+        }
     }
 
     fn give_up_on_absent(&mut self, now_ms: u64, view: &View) {

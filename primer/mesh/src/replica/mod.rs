@@ -14,6 +14,7 @@ pub mod claim;
 mod dots;
 mod held;
 pub mod ownership;
+mod parking;
 mod report;
 pub mod take_over;
 #[cfg(test)]
@@ -21,16 +22,20 @@ mod tests;
 mod view;
 pub mod wire;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use self::{
-    catch_up::{CatchUp, Step},
-    held::HeldMessages,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
 };
+
 pub use self::{
+    catch_up::Sender,
     dots::{Dot, DotSet},
     report::{Purpose, Report},
     view::{Candidate, View},
+};
+use self::{
+    catch_up::{CatchUp, Step},
+    held::HeldMessages,
 };
 use crate::{
     id::NodeId,
@@ -41,9 +46,23 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Supply {
     /// From the publisher's node, at the time of the publish.
-    Published,
+    Published(Sender),
     /// Later, from a node that holds the message.
     Repaired,
+}
+
+impl Supply {
+    /// Returns the sender of a new message; `None` for a repaired one.
+    #[must_use]
+    pub const fn sender(self) -> Option<Sender> {
+        if let Self::Published(sender) = self { Some(sender) } else { None }
+    }
+
+    /// Returns true for a message that comes at the time of its publish.
+    #[must_use]
+    pub const fn is_new(self) -> bool {
+        self.sender().is_some()
+    }
 }
 
 /// Place of an arriving message.
@@ -83,6 +102,8 @@ pub struct Replica {
     /// Last message that was lost here. The next offer then comes with a catch-up.
     lost: Option<Dot>,
     catch_up: Option<Box<CatchUp>>,
+    /// See [`Replica::take_released`].
+    released: Option<Range<u64>>,
     rounds: u64,
     replies: Vec<(NodeId, Purpose)>,
 }
@@ -108,6 +129,7 @@ impl Replica {
             offer_pause_ms: OFFER_PAUSE_MS_MIN,
             lost: None,
             catch_up: None,
+            released: None,
             rounds: actor,
             replies: Vec::new(),
         }
@@ -163,12 +185,12 @@ impl Replica {
             return Admission::Known;
         }
         let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
-        let is_new = supply == Supply::Published;
-        let expected = seen.max(if is_new { self.note_arrival(dot) } else { 0 }).saturating_add(1);
+        let sender = supply.sender();
+        let expected = seen.max(if sender.is_some() { self.note_arrival(dot) } else { 0 }).saturating_add(1);
         if expected < dot.number {
             self.catch_up.get_or_insert_default().add_gap(now_ms, dot.with(expected), dot.number - 1);
         }
-        let place = self.catch_up.as_mut().and_then(|one| one.park(now_ms, dot, seen, is_new));
+        let place = self.catch_up.as_mut().and_then(|one| one.park(now_ms, dot, seen, sender));
         place.map_or(Admission::Append, Admission::Park)
     }
 
@@ -233,7 +255,7 @@ impl Replica {
             Purpose::Ask(round) => self.replies.push((from, Purpose::Answer(*round))),
             Purpose::Offer => {
                 self.replies.push((from, Purpose::Receipt));
-                if self.catch_up.is_none() && !held.without(&self.seen).is_empty() {
+                if (self.catch_up.is_none() || self.is_suspended()) && !held.without(&self.seen).is_empty() {
                     self.catch_up();
                 }
             }
@@ -298,6 +320,12 @@ impl Replica {
             .collect()
     }
 
+    /// Returns places that the queue may use, after a [`poll`](Self::poll) that has [suspended](Self::is_suspended) the
+    /// catch-up. The host appends the parked messages below these places to its queue, and keeps the others parked.
+    pub const fn take_released(&mut self) -> Option<Range<u64>> {
+        self.released.take()
+    }
+
     /// Returns the whole state as a report.
     #[must_use]
     pub fn report(&self, purpose: Purpose) -> Report {
@@ -350,22 +378,30 @@ impl Replica {
         self.catch_up.is_some()
     }
 
+    /// Returns true while a cut has interrupted the catch-up. The messages from the silent node stay parked, and those
+    /// of other nodes join the queue.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.is_suspended())
+    }
+
     /// Returns true until all nodes have said which messages are done. A client that is served earlier gets duplicates.
     #[must_use]
     pub fn is_asking(&self) -> bool {
         self.catch_up.as_ref().is_some_and(|catch_up| catch_up.is_asking())
     }
 
-    /// Returns true if no message is known to be missing, here or at a holder.
+    /// Returns true if no message is known to be missing, here or at a holder, that a reachable node has.
     #[must_use]
-    pub const fn is_in_step(&self) -> bool {
-        self.catch_up.is_none() && self.offer_at_ms.is_none()
+    pub fn is_in_step(&self) -> bool {
+        (self.catch_up.is_none() || self.is_suspended()) && self.offer_at_ms.is_none()
     }
 
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+        let has_timer = self.catch_up.is_some() || self.offer_at_ms.is_some();
+        !has_timer && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
     }
 
     /// Returns the highest number of the actor that had arrived before.
@@ -441,6 +477,7 @@ impl Replica {
             Step::Fetch(node, held) => {
                 out.push((node, Report { purpose: Purpose::Fetch, done: DotSet::default(), held }));
             }
+            Step::Release(places) => self.released = Some(places),
             Step::End => {
                 self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));
                 self.catch_up = None;

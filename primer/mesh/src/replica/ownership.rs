@@ -193,12 +193,8 @@ impl LocalConnection {
     ///
     /// The later claim wins [MQTT-3.1.4-3]. All nodes order the claims alike, so of two connections one stays. Within
     /// one claim the local node is right, because it has the connection and other nodes only presume its end.
-    ///
-    /// # Panics
-    /// Panics if the connection's claim is a revision.
     #[must_use]
     pub fn judge(&self, row: Option<&SessionRow>, stamp: Stamp) -> Verdict {
-        assert_eq!(claim::of(self.claim), self.claim, "a connection makes a claim, and no revision");
         let is_here = row.is_some_and(|row| row.home == self.node.0);
         match claim::of(stamp).cmp(&self.claim) {
             Ordering::Greater => Verdict::Yield,

@@ -4,8 +4,10 @@ use super::{
     wire::{Message as _, Runs, SessionReport},
     *,
 };
+use crate::limits::{ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, PARKING_DISTANCE};
 
 const OTHER: NodeId = NodeId(2);
+const PUBLISHED: Supply = Supply::Published(Sender { node: OTHER, is_merging: false });
 
 /// Returns the home of a session with this many messages, at the positions from 0.
 fn home(messages: u64) -> (Replica, View) {
@@ -45,7 +47,7 @@ fn restarts_of_other_nodes_take_bounded_memory_and_spare_an_active_actor() {
     let (mut replica, view) = home(0);
     let active = Dot { actor: 1, number: 1 };
     let mut report = replica.report(Purpose::Progress);
-    replica.admit(0, active, Supply::Published);
+    replica.admit(0, active, PUBLISHED);
     (1..1_000).for_each(|actor| report.done.insert(Dot { actor, number: 1 }));
     replica.handle_report(&view, OTHER, &report);
     replica.poll(0, &view);
@@ -86,12 +88,51 @@ fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
     replica.miss(0, missed);
     replica.poll(OFFER_PAUSE_MS_MIN, &view);
     let end_ms = OFFER_PAUSE_MS_MIN + crate::limits::GAP_PATIENCE_MS;
-    assert_eq!(replica.admit(end_ms - 1, missed.with(3), Supply::Published), Admission::Park(2));
+    assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED), Admission::Park(2));
     replica.insert(2, missed.with(3));
     replica.poll(end_ms, &view);
     assert!(replica.is_catching_up());
     replica.poll(end_ms + crate::limits::GAP_PATIENCE_MS, &view);
     assert!(!replica.is_catching_up(), "the wait is bounded");
+}
+
+/// Returns a replica that has got the sixth message of `OTHER` just after a reunion, and no offer yet.
+fn with_a_deferred_message() -> (Replica, View) {
+    let (mut replica, view) = home(0);
+    let sixth = Dot { actor: 1, number: 6 };
+    let supply = Supply::Published(Sender { node: OTHER, is_merging: true });
+    assert_eq!(replica.admit(0, sixth, supply), Admission::Park(DEFERRAL_DISTANCE + 5));
+    replica.insert(DEFERRAL_DISTANCE + 5, sixth);
+    (replica, view)
+}
+
+#[test]
+fn a_deferred_message_waits_over_cuts_and_late_answers_but_not_for_ever() {
+    let (mut replica, whole) = with_a_deferred_message();
+    let alone = View { nodes: whole.nodes[..1].to_vec(), ..whole.clone() };
+    replica.poll(10_000, &alone);
+    assert_eq!(replica.take_released(), Some(0..PARKING_DISTANCE));
+    let own = replica.next_dot();
+    let local = Supply::Published(Sender { node: whole.own, is_merging: false });
+    assert_eq!(replica.admit(10_000, own, local), Admission::Append);
+
+    // The node returns, does not answer the question in time, and falls silent again.
+    replica.poll(20_000, &whole);
+    let reports = replica.poll(20_000 + ASK_PATIENCE_MS, &whole);
+    assert!(matches!(&*reports, [(OTHER, Report { purpose: Purpose::Fetch, held, .. })] if held.len() == 5));
+    replica.poll(10_000 + DEFERRAL_MS - 1, &alone);
+    assert!(replica.is_suspended());
+    replica.poll(10_000 + DEFERRAL_MS, &alone);
+    assert!(!replica.is_catching_up());
+}
+
+/// The older messages may be at a silent third node.
+#[test]
+fn a_publisher_on_this_side_of_a_cut_does_not_wait_for_its_backlog() {
+    let (mut replica, view) = with_a_deferred_message();
+    replica.poll(10_000, &view);
+    replica.poll(10_000 + ASK_PATIENCE_MS, &view);
+    assert!(!replica.is_catching_up());
 }
 
 fn number() -> impl Strategy<Value = u64> {
@@ -116,7 +157,7 @@ proptest! {
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);
             replica.handle_report(&view, OTHER, &report);
-            let is_new = replica.admit(0, dot, [Supply::Published, Supply::Repaired][kind % 2]) != Admission::Known;
+            let is_new = replica.admit(0, dot, [PUBLISHED, Supply::Repaired][kind % 2]) != Admission::Known;
             prop_assert_eq!(replica.insert(position, dot), is_new);
             replica.poll(position * 400, &view);
             prop_assert!(replica.messages().all(|(_, dot)| !replica.is_done(dot)));

@@ -36,6 +36,8 @@ pub(super) fn retained_key(topic: &str) -> Vec<u8> {
 /// Message of another node.
 #[derive(Debug)]
 pub struct Arrived {
+    /// Node that has sent the message.
+    pub from: NodeId,
     /// The message.
     pub forwarded: Forwarded,
     /// Subscribers that get the message.
@@ -316,7 +318,7 @@ impl State {
             Event::Known(_) => {} // see `answer_rows`
             Event::Arrived { from, number, audience, content } => {
                 let reply_to = number.map(|number| ReplyTo { from, number });
-                todo.arrived.push(Arrived { forwarded: content, audience, reply_to });
+                todo.arrived.push(Arrived { from: from.node, forwarded: content, audience, reply_to });
             }
             Event::Redirected { from, number, sent } => {
                 let Some(waiting) = self.publishes.remove(&(from, number)) else { return };

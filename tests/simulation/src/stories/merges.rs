@@ -186,3 +186,66 @@ fn the_expired_session_of_a_dead_node_ends_all_the_same() {
         assert_eq!(publish(world, 0, "orders", "late"), Some(NO_SUBSCRIBERS));
     }
 }
+
+/// Publishes messages of 1 KB at node 0 that begin with their numbers, and waits for their acknowledgements.
+fn publish_numbers(world: &mut World, numbers: std::ops::Range<u16>) {
+    let mut publisher = world.connect(0, clean(""), &[]);
+    for number in numbers.clone() {
+        let text = format!("{number:<1000}");
+        publisher.send(&wire::publish(Version::V5, "meter", text.as_bytes()).qos(1, 1 + number).build());
+    }
+    for _ in numbers {
+        assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
+    }
+}
+
+/// Returns two nodes whose merge a second cut has interrupted, and a subscriber at node 1 with the messages so far.
+/// Node 1 has the first of the messages 0 to 199, and the messages 200 to 202 that were published after the first cut.
+fn interrupted_merge() -> (World, Connection, Vec<String>) {
+    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscriber = world.connect(1, persistent("historian"), &[("meter", 1)]);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    (0..200).step_by(10).for_each(|first| publish_numbers(&mut world, first..first + 10));
+    world.heal();
+    world.slow_down();
+    world.await_whole();
+    publish_numbers(&mut world, 200..203);
+    world.run(SECOND);
+    world.cut_off(0);
+    let got = payloads(&mut world, &mut subscriber);
+    assert!((1..200).contains(&got.len()), "the second cut comes within the merge, after {} messages", got.len());
+    (world, subscriber, got)
+}
+
+fn numbers_of(payloads: &[String]) -> Vec<u16> {
+    payloads.iter().map(|text| text.trim().parse().unwrap()).collect()
+}
+
+/// Regression: a second cut during the fetch gave the order 0-119, 500-509, 120-499.
+#[test]
+fn a_publisher_stays_in_order_over_an_interrupted_merge() {
+    for does_restart in [false, true] {
+        let (mut world, mut subscriber, mut got) = interrupted_merge();
+        let world = &mut world;
+        publish(world, 1, "meter", "local");
+        assert_eq!(payloads(world, &mut subscriber), ["local"], "this side of the cut goes on");
+        if does_restart {
+            world.kill(0);
+            world.boot(0);
+        }
+        world.heal();
+        world.await_whole();
+        publish_numbers(world, 203..210);
+        got.extend(payloads(world, &mut subscriber));
+        assert_eq!(numbers_of(&got), Vec::from_iter(0..210), "with a restart: {does_restart}");
+    }
+}
+
+#[test]
+fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
+    let (mut world, mut subscriber, _) = interrupted_merge();
+    world.cut_power(0);
+    world.run(600 * SECOND);
+    assert_eq!(numbers_of(&payloads(&mut world, &mut subscriber)), [200, 201, 202]);
+}

@@ -13,7 +13,7 @@ use primer::{
         Confirmation, NodeId, Receivers, Short,
         last_values::Recipient,
         replica::{
-            Dot, DotSet, Purpose, Report, Supply,
+            Dot, DotSet, Purpose, Report, Sender, Supply,
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
         },
     },
@@ -155,12 +155,13 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
 }
 
 /// Holds a message of another node for the sessions that the node has named.
-pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
+pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, from: NodeId, message: &Message, addressees: &[u8]) -> Holding {
     let Ok(Addressees { all, is_repair }) = Addressees::decode(addressees) else {
         return Holding { is_partial: true, ..Holding::default() };
     };
-    let mut holding =
-        hold_all(hub, batch, message, &all, if is_repair { Supply::Repaired } else { Supply::Published }, false);
+    let sender = Sender { node: from, is_merging: hub.replication.membership().is_merging(batch.now_ms) };
+    let supply = if is_repair { Supply::Repaired } else { Supply::Published(sender) };
+    let mut holding = hold_all(hub, batch, message, &all, supply, false);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding
 }
@@ -210,11 +211,11 @@ fn hold_all(
         holding.known += u64::from(replica.messages.has_seen(dot));
         if stands_in {
             replica.messages.offer(batch.now_ms);
-        } else if dot.number > 0 && supply == Supply::Published {
+        } else if dot.number > 0 && supply.is_new() {
             replica.messages.check_placement(batch.now_ms, one.placement);
         }
         // A message for the last process of this node is old, and must not be parked between new messages.
-        let is_old = supply == Supply::Published
+        let is_old = supply.is_new()
             && one.placement != replica.messages.placement()
             && hub.replication.membership().is_starting(batch.now_ms);
         let supply = if is_old { Supply::Repaired } else { supply };

@@ -120,6 +120,7 @@ fn while_connected(
             state.yield_to_later(hub);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {
                 replica.ownership.handle_yield(NodeId(row.home));
+                replica.placed = None; // also if the session returns before the next message
             }
             hub.replication.defer(client_id);
         }

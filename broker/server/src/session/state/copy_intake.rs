@@ -6,7 +6,7 @@ use std::sync::Arc;
 use primer::{
     cluster::{
         Receivers, Short,
-        replica::{Admission, Dot, Supply, wire::Addressee},
+        replica::{Admission, Dot, Sender, Supply, wire::Addressee},
     },
     drops::Reason,
     journal::Whereabouts,
@@ -131,7 +131,9 @@ impl SessionState {
         let is_first = first == Some(own);
         let mut delivered = Delivered::Live;
         if holders.contains(&own) {
-            delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Published, is_first });
+            // The own messages of a node have no backlog.
+            let supply = Supply::Published(Sender { node: own, is_merging: false });
+            delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply, is_first });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
             // The refusal stands if this node decides, or if every copy is required. No other node has seen the dot,
@@ -159,7 +161,7 @@ impl SessionState {
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
         // Only the first holder applies the overflow policy, and only to a new message. Its drops count at all nodes. A
         // repaired message was accepted before, and must not push out another one.
-        let decides = held.is_first && held.supply == Supply::Published;
+        let decides = held.is_first && held.supply.is_new();
         // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
         let accepts_short = || hub.options.cluster.short(held.burst.first().topic) == Short::Accept;
         let journal = hub.plane.journal().filter(|_| self.durable.is_some());
@@ -190,7 +192,7 @@ impl SessionState {
             // A copy without room: the node drops nothing for it, and fetches it later. The copy is not admitted, so
             // that later messages see the gap and wait behind it.
             Err(why) if !decides => {
-                if held.supply == Supply::Published {
+                if held.supply.is_new() {
                     replica.messages.miss(batch.now_ms, held.dot);
                 }
                 Delivered::Queued(Err(why))
@@ -204,7 +206,12 @@ impl SessionState {
                 }
                 // A new message at the first holder, in order or without room. The policy needs the whole queue, so a
                 // lack of room ends the parking, at the cost of the order.
-                _ => self.hold_by_policy(hub, batch, held),
+                _ => {
+                    if room.is_err() || !replica.messages.is_suspended() {
+                        self.unpark();
+                    }
+                    self.hold_by_policy(hub, batch, held)
+                }
             },
         };
         batch.dot = None;
@@ -243,7 +250,6 @@ impl SessionState {
 
     /// Queues a message as a broker without a cluster does.
     fn hold_by_policy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
-        self.unpark();
         let position = self.queue.next_position();
         let mut delivered = Delivered::Gone;
         // Recorded first, because the message may be sent, and be done, at once.

@@ -27,7 +27,7 @@ use crate::{
     schema::{self, ReplicaNote},
     session::{
         delivery::Queued,
-        replica::SessionReplica,
+        replica::{Parked, SessionReplica},
         subscription_rights::{is_routed, split},
     },
 };
@@ -146,15 +146,20 @@ impl SessionState {
         let Some(replica) = self.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
             return Vec::new();
         };
-        let was_parking = replica.is_parking();
+        let was_parking = replica.awaits_older();
         let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
         // Messages that came and went without a write do not justify one now.
         let must_write = self.durable.as_mut().is_some_and(|durable| std::mem::take(&mut durable.has_stored_gone));
         for (actor, done) in replica.messages.take_unstored() {
             store_done(&mut self.durable, actor, &done, must_write);
         }
-        if was_parking && (!replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position())) {
-            self.unpark();
+        let must_end = !replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position());
+        let released = match replica.messages.take_released() {
+            _ if was_parking && must_end => Some(std::mem::take(&mut replica.parked)),
+            places => places.map(|places| replica.parked.release(&places)),
+        };
+        if let Some(released) = released {
+            self.append_parked(released);
             // A connection that is about to sleep looks at its output, and not at the queue.
             self.pump(hub, hub.plane.clock.now_ms());
             self.wake();
@@ -174,6 +179,10 @@ impl SessionState {
     pub(super) fn unpark(&mut self) {
         let Some(replica) = &mut self.replica else { return };
         let parked = std::mem::take(&mut replica.parked);
+        self.append_parked(parked);
+    }
+
+    fn append_parked(&mut self, parked: Parked) {
         for (position, item) in parked.messages {
             assert!(self.queue.next_position() <= position, "parked messages come after all others");
             self.queue.skip_to(position);

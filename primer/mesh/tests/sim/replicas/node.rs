@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use primer_mesh::{
     id::NodeId,
+    limits::{DEFERRAL_DISTANCE, PARKING_DISTANCE},
     replica::{Admission, Dot, DotSet, Replica, Supply, View},
 };
 
 /// Message: the node of its publisher, and its number among all messages.
 pub(super) type Content = (usize, u64);
-
-const PARKING_DISTANCE: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stored {
@@ -68,8 +67,11 @@ impl Node {
     /// Does the work that follows each poll.
     pub(super) fn tidy(&mut self) {
         self.memory.done.extend(self.replica.take_unstored());
+        if let Some((places, first)) = self.replica.take_released().zip(self.parked_from) {
+            self.next = first + places.start;
+        }
         if !self.replica.is_catching_up() {
-            self.next = self.parked_from.take().map_or(self.next, |first| first + PARKING_DISTANCE);
+            self.next = self.parked_from.take().map_or(self.next, |first| first + 2 * DEFERRAL_DISTANCE);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_mesh::{
     id::NodeId,
-    replica::{Candidate, Dot, Purpose, Report, Supply},
+    replica::{Candidate, Dot, Purpose, Report, Sender, Supply},
 };
 
 use super::node::{Content, Node, Stored};
@@ -259,14 +259,16 @@ impl World {
         let placement = self.nodes[at].replica.placement();
         assert!(self.dots.insert(dot), "seed {}: {dot:?} names two messages", self.seed);
         self.unanswered.insert((content, at), (dot, false));
+        // The host's guess may be wrong either way.
+        let supply = Supply::Published(Sender { node: NodeId(at as u64), is_merging: self.seed.is_multiple_of(2) });
         for (rank, holder) in self.nodes[at].replica.holders().to_vec().into_iter().enumerate() {
             let to = holder.0 as usize;
             let is_first = rank == 0;
             if to == at {
-                self.hold(at, (dot, content), Supply::Published, is_first);
+                self.hold(at, (dot, content), supply, is_first);
                 continue;
             }
-            self.send(at, to, Frame::Copy { message: (dot, content), supply: Supply::Published, is_first, placement });
+            self.send(at, to, Frame::Copy { message: (dot, content), supply, is_first, placement });
             if is_first || self.mutant != Some(Mutant::AcknowledgesBeforeFollower) {
                 self.unanswered.insert((content, to), (dot, is_first));
             }
@@ -342,7 +344,7 @@ impl World {
         let node = &mut self.nodes[at];
         match frame {
             Frame::Copy { message, supply, is_first, placement } => {
-                if supply == Supply::Published {
+                if supply.is_new() {
                     if self.mutant != Some(Mutant::IgnoresPlacement) {
                         node.replica.check_placement(self.now_ms, placement);
                     }
