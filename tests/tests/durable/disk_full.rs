@@ -7,7 +7,7 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Version};
 
-use crate::durable::disk_limit::{drain, fill, numbered};
+use crate::durable::disk_limit::{assert_drains, fill, numbered};
 use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, end, lasting, sleeper};
 use crate::durable::mount::Mount;
 
@@ -80,7 +80,7 @@ fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
     println!("a disk of 64 MB: {} messages, and {} when there was more room", accepted.len(), more.len());
     let wanted = [accepted, vec![10_000], more].concat();
     bounce(&mut small.broker, Stop::Kill);
-    assert_eq!(drain(&small.broker, "sleeper"), wanted);
+    assert_drains(&small.broker, "sleeper", &wanted);
 }
 
 /// A broker that was stopped on a full disk starts again with all acknowledged messages. After the messages are
@@ -96,15 +96,14 @@ fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         let more = fill(&mut publisher, "full", 10_000);
         bounce(&mut small.broker, stop);
-        assert_eq!(drain(&small.broker, "sleeper"), [accepted, more].concat(), "{stop:?}");
+        assert_drains(&small.broker, "sleeper", &[accepted, more].concat());
         small.drop_ballast();
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         await_that("there is room again", Duration::from_secs(10), || {
             publisher.publish("full", numbered(20_000), 1) == 0
         });
         bounce(&mut small.broker, stop);
-        let last = drain(&small.broker, "sleeper");
-        assert_eq!(last, [20_000], "{stop:?}");
+        assert_drains(&small.broker, "sleeper", &[20_000]);
     }
 }
 
@@ -116,14 +115,14 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
     let Some(mut small) = Small::new("reject", 2 << 20) else { return };
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
-    assert_eq!(drain(&small.broker, "sleeper"), accepted);
+    assert_drains(&small.broker, "sleeper", &accepted);
     await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(7), 1) == 0);
     let again = fill(&mut publisher, "full", 10_000);
     assert!(again.len() > accepted.len() / 2, "{} fit, and {} did before", again.len(), accepted.len());
     let reserve = small.mount.path().join("data/RESERVE");
     await_that("the reserve is given up", Duration::from_secs(10), || !reserve.exists());
     bounce(&mut small.broker, Stop::Kill);
-    assert_eq!(drain(&small.broker, "sleeper"), [vec![7], again].concat());
+    assert_drains(&small.broker, "sleeper", &[vec![7], again].concat());
     await_that("the reserve is there again", Duration::from_secs(10), || reserve.exists());
 }
 

@@ -67,10 +67,24 @@ pub(crate) fn fill(publisher: &mut Client, topic: &str, from: u32) -> Vec<u32> {
 /// Receives all messages that wait for a client and returns their numbers.
 #[track_caller]
 pub(crate) fn drain(broker: &Broker, id: &str) -> Vec<u32> {
+    drain_at_least(broker, id, 0)
+}
+
+/// Checks that exactly these messages wait for a client, and receives them.
+#[track_caller]
+pub(crate) fn assert_drains(broker: &Broker, id: &str, wanted: &[u32]) {
+    assert_eq!(drain_at_least(broker, id, wanted.len()), wanted);
+}
+
+/// Takes a pause for the end only after `count` messages: on a full disk, reads wait while a segment is reopened.
+#[track_caller]
+fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
+    let patience =
+        |received: usize| if received < count { primer_harness::TIMEOUT } else { Duration::from_millis(1500) };
     let mut client = lasting(broker.addr(), Version::V5, id);
     assert!(client.session_present());
     let mut numbers = Vec::new();
-    while let Some(message) = client.recv_publish(Duration::from_millis(1500)) {
+    while let Some(message) = client.recv_publish(patience(numbers.len())) {
         numbers.push(number_of(&message.payload));
     }
     client.ping();
@@ -113,7 +127,7 @@ fn a_full_disk_budget_refuses_and_comes_back() {
     let more = fill(&mut publisher, "full", MESSAGES_MAX);
     assert!(more.len() < 200, "{} more were accepted", more.len());
     bounce(&mut broker, Stop::Kill);
-    assert_eq!(drain(&broker, "sleeper"), [accepted, more].concat());
+    assert_drains(&broker, "sleeper", &[accepted, more].concat());
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let is_taken = |reason: u8| reason == 0;
     await_that("there is room again", Duration::from_secs(10), || is_taken(publisher.publish("full", numbered(1), 1)));
@@ -151,7 +165,7 @@ fn the_client_that_the_disk_is_full_of_can_fetch_it() {
     let broker = rejecting();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
-    assert_eq!(drain(&broker, "sleeper"), accepted);
+    assert_drains(&broker, "sleeper", &accepted);
     await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(1), 1) == 0);
 }
 
