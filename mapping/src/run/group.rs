@@ -52,7 +52,7 @@ pub(crate) async fn run(
                 biased;
                 _ = stop.wait_for(|is_stopped| *is_stopped) => break,
                 batch = consumer.next_batch(BATCH_MAX) => batch,
-                () = watch.is_due(&member) => continue,
+                () = watch.is_due(&shared, &member) => continue,
             };
             if backlog.is_empty() {
                 break;

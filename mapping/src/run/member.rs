@@ -80,10 +80,15 @@ impl Member {
         has_changed
     }
 
+    /// Returns true if another node has changed the state since this one has read it.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.read_at.load(std::sync::atomic::Ordering::Relaxed) != self.table.foreign_changes()
+    }
+
     /// Returns the latest state: from the table if another node has run the rule, and otherwise from memory, where a
     /// call counts before its commit.
     pub(crate) fn entries(&self) -> Vec<(String, Vec<u8>)> {
-        if self.read_at.load(std::sync::atomic::Ordering::Relaxed) != self.table.foreign_changes() {
+        if self.is_outdated() {
             return self.table.entries("");
         }
         self.state.lock().entries().map(|(key, value)| (key.to_owned(), value.to_vec())).collect()

@@ -47,8 +47,15 @@ impl Watch {
 
     /// Waits until the next check is due. Returns earlier if the rule has changed, because its silence
     /// may now be shorter.
-    pub(crate) async fn is_due(&mut self, member: &Member) {
-        let look_at = if self.first.is_some() { Instant::now() + COUNT_AGAIN } else { self.look_at };
+    pub(crate) async fn is_due(&mut self, shared: &Shared, member: &Member) {
+        let soon = Instant::now() + COUNT_AGAIN;
+        // Another node may run the rule for a while, hear topics, and die.
+        let may_move = shared.node.cluster().is_some() && member.rule().silence().is_some();
+        let look_at = match self.first {
+            Some(_) => soon,
+            None if may_move => self.look_at.min(soon),
+            None => self.look_at,
+        };
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(look_at) => {}
@@ -69,7 +76,7 @@ impl Watch {
 
     /// Calls the rule for all silent topics, if a check is due.
     pub(crate) async fn look(&mut self, shared: &Arc<Shared>, member: &Arc<Member>, consumer: &Consumer) {
-        if Instant::now() < self.look_at {
+        if Instant::now() < self.look_at && !member.is_outdated() {
             return;
         }
         let rule = member.rule();

@@ -3,7 +3,7 @@
 use primer_harness::SILENCE;
 
 use crate::cluster::fixture::{
-    Cluster, DATA, Sites, apply, await_messages, await_ready, expect_numbers, home_of, publish_numbers, worker,
+    Cluster, DATA, Sites, apply, await_messages, await_ready, expect_numbers, home_of, primer, publish_numbers, worker,
 };
 
 fn start(script: &str) -> Cluster {
@@ -40,6 +40,26 @@ fn a_silence_is_told_once_also_by_the_next_node() {
     cluster.nodes[home].kill9();
     expect_numbers(&mut reader, 1..2);
     reader.expect_no_publish(SILENCE);
+}
+
+/// Regression: a node that had run the rule before slept on, and told a silence up to a minute late.
+#[test]
+fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
+    let mut cluster = start(r#"silence("r", "fridge/+", "2s", |msg| { publish("out", msg.level(1)); ok });"#);
+    let first = home_of(&cluster.nodes[0], "rules/r");
+    let mut reader = worker(&cluster.nodes[first], "out");
+    publish_numbers(&cluster.nodes[first], "fridge/0", 0..1);
+    expect_numbers(&mut reader, 0..1);
+    drop(reader);
+    for command in ["drain", "resume"] {
+        assert!(primer(&cluster.nodes[first], &["cluster", command]).status.success());
+    }
+    assert_eq!(home_of(&cluster.nodes[first], "rules/r"), 1 - first);
+    let mut reader = worker(&cluster.nodes[first], "out");
+    publish_numbers(&cluster.nodes[first], "fridge/1", 0..1);
+    await_messages(&cluster.nodes[first], "rules/r", 0);
+    cluster.nodes[1 - first].kill9();
+    expect_numbers(&mut reader, 1..2);
 }
 
 #[test]
