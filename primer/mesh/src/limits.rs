@@ -106,7 +106,7 @@ pub const GAP_PATIENCE_MS: u64 = QUIET_MS + TURN_MS + 2 * GAP_GRACE_MS;
 /// Time for which a replica waits for the answer of a node that is not silent, in milliseconds.
 pub const ASK_PATIENCE_MS: u64 = 3_000;
 
-/// Time for which a replica waits for requested messages, in milliseconds. Requests of many sessions share one link.
+/// Time for which a replica waits for the next requested message, in milliseconds. Requests of many sessions share one link.
 pub const FETCH_PATIENCE_MS: u64 = 30_000;
 
 /// First pause between two offers to a holder that lacks messages, in milliseconds. The pause doubles.
@@ -127,6 +127,10 @@ pub const DEFERRAL_DISTANCE: u64 = 1 << 34;
 /// Time for which deferred messages wait for the older ones of a silent node, in milliseconds: 10 minutes. The node may
 /// be dead, and order is then not worth a longer delay.
 pub const DEFERRAL_MS: u64 = 600_000;
+
+/// Number of pages without a new message that a replica with deferred messages accepts in a row. More mean that it has
+/// no room.
+pub const EMPTY_PAGES_MAX: u32 = 3;
 
 /// Maximum number of places kept free before a parked message, for older messages of its actor.
 pub const PARKING_GAP_MAX: u64 = 1 << 16;

@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, FETCH_PATIENCE_MS, GAP_GRACE_MS, GAP_PATIENCE_MS},
+    limits::{
+        ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_GRACE_MS,
+        GAP_PATIENCE_MS,
+    },
 };
 
 /// State of one catch-up.
@@ -79,12 +82,33 @@ struct Deferral {
     is_cut_off: bool,
     /// Time at which the messages go on without the backlog; `None` while the fetch makes progress.
     until_ms: Option<u64>,
+    /// Number of pages in a row that have brought nothing.
+    empty_pages: u32,
 }
 
 impl Deferral {
     fn new() -> Self {
         let messages = Parking::at(DEFERRAL_DISTANCE);
-        Self { messages, senders: BTreeSet::new(), backlog: DotSet::default(), is_cut_off: false, until_ms: None }
+        Self {
+            messages,
+            senders: BTreeSet::new(),
+            backlog: DotSet::default(),
+            is_cut_off: false,
+            until_ms: None,
+            empty_pages: 0,
+        }
+    }
+
+    /// Records the end of a page, and returns true if the fetch goes on. An empty page is no reason yet to give up the
+    /// order: the source sends nothing while it does not hear this node, and a repeated request gets the same page.
+    const fn handle_page(&mut self, has_progress: bool) -> bool {
+        if has_progress {
+            self.until_ms = None;
+            self.empty_pages = 0;
+        } else {
+            self.empty_pages += 1;
+        }
+        self.empty_pages <= EMPTY_PAGES_MAX
     }
 
     /// Returns true if the messages have to go on waiting, although no node that answers has their backlog.
@@ -118,6 +142,10 @@ impl CatchUp {
     /// Returns the place of a message that has to wait; `None` for a message that goes before all such messages.
     /// `before` is the highest lower number of the actor that the replica has seen. A fetched message has no `sender`.
     pub(super) fn park(&mut self, now_ms: u64, dot: Dot, before: u64, sender: Option<Sender>) -> Option<u64> {
+        // On a thin link one page takes minutes. The wait is for the next message, and not for the page.
+        if sender.is_none() && self.fetching.is_some() {
+            self.patience_ms = now_ms + FETCH_PATIENCE_MS;
+        }
         let is_first = self.parked.dots().is_empty() && self.deferral.is_none();
         let place = match self.defer(dot, before, sender) {
             None if !self.is_suspended => self.parked.park(dot, before, sender.is_some()),
@@ -152,10 +180,14 @@ impl CatchUp {
             Purpose::Fetched => {
                 let Some((_, before)) = self.fetching.take_if(|(node, _)| *node == from) else { return };
                 let rest = self.sources.remove(&from).unwrap_or_default().intersection(held).without(seen);
-                // Without progress, there is no room. The source repeats its offer later.
-                if rest.len() != before {
+                let has_progress = rest.len() != before;
+                // Without progress, there is usually no room, and the source repeats its offer later.
+                let goes_on = match &mut self.deferral {
+                    Some(deferral) => deferral.handle_page(has_progress),
+                    None => has_progress,
+                };
+                if goes_on {
                     self.sources.insert(from, rest);
-                    self.deferral.iter_mut().for_each(|deferral| deferral.until_ms = None);
                 }
             }
             _ => {}

@@ -4,7 +4,9 @@ use super::{
     wire::{Message as _, Runs, SessionReport},
     *,
 };
-use crate::limits::{ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, PARKING_DISTANCE};
+use crate::limits::{
+    ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, PARKING_DISTANCE,
+};
 
 const OTHER: NodeId = NodeId(2);
 const PUBLISHED: Supply = Supply::Published(Sender { node: OTHER, is_merging: false });
@@ -124,6 +126,41 @@ fn a_deferred_message_waits_over_cuts_and_late_answers_but_not_for_ever() {
     assert!(replica.is_suspended());
     replica.poll(10_000 + DEFERRAL_MS, &alone);
     assert!(!replica.is_catching_up());
+}
+
+/// Returns a replica that has asked `OTHER` for the five messages before a deferred one, and the report of `OTHER`.
+fn fetching() -> (Replica, View, Report) {
+    let (mut replica, view) = with_a_deferred_message();
+    let mut offer = replica.report(Purpose::Offer);
+    offer.held.insert_run(Dot { actor: 1, number: 1 }, 5);
+    replica.handle_report(&view, OTHER, &offer);
+    assert!(replica.poll(0, &view).iter().any(|(_, report)| report.purpose == Purpose::Fetch));
+    (replica, view, Report { purpose: Purpose::Fetched, ..offer })
+}
+
+/// Regression: at 10 kB/s a page took longer than the wait for it, and the newer messages overtook the backlog.
+#[test]
+fn a_slow_page_is_waited_for_as_long_as_its_messages_arrive() {
+    let (mut replica, view, _) = fetching();
+    for number in 1..5 {
+        let now_ms = number * (FETCH_PATIENCE_MS - 1);
+        let dot = Dot { actor: 1, number };
+        assert_eq!(replica.admit(now_ms, dot, Supply::Repaired), Admission::Append);
+        replica.insert(number, dot);
+        replica.poll(now_ms + 1, &view);
+        replica.poll(now_ms + 1 + ASK_PATIENCE_MS, &view);
+        assert!(replica.is_catching_up(), "after {number} messages");
+    }
+}
+
+#[test]
+fn an_empty_page_is_requested_again_a_few_times() {
+    let (mut replica, view, fetched) = fetching();
+    let is_requested = |_: &u32| {
+        replica.handle_report(&view, OTHER, &fetched);
+        replica.poll(0, &view).iter().any(|(_, report)| report.purpose == Purpose::Fetch)
+    };
+    assert_eq!((0..100).take_while(is_requested).count(), EMPTY_PAGES_MAX as usize);
 }
 
 /// The older messages may be at a silent third node.
