@@ -41,7 +41,9 @@ use crate::{clock::Clock, watched::Watched};
 pub use primer_mesh::{
     id::Stamp,
     last_values,
-    limits::{DELETIONS_KEPT_MS, DELETIONS_MAX, HEAL_PATIENCE_MS, LOST_MS, PARKING_DISTANCE, QUIET_MS, SILENT_MS},
+    limits::{
+        DELETIONS_KEPT_MS, DELETIONS_MAX, HEAL_PATIENCE_MS, LOST_MS, PARKING_DISTANCE, QUIET_MS, SILENT_MS, TURN_MS,
+    },
     membership::Membership,
     mesh::{PeerInfo, Presence},
     replica,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::cluster::{Cluster, Forwarded, HEAL_PATIENCE_MS, LOST_MS, NodeId, QUIET_MS};
+use primer::cluster::{Cluster, Forwarded, HEAL_PATIENCE_MS, LOST_MS, NodeId, QUIET_MS, TURN_MS};
 use serde_json::{Value, json};
 
 use crate::{
@@ -14,6 +14,10 @@ use crate::{
         pipeline::{self, Via},
     },
 };
+
+/// Shortest absence that gets a report, in milliseconds. Each node that was lost has been absent for so long, even if
+/// its silence was noticed a turn late.
+const REPORTED_MS: u64 = LOST_MS - QUIET_MS - TURN_MS;
 
 /// Nodes that are absent, or have just returned.
 #[derive(Debug, Default)]
@@ -51,8 +55,7 @@ impl Heals {
             }
         }
         self.absences.retain(|node, absence| {
-            view.get(*node).is_none()
-                || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= LOST_MS - QUIET_MS
+            view.get(*node).is_none() || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= REPORTED_MS
         });
         if hub.replication.membership().is_healing(now_ms) {
             return; // wills may still be on their way to subscribers
