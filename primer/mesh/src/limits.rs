@@ -106,7 +106,7 @@ pub const GAP_PATIENCE_MS: u64 = QUIET_MS + TURN_MS + 2 * GAP_GRACE_MS;
 /// Time for which a replica waits for the answer of a node that is not silent, in milliseconds.
 pub const ASK_PATIENCE_MS: u64 = 3_000;
 
-/// Time for which a replica waits for the next requested message, in milliseconds. Requests of many sessions share one link.
+/// Time for which a replica waits for the next requested message, in milliseconds. Many sessions share one link.
 pub const FETCH_PATIENCE_MS: u64 = 30_000;
 
 /// First pause between two offers to a holder that lacks messages, in milliseconds. The pause doubles.

@@ -79,7 +79,8 @@ impl Parking {
         self.dots.run_up_to(dot.with(u64::MAX)).map(|(_, last)| last)
     }
 
-    /// Returns true while places may be left free. The second half of an area is only for messages, which cannot fill it.
+    /// Returns true while places may be left free. The second half of an area is only for messages, which never
+    /// fill it.
     const fn has_room(&self) -> bool {
         self.next % DEFERRAL_DISTANCE < DEFERRAL_DISTANCE / 2
     }

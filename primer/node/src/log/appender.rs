@@ -382,7 +382,8 @@ impl Appender {
                 chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked)?;
                 Ok(copies)
             }
-            Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(Copies::Enough), // deleted
+            // The log was deleted, and needs the records no more.
+            Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(Copies::Enough),
             Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
             Err(_) if !self.has_outbox => {
                 node.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
