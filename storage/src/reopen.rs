@@ -133,6 +133,13 @@ impl Writer {
         self.tend();
     }
 
+    /// Keeps the time that an attempt to recover took out of the pauses between attempts. Attempts go before commits.
+    /// On a slow disk one of them would otherwise always be due, and the acknowledgements that make room would starve.
+    pub(crate) fn postpone_attempts(&mut self, took: Duration) {
+        self.retry_at = self.retry_at.map(|at| at + took);
+        self.reopen_at = self.reopen_at.map(|at| at + took);
+    }
+
     /// Tries to write again after a failure.
     pub(crate) fn come_back(&mut self) {
         self.drop_dead();

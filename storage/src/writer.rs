@@ -85,6 +85,8 @@ pub struct Writer {
     committed_at: Instant,
     /// True until the next step, whose time tells how long the commit took.
     is_timing: bool,
+    /// True from an attempt to recover until the next step, whose time tells how long the attempt took.
+    is_recovering: bool,
     /// Time until which publishers wait for an eviction.
     pub(crate) making_room_until: Option<Instant>,
     wear_meter: WearMeter,
@@ -186,6 +188,7 @@ impl Writer {
             is_closing: false,
             committed_at: now,
             is_timing: false,
+            is_recovering: false,
             making_room_until: None,
             wear_meter,
             riders: Riders::default(),
@@ -204,6 +207,9 @@ impl Writer {
     /// Does the next piece of work, which may wait for the disk. `now` must not go backwards. `waker` is woken when a
     /// step that returned [`Step::Wait`] has to be repeated early, and must be the same in all steps.
     pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
+        if self.is_recovering {
+            self.postpone_attempts(now - self.now);
+        }
         self.now = now;
         if std::mem::take(&mut self.is_timing) {
             self.last_commit = now - self.committed_at;
@@ -212,7 +218,9 @@ impl Writer {
         let stats = &self.shared.stats;
         *stats.wear.lock() = self.wear_meter.update(stats.written_bytes(), now);
         stats.set_cause(Cause::Checkpoints);
-        match self.next_work(waker) {
+        let work = self.next_work(waker);
+        self.is_recovering = matches!(work, Work::Reopen | Work::Retry);
+        match work {
             Work::Commit(group) => self.group(group),
             Work::Sync => self.sync_unawaited(),
             Work::Idle => self.use_quiet(),

@@ -409,3 +409,25 @@ fn an_entry_that_was_to_go_stays_where_it_was_put_anew() {
     let (_store, found) = open(&disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
 }
+
+/// Regression: on a card that needs longer to fail than the writer pauses between its attempts, the next attempt was
+/// always due. No commit was answered any more, and no acknowledgement could make room.
+#[test]
+fn commits_are_answered_while_a_slow_disk_keeps_failing() {
+    let disk = SimDisk::new();
+    let mut driver = Driver::without_threads(&disk, &small());
+    let queue = driver.define();
+    assert!(driver.submit());
+    disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio }));
+    driver.message(&[queue], 100);
+    assert!(!driver.submit());
+    for _ in 0..3 {
+        driver.slow_step(2 * RETRY_PAUSE);
+    }
+    driver.put(queue, b"key", b"value");
+    let commit = driver.hand_over(Store::submit);
+    for _ in 0..20 {
+        driver.slow_step(2 * RETRY_PAUSE);
+    }
+    assert_eq!(driver.store.outcome(commit), Some(false));
+}

@@ -40,6 +40,10 @@ class Peer:
         self.client.subscribe(topic, **options)
         return list(await asyncio.wait_for(self.granted.get(), WAIT))
 
+    async def flush(self):
+        """Returns when the broker has all publishes so far. gmqtt tells of no PUBACK, but a SUBACK comes behind them."""
+        await self.subscribe("flush", qos=0)
+
     async def take(self, count):
         return [await asyncio.wait_for(self.messages.get(), WAIT) for _ in range(count)]
 
@@ -74,6 +78,7 @@ async def retained():
     pub = Peer("pub")
     await pub.connect()
     pub.client.publish("r/1", b"kept", qos=1, retain=True)
+    await pub.flush()
     first = Peer("first")
     await first.connect()
     await first.subscribe("r/#", qos=1)
@@ -98,7 +103,7 @@ async def session():
     await pub.connect()
     for number in range(100):
         pub.client.publish("s/x", b"%d" % number, qos=1)
-    await pub.subscribe("s/x", qos=1)  # answered behind the publishes
+    await pub.flush()
     back = Peer("away", clean=False, **properties)
     flags = await back.connect()
     assert flags & 1, "the session was not there"

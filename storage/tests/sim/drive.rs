@@ -363,6 +363,13 @@ impl Driver {
         panic!("the writer never waits");
     }
 
+    /// Runs one step of the writer, which takes the given simulated time.
+    pub fn slow_step(&mut self, takes: Duration) {
+        let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
+        writer.step(*now, Waker::noop());
+        *now += takes;
+    }
+
     /// Adapts the model to a refused draft: new messages are gone, and moved messages are back. Changes stay.
     fn take_back(&mut self) {
         for ((id, position), message, lease) in std::mem::take(&mut self.moved) {

@@ -1,6 +1,9 @@
 //! Tests of a disk that is full before the broker's disk budget is spent, on a small in-memory file system.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use primer_harness::sys::await_sys;
@@ -32,8 +35,13 @@ impl Small {
     }
 
     fn segments(&self) -> usize {
+        self.files().keys().filter(|name| Path::new(name).extension() == Some("redb".as_ref())).count()
+    }
+
+    /// Returns the lengths of the broker's files in bytes, by name.
+    fn files(&self) -> BTreeMap<OsString, u64> {
         let files = fs::read_dir(self.mount.path().join("data")).expect("the data directory").flatten();
-        files.filter(|file| file.path().extension().is_some_and(|extension| extension == "redb")).count()
+        files.map(|file| (file.file_name(), file.metadata().map_or(0, |about| about.len()))).collect()
     }
 
     /// Fills the disk to the last byte, like another program with a growing log.
@@ -118,7 +126,13 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
     assert_drains(&small.broker, "sleeper", &accepted);
     await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(7), 1) == 0);
     let again = fill(&mut publisher, "full", 10_000);
-    assert!(again.len() > accepted.len() / 2, "{} fit, and {} did before", again.len(), accepted.len());
+    assert!(
+        again.len() > accepted.len() / 2,
+        "{} fit, and {} before: {:?}",
+        again.len(),
+        accepted.len(),
+        small.files()
+    );
     let reserve = small.mount.path().join("data/RESERVE");
     await_that("the reserve is given up", Duration::from_secs(10), || !reserve.exists());
     bounce(&mut small.broker, Stop::Kill);
