@@ -366,7 +366,7 @@ impl Driver {
     /// Runs one step of the writer, which takes the given simulated time.
     pub fn slow_step(&mut self, takes: Duration) {
         let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
-        writer.step(*now, Waker::noop());
+        assert!(!matches!(writer.step(*now, Waker::noop()), Step::Stopped));
         *now += takes;
     }
 

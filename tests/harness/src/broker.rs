@@ -113,15 +113,24 @@ impl Launch {
         }
     }
 
-    /// Starts the broker, or returns the reason why it does not run: exit status and stderr.
-    ///
-    /// # Errors
-    /// Returns an error if the broker exits early or does not accept connections within [`TIMEOUT`].
+    /// Starts a broker that has to refuse its start. Returns its exit status and its stderr.
     ///
     /// # Panics
-    /// Panics if the program is missing or the process cannot be started.
+    /// Panics if the broker still runs after [`TIMEOUT`], or if the process cannot be started.
+    #[must_use]
     #[track_caller]
-    pub fn try_start(self) -> Result<Broker, String> {
+    pub fn refusal(self) -> String {
+        let mut broker = match self.try_start() {
+            Ok(broker) => broker,
+            Err(story) => return story,
+        };
+        // A broker opens one listener after the other, so an open port does not show that the start has succeeded.
+        let status = broker.wait(TIMEOUT).expect("the broker has started, and should have refused that");
+        format!("the broker ended at once with {status}:\n{}", broker.stderr())
+    }
+
+    #[track_caller]
+    fn try_start(self) -> Result<Broker, String> {
         let is_alone = matches!(self.kind, Kind::Mosquitto) || self.args.iter().any(|arg| arg == "--join");
         if is_alone || !twin::has_twins() {
             return self.try_start_one();

@@ -128,6 +128,6 @@ fn a_process_is_ended_restarted_and_read() {
     Client::v311(broker.addr(), "after").disconnect();
     broker.terminate();
     assert!(broker.wait(Duration::from_secs(5)).unwrap().success());
-    let refused = Launch::mosquitto().unwrap().args(&["--no-such-option"]).try_start().unwrap_err();
+    let refused = Launch::mosquitto().unwrap().args(&["--no-such-option"]).refusal();
     assert!(refused.contains("no-such-option"), "{refused}");
 }

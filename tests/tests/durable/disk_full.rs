@@ -185,7 +185,7 @@ fn a_full_disk_confirms_no_new_subscription() {
 fn what_is_retained_stays_when_the_next_one_is_refused() {
     let Some(mut small) = Small::new("reject", 40 << 20) else { return };
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
-    let mut last = std::collections::BTreeMap::new();
+    let mut last = BTreeMap::new();
     for number in 0.. {
         let topic = format!("kept/{}", number % 500);
         match publisher.publish_retained(&topic, numbered(number), 1) {
@@ -204,7 +204,7 @@ fn what_is_retained_stays_when_the_next_one_is_refused() {
                 .map(|message| (message.topic, message.payload))
                 .collect::<Vec<_>>()
                 .into_iter()
-                .collect::<std::collections::BTreeMap<_, _>>()
+                .collect::<BTreeMap<_, _>>()
                 == last
         });
         bounce(&mut small.broker, Stop::Kill);

@@ -28,11 +28,11 @@ fn a_file_that_is_wrong_ends_the_start_with_its_line() {
     let folder = ScratchDir::new("queues");
     let file = folder.write("queues.toml", "[queues.jobs]\noverflow = \"drop\"\n");
     let name = file.to_str().expect("a name");
-    let story = Launch::new().args(&["--queues", name]).try_start().expect_err("it does not start");
+    let story = Launch::new().args(&["--queues", name]).refusal();
     for word in [&format!("{name}:2: "), "drop_oldest", "overflow = \"drop\""] {
         assert!(story.contains(word), "no {word:?} in {story}");
     }
     std::fs::remove_file(&file).expect("the file");
-    let story = Launch::new().args(&["--queues", name]).try_start().expect_err("it does not start");
+    let story = Launch::new().args(&["--queues", name]).refusal();
     assert!(story.contains(name) && story.contains("No such file"), "{story}");
 }

@@ -6,7 +6,7 @@ use crate::transports::fixture::Place;
 
 #[track_caller]
 fn does_not_start(place: &Place, config: &str, words: &[&str]) {
-    let story = place.launch(config).try_start().unwrap_err();
+    let story = place.launch(config).refusal();
     for word in words {
         assert!(story.contains(word), "no {word:?} in: {story}");
     }
@@ -60,7 +60,7 @@ fn a_port_that_is_taken_is_named_with_what_to_do() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let config = format!("[listeners.tcp.second]\nbind = '{address}'\n");
-    let story = place.launch(&config).try_start().unwrap_err();
+    let story = place.launch(&config).refusal();
     for word in ["tcp:second", &address.to_string(), "ss -tlnp"] {
         assert!(story.contains(word), "no {word:?} in: {story}");
     }

@@ -118,7 +118,7 @@ fn a_killed_broker_is_back_at_once_on_its_port() {
 #[test]
 fn a_port_in_use_is_named() {
     let broker = Broker::start();
-    let story = Launch::new().port(broker.port()).try_start().expect_err("the port is taken");
+    let story = Launch::new().port(broker.port()).refusal();
     assert!(story.contains("exit status: 1"), "{story}");
     assert!(story.contains(&broker.addr().to_string()), "{story}");
     assert!(story.to_lowercase().contains("in use"), "{story}");
@@ -127,7 +127,6 @@ fn a_port_in_use_is_named() {
 
 #[test]
 fn a_bad_option_is_explained() {
-    let mut accepted = Vec::new();
     for (options, words) in [
         (&["--user", "nobody"][..], &["--user", "NAME:PASSWORD"][..]),
         (&["--user", ":secret"], &["--user", "NAME:PASSWORD"]),
@@ -143,16 +142,12 @@ fn a_bad_option_is_explained() {
         (&["--no-such-option"], &["--no-such-option"]),
         (&["--bind", "nowhere"], &["--bind", "nowhere"]),
     ] {
-        let Err(story) = Launch::new().args(options).try_start() else {
-            accepted.push(options);
-            continue;
-        };
+        let story = Launch::new().args(options).refusal();
         let has_code = story.contains("exit status: 1") || story.contains("exit status: 2");
         assert!(has_code, "{options:?}: {story}");
         assert!(words.iter().all(|word| story.contains(word)), "{options:?}: {story}");
         assert!(!story.contains("secret") && !story.contains("panicked"), "{options:?}: {story}");
     }
-    assert!(accepted.is_empty(), "{accepted:?} were accepted");
 }
 
 #[test]
