@@ -1,14 +1,21 @@
 //! Requests to the task that writes the tables to the store.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
-use primer::Message;
+use primer::{Message, cluster::Confirmation};
 use primer_core::commit::Refused;
 use tokio::sync::{Notify, oneshot};
 
 use crate::limits::ANSWER_BYTES_MAX;
 
-/// Work that follows a save. The argument is false if the disk has not taken the changes. Returns messages to publish.
-pub(crate) type Continuation = Box<dyn FnOnce(bool) -> Vec<Message> + Send>;
+/// Work that follows a save.
+pub(crate) struct Continuation {
+    /// Takes false if the disk has not taken the changes. Returns messages to publish.
+    pub(crate) next: Box<dyn FnOnce(bool) -> Vec<Message> + Send>,
+    /// Gets one answer, once the receivers of those messages keep them.
+    pub(crate) published: Option<Arc<Confirmation>>,
+}
 
 #[derive(Default)]
 struct Requests {
@@ -45,9 +52,14 @@ impl Saver {
 
     /// Calls `next` once all changes so far are durable, and the other nodes know them. `bytes` is its memory.
     pub(crate) fn then(&self, bytes: usize, next: impl FnOnce(bool) -> Vec<Message> + Send + 'static) {
+        self.add(bytes, Continuation { next: Box::new(next), published: None });
+    }
+
+    /// Like [`then`](Self::then), for a caller that may wait for the messages as well.
+    pub(crate) fn add(&self, bytes: usize, continuation: Continuation) {
         const OVERHEAD_BYTES: usize = 256;
         let mut requests = self.requests.lock();
-        requests.continuations.push(Box::new(next));
+        requests.continuations.push(continuation);
         requests.bytes += bytes + OVERHEAD_BYTES;
         drop(requests);
         self.hurry();

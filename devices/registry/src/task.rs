@@ -2,7 +2,12 @@
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
-use primer::face::{KeyedTable, Saving};
+use primer::{
+    Message, Node,
+    cluster::Confirmation,
+    face::{KeyedTable, Saving},
+};
+use primer_core::commit::Refused;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
@@ -145,14 +150,29 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
         // Nodes never refuse a row.
         let _ = known.wait().await;
     }
-    for message in waiting.into_iter().flat_map(|next| next(is_durable)) {
-        let mut step = node.transaction();
-        match step.publish(message) {
-            // Runs up to its wait for the disk, so that the messages keep their order.
-            Ok(()) => start(async move { drop(step.commit().await) }).await,
-            Err(error) => count_refusal(node, &error),
+    for Continuation { next, published } in waiting {
+        let kept = publish_all(node, next(is_durable)).await;
+        if let Some(published) = published {
+            kept.then(move |answer| published.confirm(answer.unwrap_or(Ok(()))));
         }
     }
+}
+
+/// Publishes messages in their order. Returns the confirmation that their receivers keep them.
+async fn publish_all(node: &Node, messages: Vec<Message>) -> Arc<Confirmation> {
+    let kept = Confirmation::of(messages.len());
+    for message in messages {
+        let mut step = node.transaction();
+        if let Err(error) = step.publish(message) {
+            count_refusal(node, &error);
+            kept.confirm(Ok(()));
+            continue;
+        }
+        let kept = Arc::clone(&kept);
+        // Runs up to its wait for the disk, so that the messages keep their order.
+        start(async move { kept.confirm(step.commit().await.or(Err(Refused::DiskFailed))) }).await;
+    }
+    kept
 }
 
 /// Polls a future once, and lets a task of its own do the rest.

@@ -22,7 +22,7 @@ use crate::{
     limits::{SHADOWS_MAX, share},
     presences::message,
     registry::check_disk,
-    saver::Saver,
+    saver::{Continuation, Saver},
 };
 
 /// Key and encoded document of a twin that another node has replaced.
@@ -62,9 +62,10 @@ impl Twins {
         if let Err(why) = self.saver.admits() {
             return Handling::Refused(why);
         }
-        let confirmation = Confirmation::of(1);
+        // One answer is for the document, and one for its messages.
+        let confirmation = Confirmation::of(2);
         let confirmed = Arc::clone(&confirmation);
-        self.request(id, operation, payload, move |outcome, is_durable| {
+        self.request(id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
             confirmed.confirm(if is_durable { Ok(()) } else { Err(Refused::DiskFailed) });
             outcome.messages().cloned().collect()
         });
@@ -79,7 +80,7 @@ impl Twins {
         payload: &[u8],
     ) -> Option<ShadowOutcome> {
         let (sender, receiver) = oneshot::channel();
-        self.request(id, operation, payload, move |outcome, _| {
+        self.request(id, operation, payload, None, move |outcome, _| {
             let messages = outcome.messages_after_http().cloned().collect();
             // The caller may have given up.
             let _ = sender.send(outcome);
@@ -88,12 +89,14 @@ impl Twins {
         receiver.await.ok()
     }
 
-    /// Applies a request, and calls `answer` after the commit. Publishes the messages that `answer` returns.
+    /// Applies a request, and calls `answer` after the commit. Publishes the messages that `answer` returns, and then
+    /// confirms `published`.
     fn request(
         &self,
         id: ShadowId<'_>,
         operation: ShadowOperation,
         payload: &[u8],
+        published: Option<Arc<Confirmation>>,
         answer: impl FnOnce(ShadowOutcome, bool) -> Vec<ShadowMessage> + Send + 'static,
     ) {
         let node = self.host.node();
@@ -119,7 +122,7 @@ impl Twins {
         let base = id.topic("");
         let is_change = outcome.document.is_some();
         let bytes = outcome.messages().map(|one| base.len() + 2 * one.payload.len()).sum();
-        self.saver.then(bytes, move |is_durable| {
+        let next = move |is_durable| {
             let is_fine = is_durable || !is_change;
             // The change is in effect, and is saved when the disk is back. So the device has to hear of it.
             let outcome = if is_fine {
@@ -132,7 +135,8 @@ impl Twins {
                 .into_iter()
                 .map(|one| Message::new(one.payload).topic([&base, one.suffix].concat()).qos(1))
                 .collect()
-        });
+        };
+        self.saver.add(bytes, Continuation { next: Box::new(next), published });
     }
 
     /// Returns the bytes by which the twins may grow.

@@ -49,6 +49,26 @@ fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
     ran::against(&broker, "device twin pump --name door").failed(1, &["(404)"]);
 }
 
+/// Regression: the PUBACK came before the messages of the update were stored.
+#[test]
+fn the_messages_of_an_acknowledged_update_outlive_a_crash() {
+    const UPDATES: u64 = 10;
+    let place = Place::new();
+    let mut broker = start(&place, TWINS);
+    let archive = |broker: &Broker| Client::v5_with(broker.addr(), "archive", |c| c.clean(false).session_expiry(600));
+    let mut subscriber = archive(&broker);
+    subscriber.subscribe(&format!("{SHADOW}/update/documents"), 1);
+    subscriber.disconnect();
+    for speed in 0..UPDATES {
+        let update = json!({"state": {"desired": {"speed": speed}}}).to_string();
+        let mut app = Client::v5(broker.addr(), "app");
+        assert_eq!(app.publish(&format!("{SHADOW}/update"), update, 1), 0);
+        broker.restart();
+    }
+    let documents = archive(&broker).recv_publishes(UPDATES as usize);
+    assert!(documents.iter().map(|one| body(one)["current"]["version"].as_u64()).eq((1..=UPDATES).map(Some)));
+}
+
 /// Regression: each request cost a commit, and one thing could have any number of shadows.
 #[test]
 fn reading_writes_nothing_and_a_thing_has_a_hundred_shadows_at_most() {
@@ -99,7 +119,7 @@ fn twins_are_off_by_default_and_exclude_a_bridge_that_takes_their_requests() {
     let place = Place::new();
     let bridge = "[bridges.cloud]\naddress = 'mqtt://127.0.0.1:1'\n[[bridges.cloud.out]]\ntopic = '$aws/#'\n";
     write(&place, "both.toml", &format!("{TWINS}{bridge}"));
-    let story = Launch::new().args(&["--config", &place.path("both.toml")]).try_start().expect_err("a conflict");
+    let story = Launch::new().args(&["--config", &place.path("both.toml")]).refusal();
     assert!(story.contains("bridges.cloud.out") && story.contains("answers them itself"), "{story}");
     let broker = start(&place, &format!("{TWINS}{bridge}except = ['$aws/things/+/shadow/#']"));
     ran::against(&broker, "bridge create second mqtt://127.0.0.1:1 --out $aws/things/pump/#")
