@@ -124,12 +124,12 @@ impl SessionState {
                 continue;
             }
             // A QoS 2 message is sent only after the store has recorded its packet identifier. Otherwise a restarted
-            // broker might send the message again under another identifier. QoS 1 messages do not overtake the QoS 2
-            // message: retransmissions follow the order of the queue, which has to be the order of the first
+            // broker might send the message again under another identifier. Later messages above QoS 0 do not overtake
+            // it, stored or not: retransmissions follow the order of the queue, which has to be the order of the first
             // transmission [MQTT-4.6.0-1].
             let is_durable = item.is_durable();
             let must_be_settled = is_durable && item.qos == QoS::ExactlyOnce;
-            let is_held = must_be_settled || (holds && item.qos == QoS::AtLeastOnce);
+            let is_held = must_be_settled || (holds && item.qos != QoS::AtMostOnce);
             let is_settled = item.is_settled();
             let ticket = item.unwritten().cloned();
             let Some(delivery) = item.as_delivery(now_ms).filter(|_| !must_be_settled || is_settled) else {
