@@ -179,3 +179,6 @@ pub(crate) const ROOM_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Pause before a request that did not free enough space is repeated.
 pub(crate) const ROOM_REST: Duration = Duration::from_secs(1);
+
+/// Maximum number of bytes that are read of a log's label, so that a damaged file cannot use up the memory.
+pub(crate) const LABEL_BYTES_MAX: u64 = 2 << 20;

@@ -12,6 +12,7 @@ use crate::{
     hub::{Hub, Timer},
     limits::{SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
+    restore,
     session::{end, keep_alive, relief},
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
@@ -41,6 +42,7 @@ async fn run(hub: Arc<Hub>) {
     let mut sys = Sys::new(&hub);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut answered = 0;
+    let mut counted_ms = 0;
     let mut alarm = None;
     let mut ban_changes = 0;
     let mut dropped = Dropped::default();
@@ -58,6 +60,9 @@ async fn run(hub: Arc<Hub>) {
             return;
         }
         hub.replication.awake(&hub.plane.clock).await;
+        if let Some(missed_ms) = hub.plane.clock.newly_missed_ms(&mut counted_ms) {
+            restore::hasten_expiry(&hub, missed_ms);
+        }
         let mut batch = Batch::of_task(&hub);
         hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
         recovery::look(&hub, &mut batch);

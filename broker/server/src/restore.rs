@@ -233,13 +233,15 @@ impl Found {
         let mut durable = Durable::new(queue, session);
         state.stage = Stage::Established;
         state.session_expiry_s = entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes);
-        let gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
         // Without this entry, the client was connected when the process ended.
-        let gone_at = gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
+        let stored_gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
+        let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
         let life_ms = u64::from(state.session_expiry_s) * 1000;
         state.ends_at_ms = match state.session_expiry_s {
             SESSION_NEVER_EXPIRES => u64::MAX,
-            _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)),
+            _ if stored_gone_at.is_none() => now_ms + life_ms,
+            // The time of this process goes on from the last stamp, which can be a second older than the entry.
+            _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
         };
         state.will = known.entries.get(schema::WILL).and_then(|value| Will::from_stored(value)).map(Box::new);
         self.restore_messages(state, queue, known, stubs);
@@ -292,6 +294,9 @@ impl Found {
         let note = known.entries.get(schema::REPLICA).and_then(|value| ReplicaNote::read(value));
         state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
+        // A disk from an older image does not know the packet identifiers that the client holds from this node.
+        state.machine.set_last_packet_id(primer::system::random() as u16);
+        replica.restored_claim_ms = Some(replica.note.served_ms).filter(|claim_ms| *claim_ms > 0);
         replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));
         match known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok()) {
             Some(later) if later.claim_ms > replica.note.served_ms => replica.foreign = Some(Box::new(later)),
@@ -319,6 +324,28 @@ impl Found {
         }
         for stub in stubs.iter().filter(|stub| !self.leased.contains_key(&(queue, stub.position.0))) {
             state.queue.restore(*stub);
+        }
+    }
+}
+
+/// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall
+/// clock has shown at the start.
+pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: u64) {
+    let Some(journal) = hub.plane.journal() else { return };
+    let is_restored = |retained: &RetainedMessage| match retained.kept.as_ref().map(|kept| &kept.at) {
+        Some(Whereabouts::At { sequence, .. }) => journal.is_restored(*sequence),
+        _ => false,
+    };
+    hub.plane.retained.hasten_expiry(&hub.plane.budget, missed_ms, is_restored);
+    for session in hub.registry.all() {
+        let mut state = session.lock();
+        state.queue.hasten_expiry(missed_ms, |sequence| journal.is_restored(sequence));
+        // A session that has at most its whole life left at the time 0 was left before the start. In a cluster, the
+        // session's row has its end.
+        let life_ms = u64::from(state.session_expiry_s) * 1000;
+        if state.ends_at_ms <= life_ms && !state.is_connected() && state.replica.is_none() {
+            state.ends_at_ms = state.ends_at_ms.saturating_sub(missed_ms);
+            hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
     }
 }

@@ -189,7 +189,7 @@ fn status(data: &Value) -> String {
             ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
             (state, ..) => state.to_owned(),
         };
-        for flag in ["witness", "draining", "full", "unwritable", "unsteady"]
+        for flag in ["witness", "draining", "full", "unwritable", "unsteady", "slow"]
             .into_iter()
             .filter(|flag| node["state"] != "lost" && node[format!("is_{flag}")] == true)
         {
@@ -206,7 +206,7 @@ fn status(data: &Value) -> String {
             // A node that answers has some messages on their way all the time.
             node["waiting_bytes"]
                 .as_u64()
-                .filter(|_| node["state"] != "connected")
+                .filter(|_| node["state"] != "connected" || node["is_slow"] == true)
                 .map_or_else(String::new, units::bytes),
             plain(text(&node["version"])),
             joined(&node["addresses"], " "),

@@ -25,8 +25,8 @@ const WHOLE_NUMBER_MAX: f64 = 9.2e18;
 /// let payloads: [&[u8]; 2] = [br#"{"celsius": 21.5, "pump": {"state": "on, fast"}}"#, b"=1+1"];
 /// payloads.iter().for_each(|payload| csv.add_columns(payload));
 /// assert_eq!(csv.header(), b"offset,time,topic,celsius,pump.state,payload\n");
-/// assert_eq!(csv.row(0, 0, "a", payloads[0]), b"0,1970-01-01T00:00:00.000Z,a,21.5,\"on, fast\",\n");
-/// assert_eq!(csv.row(1, 0, "b", payloads[1]), b"1,1970-01-01T00:00:00.000Z,b,,,'=1+1\n");
+/// assert_eq!(csv.row(Some(0), 0, "a", payloads[0]), b"0,1970-01-01T00:00:00.000Z,a,21.5,\"on, fast\",\n");
+/// assert_eq!(csv.row(Some(1), 0, "b", payloads[1]), b"1,1970-01-01T00:00:00.000Z,b,,,'=1+1\n");
 /// ```
 #[derive(Debug, Default)]
 pub struct CsvExport {
@@ -58,7 +58,7 @@ impl CsvExport {
     /// Returns the line of a record. The last column has the whole payload if that is no JSON object, or has a field
     /// without a column.
     #[must_use]
-    pub fn row(&self, offset: u64, unix_ms: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
+    pub fn row(&self, offset: Option<u64>, unix_ms: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
         let fields = fields(payload);
         let mut is_complete = fields.is_some();
         let mut cells = vec![String::new(); self.fields.len()];
@@ -75,7 +75,8 @@ impl CsvExport {
             _ => format!("base64:{}", BASE64_STANDARD.encode(payload)),
         };
         let time = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let first = [offset.to_string(), time.map(|time| format!("{time:.3}")).unwrap_or_default(), topic.to_owned()];
+        let offset = offset.map(|offset| offset.to_string()).unwrap_or_default(); // a provisional record has none
+        let first = [offset, time.map(|time| format!("{time:.3}")).unwrap_or_default(), topic.to_owned()];
         line(first.into_iter().chain(cells).chain([rest]))
     }
 }

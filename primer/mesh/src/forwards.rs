@@ -115,6 +115,12 @@ impl<C: Clone> Outgoing<C> {
         self.waiting.range(from..).map(|(number, _)| *number).take_while(|number| *number <= last).collect()
     }
 
+    /// Returns true if a message up to this number has no answer.
+    #[must_use]
+    pub fn awaits_up_to(&self, last: u64) -> bool {
+        self.waiting.front().is_some_and(|(number, _)| *number <= last)
+    }
+
     /// Returns the bytes of the unanswered messages.
     #[must_use]
     pub const fn bytes(&self) -> usize {

@@ -160,6 +160,14 @@ pub const FORMER_MAX: usize = 256;
 /// Time within which a node that falls silent twice becomes unsteady, in milliseconds: 5 minutes.
 pub const FLAPPING_MS: u64 = 300_000;
 
+/// Time without an answer to a message after which the link to a node counts as slow, in milliseconds. The status shows
+/// that after twice this time at the latest.
+pub const SLOW_MS: u64 = 4_000;
+
+/// Time for which most members have to agree on a jump of the time of day before it counts, in milliseconds. It is
+/// longer than the age of any reading of another node's clock.
+pub const AGREEMENT_MS: u64 = 5_000;
+
 /// Time for which an unsteady node has to answer without a break to be trusted again, in milliseconds.
 pub const UNSTEADY_MS: u64 = 30_000;
 

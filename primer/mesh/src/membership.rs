@@ -53,6 +53,8 @@ pub struct Membership {
     lacks_members: bool,
     /// True while a member that can have clients does not answer, or has a backlog.
     lacks_news: bool,
+    /// Number of members that do not answer, and have not handed their queues over.
+    absent_dealers: usize,
     is_leaving: bool,
     has_ended: bool,
     /// Last turn; `None` before the first.
@@ -110,6 +112,8 @@ impl Membership {
         self.is_leaving = observation.is_leaving;
         self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
         self.lacks_news = *has_backlog || members.iter().any(|member| !member.is_steady && !member.is_witness);
+        let may_deal = |member: &&ObservedMember| !member.is_witness && !member.candidate.is_draining;
+        self.absent_dealers = members.iter().filter(may_deal).filter(|member| !member.is_steady).count();
         // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
         if *has_backlog && now_ms < self.healing_until_ms.min(self.returned_ms + HEAL_PATIENCE_MS) {
             self.healing_until_ms = now_ms + HEALING_MS;
@@ -157,6 +161,12 @@ impl Membership {
     #[must_use]
     pub const fn lacks_members(&self) -> bool {
         self.lacks_members
+    }
+
+    /// Returns the number of members that do not answer, and may be dealing the messages of queues.
+    #[must_use]
+    pub const fn absent_dealers(&self) -> usize {
+        self.absent_dealers
     }
 
     /// Returns true in the last moments of a node in its cluster. The node is then alone in its view of the queues.

@@ -2,8 +2,8 @@
 //!
 //! Deadlines run on the monotonic clock. The store contains deadlines in *steady time*: milliseconds since 1970, taken
 //! from the wall clock when the store was new, and advanced by the monotonic clock from then on, also across restarts.
-//! A change of the wall clock therefore ends nothing early and keeps nothing forever, even on a machine without a clock
-//! battery, which starts in 1970.
+//! A change of the wall clock therefore moves no deadline of this process, even on a machine without a clock battery,
+//! which starts in 1970. The wall clock only tells how long no process has run ([`Clock::newly_missed_ms`]).
 //!
 //! The *cluster time* orders the writes of all nodes. It runs like steady time, and also moves forward to the cluster
 //! time of another node (docs/decisions/0057).
@@ -23,6 +23,10 @@ use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 /// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
 const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 
+/// Time after the start in which a step of the wall clock counts as its first setting, in milliseconds. A later step
+/// says nothing about the time without a process.
+const SETTING_MS_MAX: u64 = 3600 * 1000;
+
 /// Ignored difference between steady time and the wall clock, in milliseconds, because the system adjusts the wall
 /// clock slightly all the time.
 const DRIFT_MS_MAX: u64 = 1000;
@@ -41,10 +45,18 @@ struct SharedTimes {
     steady_ms: AtomicU64,
     /// Cluster time at the start of the node.
     cluster_ms: AtomicU64,
-    /// Last stamp of the previous process.
-    previous: Mutex<Option<Stamp>>,
+    boot: Mutex<Option<Boot>>,
     /// Time of day in the cluster, with the time of this clock at which it was read; `None` without a cluster.
     wall_time: Mutex<Option<(WallTime, u64)>>,
+}
+
+/// Start of a process that goes on from an earlier one.
+#[derive(Debug, Clone, Copy)]
+struct Boot {
+    /// Last stamp of the earlier process.
+    last: Stamp,
+    /// Time that the wall clock has shown at the start of the node.
+    wall_ms: u64,
 }
 
 /// A moment by all clocks, in milliseconds since 1970. The next process continues from the stamp in the store.
@@ -56,6 +68,9 @@ pub struct Stamp {
     pub wall_ms: u64,
     /// Cluster time.
     pub cluster_ms: u64,
+    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, and
+    /// has not been set since. Its correction must not count as time without a process.
+    pub lag_ms: u64,
 }
 
 impl Clock {
@@ -66,7 +81,7 @@ impl Clock {
         let shared = SharedTimes {
             steady_ms: wall_ms.into(),
             cluster_ms: wall_ms.into(),
-            previous: Mutex::default(),
+            boot: Mutex::default(),
             wall_time: Mutex::default(),
         };
         Self { started: tokio::time::Instant::now(), shared: Arc::new(shared) }
@@ -142,7 +157,30 @@ impl Clock {
     /// Returns the cluster time that a start at this moment would assume. It is later than the present one if the wall
     /// clock was behind at the start, and has been set since.
     pub(crate) fn cluster_ms_by_wall_clock(&self) -> u64 {
-        self.shared.previous.lock().map_or(0, |last| last.cluster_ms.saturating_add(off_ms(last, wall_ms())))
+        self.shared.boot.lock().map_or(0, |Boot { last, .. }| last.cluster_ms.saturating_add(off_ms(last, wall_ms())))
+    }
+
+    /// Returns the time without a process that the start has missed, beyond `counted_ms`, and adds it to that sum.
+    ///
+    /// A box without a clock battery starts in 1970, or with the time of its shutdown. It learns how long it was off
+    /// only when its clock is set. The deadlines of earlier processes are then nearer by this time. Those of this
+    /// process are right as they are.
+    pub fn newly_missed_ms(&self, counted_ms: &mut u64) -> Option<u64> {
+        let boot = self.shared.boot.lock().filter(|_| self.now_ms() <= SETTING_MS_MAX)?;
+        // The time of the cluster can only confirm the own clock: the last stamp may have the error of that clock.
+        let WallTime::Agreed(agreed_ms) = self.wall_time() else { return None };
+        let own_ms = Some(wall_ms()).filter(|own_ms| own_ms.abs_diff(agreed_ms) < CLOCKS_APART_MS)?;
+        let really_off_ms = off_ms(boot.last, own_ms.saturating_sub(self.now_ms()));
+        let missed_ms = really_off_ms.saturating_sub(off_ms(boot.last, boot.wall_ms));
+        let new_ms = missed_ms.checked_sub(*counted_ms).filter(|new_ms| *new_ms > DRIFT_MS_MAX)?;
+        *counted_ms = missed_ms;
+        Some(new_ms)
+    }
+
+    /// Returns the last steady time that an earlier process has stored; 0 without one.
+    #[must_use]
+    pub fn stored_steady_ms(&self) -> u64 {
+        self.shared.boot.lock().map_or(0, |boot| boot.last.steady_ms)
     }
 
     /// Continues the times of an earlier process. Call this before converting any time.
@@ -151,14 +189,16 @@ impl Clock {
         let at_start = |last_ms: u64| last_ms.saturating_add(off_ms).saturating_sub(self.now_ms());
         self.shared.steady_ms.store(at_start(last.steady_ms), Ordering::Relaxed);
         self.shared.cluster_ms.store(at_start(last.cluster_ms), Ordering::Relaxed);
-        *self.shared.previous.lock() = Some(last);
+        *self.shared.boot.lock() = Some(Boot { last, wall_ms: wall_ms().saturating_sub(self.now_ms()) });
     }
 
     /// Returns the current moment by all clocks.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
-        Stamp { steady_ms, wall_ms: wall_ms(), cluster_ms: self.cluster_ms() }
+        let wall_ms = wall_ms();
+        let lag_ms = self.shared.boot.lock().map_or(0, |boot| boot.lag_ms(self.now_ms(), wall_ms));
+        Stamp { steady_ms, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
     }
 
     /// Returns the number for a start of the node, which no earlier start has had.
@@ -180,13 +220,22 @@ fn wall_ms() -> u64 {
 
 /// Returns the pause between two processes. It counts only if the wall clock is plausible.
 fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
-    wall_ms.checked_sub(last.wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
+    wall_ms.checked_sub(last.probable_wall_ms()).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
+}
+
+impl Boot {
+    /// Returns the [lag](Stamp::lag_ms) of the wall clock. A lag beyond the longest pause that counts needs no note.
+    fn lag_ms(self, now_ms: u64, wall_ms: u64) -> u64 {
+        let is_set = wall_ms.abs_diff(self.wall_ms.saturating_add(now_ms)) >= CLOCKS_APART_MS;
+        let lag_ms = self.last.probable_wall_ms().saturating_sub(self.wall_ms);
+        if is_set || lag_ms > OFF_MS_MAX { 0 } else { lag_ms }
+    }
 }
 
 impl Stamp {
     /// Encodes the stamp for the store.
     pub(crate) fn to_bytes(self) -> Box<[u8]> {
-        [self.steady_ms, self.wall_ms, self.cluster_ms].map(u64::to_le_bytes).concat().into()
+        [self.steady_ms, self.wall_ms, self.cluster_ms, self.lag_ms].map(u64::to_le_bytes).concat().into()
     }
 
     /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
@@ -194,15 +243,20 @@ impl Stamp {
         let (steady_ms, rest) = bytes.split_first_chunk()?;
         let (wall_ms, rest) = rest.split_first_chunk()?;
         // Older versions took their stamps from the wall clock.
-        let cluster_ms = rest.first_chunk().unwrap_or(wall_ms);
+        let (cluster_ms, rest) = rest.split_first_chunk().unwrap_or((wall_ms, rest));
+        let lag_ms = rest.first_chunk().copied().map_or(0, u64::from_le_bytes);
         let [steady_ms, wall_ms, cluster_ms] = [*steady_ms, *wall_ms, *cluster_ms].map(u64::from_le_bytes);
-        Some(Self { steady_ms, wall_ms, cluster_ms })
+        Some(Self { steady_ms, wall_ms, cluster_ms, lag_ms })
     }
 
     /// Converts steady time to the wall clock of this stamp, for display and for other machines.
     #[must_use]
     pub const fn to_wall_ms(self, steady_ms: u64) -> u64 {
         steady_ms.saturating_add(self.wall_ms).saturating_sub(self.steady_ms)
+    }
+
+    const fn probable_wall_ms(self) -> u64 {
+        self.wall_ms.saturating_add(self.lag_ms)
     }
 
     /// Returns true if the wall clock or the cluster time has jumped between two stamps of one process.
@@ -238,13 +292,13 @@ mod tests {
     const TODAY_MS: u64 = 1_790_000_000_000;
 
     const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
-        Stamp { steady_ms, wall_ms, cluster_ms: steady_ms + 9 }
+        Stamp { steady_ms, wall_ms, cluster_ms: steady_ms + 9, lag_ms: 0 }
     }
 
     #[test]
     fn the_stamp_of_an_older_version_has_the_wall_clock_as_its_cluster_time() {
         let old = Stamp::from_bytes(&stamp(1000, TODAY_MS).to_bytes()[..16]);
-        assert_eq!(old, Some(Stamp { steady_ms: 1000, wall_ms: TODAY_MS, cluster_ms: TODAY_MS }));
+        assert_eq!(old, Some(Stamp { steady_ms: 1000, wall_ms: TODAY_MS, cluster_ms: TODAY_MS, lag_ms: 0 }));
     }
 
     #[test]
@@ -265,6 +319,35 @@ mod tests {
         assert_eq!(clock.to_steady_ms(due_ms), Some(78 * HOUR_MS));
         assert_eq!(clock.from_steady_ms(Some(HOUR_MS)), 0);
         assert_eq!((clock.to_steady_ms(NEVER_MS), clock.from_steady_ms(None)), (None, NEVER_MS));
+    }
+
+    /// Returns a clock whose start has shown the time of the last stamp, five hours ago.
+    fn set_right_after_five_hours_off() -> Clock {
+        let clock = Clock::start();
+        let last = stamp(1000, wall_ms() - 5 * HOUR_MS);
+        *clock.shared.boot.lock() = Some(Boot { last, wall_ms: last.wall_ms });
+        clock
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn missed_time_counts_once_and_only_soon_after_the_start() {
+        let clock = set_right_after_five_hours_off();
+        let mut counted_ms = 0;
+        assert!(clock.newly_missed_ms(&mut counted_ms).is_some_and(|missed_ms| missed_ms >= 5 * HOUR_MS));
+        counted_ms += HOUR_MS / 2; // real time passes between the two calls
+        assert_eq!(clock.newly_missed_ms(&mut counted_ms), None);
+
+        tokio::time::advance(Duration::from_millis(SETTING_MS_MAX + 1)).await;
+        assert_eq!(clock.newly_missed_ms(&mut 0), None);
+    }
+
+    /// Regression: each restart of a node whose clock is always an hour late took an hour from its messages.
+    #[test]
+    fn a_clock_that_stays_late_has_missed_no_time() {
+        let clock = Clock::start();
+        clock.go_on_from(stamp(1000, wall_ms()));
+        clock.set_wall_time(Some(WallTime::Agreed(wall_ms() + HOUR_MS)));
+        assert_eq!(clock.newly_missed_ms(&mut 0), None);
     }
 
     #[test]

@@ -106,6 +106,8 @@ pub struct Journal {
     clock: Clock,
     /// Time of the last comparison with the wall clock.
     stamped: Mutex<Stamp>,
+    /// Sequence number above those of all records that the start has found.
+    restored_below: u64,
     /// True while the disk finishes no commit. Only a node in a cluster looks for that.
     is_hung: Watched<bool>,
     /// Queue of the retained messages.
@@ -128,6 +130,7 @@ impl Journal {
         // The store's state lists only positions of messages that are gone; positions in use are collected here.
         let mut taken = [(RETAINED, 0), (DELAYED, 0)];
         let mut has_time = false;
+        let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
         let (store, state, report) = crate::system::open_store(disk, options.clone(), &mut |state, stored| {
             if !std::mem::replace(&mut has_time, true) {
@@ -137,6 +140,7 @@ impl Journal {
             if let Some((_, next)) = taken.iter_mut().find(|(own, _)| name == Some(own)) {
                 *next = stored.position.saturating_add(1).max(*next);
             }
+            restored_below = stored.sequence.saturating_add(1).max(restored_below);
             visit(state, stored);
         })?;
         let mut draft = Draft::default();
@@ -168,6 +172,7 @@ impl Journal {
                 disk: borrowed,
                 options,
                 is_damaged,
+                restored_below,
                 clock: clock.clone(),
                 stamped,
                 is_hung: Watched::default(),
@@ -177,6 +182,12 @@ impl Journal {
             state,
             report,
         ))
+    }
+
+    /// Returns true if the record with this sequence number was written by an earlier process.
+    #[must_use]
+    pub const fn is_restored(&self, sequence: u64) -> bool {
+        sequence < self.restored_below
     }
 
     /// Returns the underlying store.

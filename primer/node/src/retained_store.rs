@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 use primer_core::{
     commit::{Accepted, Refused},
     deadlines::Deadlines,
-    message::{Message, NEVER_MS},
+    message::{Message, NEVER_MS, hastened},
     retained_topics::{Retained, Step},
 };
 
@@ -165,6 +165,20 @@ impl RetainedStore {
             old.into_iter().for_each(&mut take);
         }
         messages_max
+    }
+
+    /// Brings the expiry of some messages nearer.
+    pub fn hasten_expiry(&self, budget: &Budget, by_ms: u64, is_meant: impl Fn(&RetainedMessage) -> bool) {
+        let mut state = self.state.write();
+        let expiring =
+            state.topics.iter().map(|(_, kept)| kept).filter(|kept| kept.message.expires_at_ms() != NEVER_MS);
+        for old in expiring.filter(|kept| is_meant(kept)).cloned().collect::<Vec<_>>() {
+            let expires_at_ms = hastened(old.message.expires_at_ms(), by_ms);
+            let new = RetainedMessage { message: old.message.expiring_at(expires_at_ms), ..old.clone() };
+            state.bytes += cost(&new);
+            state.topics.set(old.message.topic(), new);
+            state.replaced(budget, old.message.topic(), Some(&old), Some(expires_at_ms));
+        }
     }
 
     /// Returns all messages.

@@ -60,7 +60,7 @@ impl Header {
         Ok(body.and_then(|body| lz4_flex::decompress(&body, self.plain_len as usize).ok()))
     }
 
-    const fn next_position(&self) -> u64 {
+    pub(super) const fn next_position(&self) -> u64 {
         self.position.saturating_add(self.len).saturating_add(HEADER_BYTES as u64)
     }
 
@@ -124,7 +124,7 @@ pub(super) fn scan(log: u64, file: &dyn StorageBackend) -> io::Result<(Vec<Heade
     Ok((blocks, is_clean && at == len))
 }
 
-fn read(file: &dyn StorageBackend, position: u64, len: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read(file: &dyn StorageBackend, position: u64, len: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     file.read(position, &mut bytes)?;
     Ok(bytes)

@@ -1,7 +1,9 @@
 //! History of a log: committed records in compressed files beside the store, named `log-ID-NUMBER.log`.
 //!
-//! Files only grow, and are deleted whole. The history may have holes, which later files fill. A block that is found
-//! damaged becomes a hole. All functions block.
+//! Files grow, and are deleted whole, unless the history turns out to be wrong. The history may have holes, which later
+//! files fill. A block that is found damaged becomes a hole. All functions block.
+//!
+//! The file `log-ID.label` says what the records are, in case the store is lost: u32 CRC32C, and the owner's bytes.
 
 mod borrowed;
 mod file;
@@ -13,7 +15,7 @@ use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use self::file::{Header, UNSYNCED_BYTES_MAX};
 pub use self::{borrowed::BorrowedDisk, memory::MemoryDisk};
-use crate::{Disk, Intervals};
+use crate::{Disk, Intervals, limits::LABEL_BYTES_MAX};
 
 /// Consecutive records, which are compressed and read together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,10 +136,11 @@ impl History {
     pub fn trim(&mut self, offset: u64) -> io::Result<()> {
         let old = self.files.iter().filter(|(_, file)| (1..=offset).contains(&file.end) || offset == u64::MAX);
         for number in old.map(|(number, _)| *number).collect::<Vec<_>>() {
-            match self.disk.remove(&self.name(number)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => self.files.remove(&number),
-            };
+            self.remove_file(&self.name(number))?;
+            self.files.remove(&number);
+        }
+        if offset == u64::MAX {
+            self.remove_file(&self.label_name())?;
         }
         // A file that kept growing could never be deleted.
         let cut = self
@@ -145,6 +148,56 @@ impl History {
             .iter()
             .find(|(_, file)| file.is_open && file.blocks.first().is_some_and(|block| block.first < offset));
         cut.map(|(number, _)| *number).map_or(Ok(()), |number| self.close(number))
+    }
+
+    /// Durably removes the blocks that have any record from `offset` on.
+    ///
+    /// # Errors
+    /// Fails if the disk does. The call may be repeated.
+    pub fn truncate(&mut self, offset: u64) -> io::Result<()> {
+        let longer = self.files.iter().filter(|(_, file)| file.end > offset);
+        for number in longer.map(|(number, _)| *number).collect::<Vec<_>>() {
+            let name = self.name(number);
+            let known = self.files.entry(number).or_default();
+            let Some(last) = known.blocks.iter().rfind(|block| block.end <= offset).copied() else {
+                self.remove_file(&name)?;
+                self.files.remove(&number);
+                continue;
+            };
+            let file = self.disk.open(&name, false)?;
+            file.set_len(last.next_position())?;
+            file.sync_data()?;
+            known.blocks.retain(|block| block.end <= offset);
+            known.len = last.next_position();
+            known.end = last.end;
+            known.is_open = false;
+        }
+        self.disk.sync()
+    }
+
+    /// Durably replaces the label, unless it is the same.
+    ///
+    /// # Errors
+    /// Fails if the disk does. The old label may then be gone.
+    pub fn set_label(&mut self, label: &[u8]) -> io::Result<()> {
+        if self.label().as_deref() == Some(label) {
+            return Ok(());
+        }
+        let bytes = [&crc32c::crc32c(label).to_le_bytes(), label].concat();
+        let file = self.disk.open(&self.label_name(), true)?;
+        file.set_len(bytes.len() as u64)?;
+        file.write(0, &bytes)?;
+        file.sync_data()?;
+        self.disk.sync()
+    }
+
+    /// Returns the label; `None` if it is missing or damaged.
+    #[must_use]
+    pub fn label(&self) -> Option<Vec<u8>> {
+        let file = self.open_to_read(&self.label_name()).ok()?;
+        let bytes = file::read(&*file, 0, file.len().ok()?.min(LABEL_BYTES_MAX)).ok()?;
+        let (checksum, label) = bytes.split_first_chunk()?;
+        (u32::from_le_bytes(*checksum) == crc32c::crc32c(label)).then(|| label.to_vec())
     }
 
     /// Returns the offsets of all records.
@@ -202,6 +255,17 @@ impl History {
 
     fn name(&self, number: u64) -> String {
         format!("log-{:016x}-{number:08}.log", self.log)
+    }
+
+    fn label_name(&self) -> String {
+        format!("log-{:016x}.label", self.log)
+    }
+
+    fn remove_file(&self, name: &str) -> io::Result<()> {
+        match self.disk.remove(name) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Prefers later files, which may repair earlier ones.

@@ -84,3 +84,22 @@ fn a_start_reads_only_the_index_of_a_complete_file() {
     history.disk.open(&history.name(1), false).and_then(|file| file.write(0, &[0; 330])).expect("erased");
     assert_eq!(open(&history.disk).held().iter().collect::<Vec<_>>(), [(0, 39)]);
 }
+
+#[test]
+fn a_history_that_was_cut_short_goes_on_with_other_records() {
+    let mut history = written(10);
+    history.truncate(55).expect("truncated");
+    assert_eq!(open(&history.disk).held().iter().collect::<Vec<_>>(), [(0, 49)]);
+    let other = Block { body: b"other".to_vec(), ..block(5) };
+    history.append(std::slice::from_ref(&other), 330).expect("written");
+    assert_eq!(open(&history.disk).read(55).expect("read"), Some(other.body));
+}
+
+#[test]
+fn a_label_outlives_the_process_and_goes_with_the_log() {
+    let mut history = written(1);
+    history.set_label(b"a long name").and_then(|()| history.set_label(b"short")).expect("written");
+    assert_eq!(open(&history.disk).label(), Some(b"short".to_vec()));
+    history.trim(u64::MAX).expect("deleted");
+    assert_eq!(history.disk.list().expect("a list"), [""; 0]);
+}

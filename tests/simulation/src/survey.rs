@@ -147,7 +147,7 @@ impl NodeState {
 pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>) {
     let mut records = Vec::new();
     let read = async {
-        let mut reader = node.log(LOG)?.read(Start::Earliest).await?;
+        let mut reader = node.log(LOG)?.provisional().read(Start::Earliest).await?;
         while let Some(record) = reader.next().await {
             // The offsets jump where a node has taken the vote by force. The checkers see whether a record is missing.
             if matches!(record, Err(primer::log::LogError::Skipped { missing: 0, .. })) {

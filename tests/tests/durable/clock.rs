@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
-use primer_harness::wire::{prop, publish};
+use primer_harness::ran::against;
+use primer_harness::sys::await_sys;
+use primer_harness::wire::{Publish, prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};
 
-use crate::durable::fixture::{Stop, bounce, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, await_that, bounce, end, fetch, lasting, settle, sleeper, texts};
 
 /// Broker whose wall clock the test sets.
 struct Clocked {
@@ -22,7 +24,7 @@ impl Clocked {
         let folder = ScratchDir::new(name);
         let file = folder.write("time", offset);
         let broker = Launch::new()
-            .args(&["--data", "data", "--drain-timeout", "0"])
+            .args(&["--data", "data", "--drain-timeout", "0", "--sys-interval", "1"])
             .env("LD_PRELOAD", &library.to_string_lossy())
             .env("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy())
             .env("FAKETIME_NO_CACHE", "1")
@@ -112,4 +114,61 @@ fn time_without_a_broker_counts() {
     clocked.folder.write("time", "+1h");
     clocked.broker.start_again();
     assert_eq!(device(&clocked.broker).recv().text(), "later");
+}
+
+/// Regression: a box was off for a while, booted with the time of its shutdown, and was then set right. Commands with
+/// ten minutes to live were still delivered.
+#[test]
+fn time_without_a_broker_counts_once_the_clock_is_set() {
+    for (name, at_boot) in [("shutdown", "+0"), ("epoch", "-20440d")] {
+        let Some(mut clocked) = Clocked::start(name, "+0") else { return };
+        let mut client = device(&clocked.broker);
+        client.subscribe("in", 1);
+        client.disconnect();
+        let visitor =
+            |broker: &Broker| Client::v5_with(broker.addr(), "visitor", |c| c.clean(false).session_expiry(600));
+        visitor(&clocked.broker).disconnect();
+        let publish_all = |broker: &Broker, text: &str| {
+            command(broker, text, 600);
+            let mut operator = Client::v5(broker.addr(), "operator");
+            for (topic, retain) in [("$queue/jobs".to_owned(), false), (format!("state/{text}"), true)] {
+                let packet = publish(Version::V5, &topic, text.as_bytes()).props(&[prop::message_expiry_interval(600)]);
+                assert!(operator.publish_packet(Publish { retain, ..packet }, 1) < 0x80);
+            }
+        };
+        publish_all(&clocked.broker, "before");
+        settle(&clocked.broker);
+        clocked.broker.kill9();
+        clocked.folder.write("time", at_boot);
+        clocked.broker.start_again();
+        publish_all(&clocked.broker, "since");
+        clocked.set("+30m"); // the session of `settle` lasts for an hour
+        await_sys(&clocked.broker, "clients/expired", |count| count == 1);
+        let jobs = || against(&clocked.broker, "queue info jobs --json").json()["messages"].take();
+        await_that("the queue has dropped a message", Duration::from_secs(10), || jobs() == 1);
+
+        assert_eq!(device(&clocked.broker).recv().text(), "since", "{name}");
+        assert!(!visitor(&clocked.broker).session_present(), "{name}");
+        for filter in ["$queue/jobs", "state/#"] {
+            let mut reader = Client::v5(clocked.broker.addr(), "reader");
+            reader.subscribe(filter, 1);
+            assert_eq!(reader.recv().text(), "since", "{name}: {filter}");
+        }
+    }
+}
+
+/// Regression: a box booted an hour late, and lost its power before its clock was set. The next start took the
+/// correction for an hour without a broker.
+#[test]
+fn a_late_clock_that_is_set_between_two_starts_ends_nothing() {
+    let Some(mut clocked) = Clocked::start("between", "+0") else { return };
+    sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
+    for (at_boot, text) in [("-1h", "first"), ("+0", "second")] {
+        command(&clocked.broker, text, 600);
+        settle(&clocked.broker);
+        clocked.broker.kill9();
+        clocked.folder.write("time", at_boot);
+        clocked.broker.start_again();
+    }
+    assert_eq!(texts(&fetch(clocked.broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
 }

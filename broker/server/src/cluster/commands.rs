@@ -132,6 +132,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
         let link = peer.link.as_ref();
         let state = match link.map(|link| link.presence) {
             None => "here",
+            Some(Presence::Steady) if link.is_some_and(|link| link.is_syncing) => "syncing",
             Some(Presence::Steady) => "connected",
             Some(Presence::Quiet) => "silent",
             Some(Presence::Lost) => "lost",
@@ -148,6 +149,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "is_full": peer.member.is_full,
             "is_unwritable": peer.member.is_unwritable,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),
+            "is_slow": link.is_some_and(|link| link.is_slow),
             "feature_level": peer.member.level,
             "clock": link.and_then(|link| link.skew).map(Skew::name),
             "through": link.and_then(|link| link.through).and_then(name),

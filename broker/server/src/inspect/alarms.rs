@@ -75,7 +75,13 @@ fn of_node(peer: &Peer) -> Option<Finding> {
         let text = format!("the disk of the node {name} takes no writes");
         return Some(Finding::new(Fault, "node_disk", text, "the log of that node says why: check its disk"));
     }
-    let side = peer.link.as_ref()?.skew?.name();
+    let link = peer.link.as_ref()?;
+    if link.is_slow || link.is_unsteady {
+        let text = format!("the link to the node {name} is slow, or comes and goes");
+        let advice = "check its bandwidth and its MTU in both directions, and the disk of that node";
+        return Some(Finding::new(Warning, "node_link", text, advice));
+    }
+    let side = link.skew?.name();
     let text = format!("the clock of the node {name} is more than a minute {side}");
     Some(Finding::new(Warning, "clock", text, "set the time on both machines"))
 }
@@ -95,6 +101,13 @@ fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {
             "log_room",
             "loses old records for lack of room",
             "raise --disk-limit, or lower bytes_max",
+        ),
+        (
+            log.has_diverged,
+            Warning,
+            "log_diverged",
+            "had two histories, because this node has run on an old image of its disk",
+            "both are kept, and the log of this node names the offsets that have changed",
         ),
         (log.damaged > 0, Warning, "log_damaged", "has damaged blocks at this node", "check the disk"),
     ];

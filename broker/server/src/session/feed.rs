@@ -161,6 +161,7 @@ impl Feed {
             message: delivery.message(),
             attempt: delivery.attempt(),
             is_redelivered: delivery.is_redelivered(),
+            is_doubtful: delivery.is_doubtful(),
             origin: Origin::Queue(delivery.dead_letter()),
         };
         let message = self.build(&outgoing, worker, is_explicit.then_some(number));
@@ -211,7 +212,13 @@ impl Feed {
             }
             Some(Fed::Read { record, skipped, unacknowledged, position }) => {
                 let origin = Origin::Log(&record, skipped);
-                let outgoing = Outgoing { message: record.message(), attempt: 1, is_redelivered: false, origin };
+                let outgoing = Outgoing {
+                    message: record.message(),
+                    attempt: 1,
+                    is_redelivered: false,
+                    is_doubtful: false,
+                    origin,
+                };
                 let lease = Lease { number, kind: LeaseKind::Position(unacknowledged, position) };
                 Ok(Next::Message(self.build(&outgoing, worker, None), lease))
             }
@@ -227,6 +234,7 @@ impl Feed {
                     message: delivery.message(),
                     attempt: delivery.attempt(),
                     is_redelivered: delivery.is_redelivered(),
+                    is_doubtful: delivery.is_doubtful(),
                     origin: Origin::Log(&delivery, Some(delivery.skipped()).filter(|count| *count > 0)),
                 };
                 let message = self.build(&outgoing, worker, is_explicit.then_some(number));

@@ -9,7 +9,7 @@ use std::{
 use primer::{
     ConsumeOptions, Log, Node, Start,
     cluster::Confirmation,
-    log::{Bookmark, LogConsumer, LogDelivery, LogError, Reader, Record},
+    log::{Bookmark, LogConsumer, LogDelivery, LogError, PROVISIONAL_OFFSETS_FROM, Reader, Record, SeenRecords},
 };
 
 use super::lease::Unacknowledged;
@@ -22,6 +22,8 @@ pub(crate) struct LogFeed {
     filter: Box<str>,
     /// Position as the session stores it; for a group, its first record in case it is new.
     pub(crate) bookmark: Bookmark,
+    /// Provisional records that the client has acknowledged. The session does not store them.
+    seen: Option<SeenRecords>,
     source: Option<Source>,
     /// Start as the client gave it, until the log is asked. The log resolves `latest` better than this node can.
     asked: Option<Start>,
@@ -78,13 +80,13 @@ impl LogFeed {
 
     pub(crate) fn stored(Selection { log, group, filter }: Selection<'_>, bookmark: Bookmark) -> Self {
         let filter = filter.unwrap_or("#").into();
-        Self { log: log.into(), group: group.map(Box::from), filter, bookmark, source: None, asked: None }
+        Self { log: log.into(), group: group.map(Box::from), filter, bookmark, seen: None, source: None, asked: None }
     }
 
     /// Starts to read, unless the subscription does.
     pub(crate) fn open(&mut self, node: &Node, options: ConsumeOptions) -> Result<(), LogError> {
         if self.source.is_none() {
-            let log = node.awaited_log(&self.log).filtered(&self.filter)?;
+            let log = node.awaited_log(&self.log).filtered(&self.filter)?.provisional();
             let start = self.asked.take().unwrap_or(self.bookmark.start);
             self.source = Some(self.source_in(&log, start, options)?);
         }
@@ -98,8 +100,13 @@ impl LogFeed {
     /// Moves the bookmark to the first record that is not acknowledged. Returns true if it has moved.
     pub(crate) fn advance(&mut self) -> bool {
         let Some(Source::Reader(reading)) = &self.source else { return false };
-        // The position stays before a gap until the client has acknowledged the news of the gap.
-        let first_open = reading.unacknowledged.lock().first().copied().or(reading.skipped.map(|(gap, _)| gap));
+        let unacknowledged = reading.unacknowledged.lock();
+        let first_provisional = unacknowledged.range(PROVISIONAL_OFFSETS_FROM..).next().copied();
+        self.seen = reading.reader.seen().map(|seen| seen.before(first_provisional.unwrap_or(u64::MAX)));
+        // The position stays while a provisional record is open, because the reader passes over its copy in the log. It
+        // stays before a gap until the client has acknowledged the news of the gap.
+        let first_open = first_provisional.or(unacknowledged.first().copied()).or(reading.skipped.map(|(gap, _)| gap));
+        drop(unacknowledged);
         let Some(next) = reading.reader.bookmark(first_open) else { return false };
         // Each move is a write to the disk, which a few records of other topics are not worth.
         let is_slight = match (self.bookmark.start, next.start) {
@@ -164,7 +171,7 @@ impl LogFeed {
 
     fn source_in(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
         let Some(group) = &self.group else {
-            let reader = log.resume(Bookmark { start, ..self.bookmark });
+            let reader = log.resume_after(Bookmark { start, ..self.bookmark }, self.seen.clone());
             return Ok(Source::Reader(Reading { reader, unacknowledged: Arc::default(), skipped: None, sent: None }));
         };
         // An offset means nothing in a later log with the same name.
@@ -185,10 +192,12 @@ impl Reading {
         if !may_read(record.topic()) {
             return Poll::Ready(Ok(Fed::Withheld(record.topic().to_owned())));
         }
-        let (gap, skipped) = self.skipped.take().unzip();
+        let (gap, skipped) = self.skipped.take_if(|_| !record.is_provisional()).unzip();
         let position = gap.unwrap_or(record.offset);
         self.unacknowledged.lock().insert(position);
-        self.sent = Some(record.offset);
+        if !record.is_provisional() {
+            self.sent = Some(record.offset);
+        }
         Poll::Ready(Ok(Fed::Read { record, skipped, unacknowledged: Arc::clone(&self.unacknowledged), position }))
     }
 }

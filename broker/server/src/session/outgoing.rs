@@ -17,7 +17,7 @@ const BUFFER_BYTES_KEPT: usize = 512;
 const RESERVED: [&str; 4] = ["primer-topic", "primer-ack", "primer-attempt", "primer-redelivered"];
 
 /// Further such properties of records.
-const RESERVED_IN_LOGS: [&str; 3] = ["primer-offset", "primer-time", "primer-skipped"];
+const RESERVED_IN_LOGS: [&str; 4] = ["primer-offset", "primer-provisional", "primer-time", "primer-skipped"];
 
 /// Message on its way to a subscription, with the facts of its delivery.
 #[derive(Debug)]
@@ -26,6 +26,8 @@ pub(crate) struct Outgoing<'a> {
     /// Number of the attempt, from 1.
     pub(crate) attempt: u32,
     pub(crate) is_redelivered: bool,
+    /// True if another node may have delivered the message. That delivery counts as an attempt for the client.
+    pub(crate) is_doubtful: bool,
     pub(crate) origin: Origin<'a>,
 }
 
@@ -84,8 +86,9 @@ impl Outgoing<'_> {
         if let Some(token) = to.token {
             add("primer-ack", &format!("{ACK}{token}"));
         }
-        if self.attempt > 1 {
-            add("primer-attempt", &self.attempt.to_string());
+        let attempt = self.attempt.max(1 + u32::from(self.is_doubtful));
+        if attempt > 1 {
+            add("primer-attempt", &attempt.to_string());
         }
         if self.is_redelivered {
             add("primer-redelivered", "true");
@@ -100,7 +103,11 @@ impl Outgoing<'_> {
                 add("primer-dead-at", &letter.died_unix_ms.to_string());
             }
             Origin::Log(record, skipped) => {
-                add("primer-offset", &record.offset.to_string());
+                if record.is_provisional() {
+                    add("primer-provisional", "true");
+                } else {
+                    add("primer-offset", &record.offset.to_string());
+                }
                 add("primer-time", &unix_ms_of(record.time).to_string());
                 if let Some(skipped) = skipped {
                     add("primer-skipped", &skipped.to_string());

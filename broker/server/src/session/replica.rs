@@ -43,6 +43,8 @@ pub(crate) struct SessionReplica {
     pub(crate) told: Option<Box<Exchanges>>,
     /// Version of the last report of the local node's exchanges.
     pub(crate) version: u64,
+    /// Claim of the connection whose exchanges were restored from the disk, until a follower has told its own.
+    pub(crate) restored_claim_ms: Option<u64>,
     /// Lists of orphans that other nodes have reported during a move.
     pub(crate) orphans: Vec<Vec<u32>>,
     /// Checksums of the lists of orphans that this home and its predecessors have taken over.
@@ -80,6 +82,7 @@ impl SessionReplica {
             resumed: BTreeMap::new(),
             told: None,
             version: 0,
+            restored_claim_ms: None,
             orphans: Vec::new(),
             settled: Vec::new(),
         }

@@ -9,7 +9,7 @@ use primer_core::{
     trie::TrieError,
 };
 use primer_mqtt::{
-    ReasonCode,
+    ReasonCode, Version,
     codec::{
         packet::{QoS, RetainHandling, Subscribe, SubscribeOptions, Unsubscribe},
         properties::Property,
@@ -182,7 +182,8 @@ pub(crate) fn subscribe(
     let mut commit = None;
     if let (Some(durable), Some(journal)) = (&mut state.durable, journal) {
         stored.for_each(|(whole, value)| durable.put(schema::filter_key(whole), value));
-        let group = durable.submit(journal);
+        let has_new = wanted.iter().any(|one| one.is_new && one.refused.is_none() && !one.is_browse());
+        let group = if has_new { durable.submit_filters(journal) } else { durable.submit(journal) };
         commit = Some(group);
         if confirmation.is_none() {
             durable.hold(group, std::mem::take(&mut held));
@@ -217,12 +218,11 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]
 /// Refuses new filters of a persistent session while the disk is full or has failed, because they could be lost in a
 /// restart. Existing subscriptions remain.
 fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
-    if hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok()) {
-        return;
-    }
+    let Some(journal) = hub.plane.journal().filter(|journal| journal.takes_writes().is_err()) else { return };
     let state = session.lock();
-    if state.durable.is_some() {
-        let is_new = |one: &&mut Wanted<'_>| !one.is_browse() && !state.subscriptions.contains(one.whole);
+    if let Some(durable) = &state.durable {
+        let is_stored = |whole: &str| state.subscriptions.contains(whole) && !durable.has_unsaved_filters(journal);
+        let is_new = |one: &&mut Wanted<'_>| !one.is_browse() && !is_stored(one.whole);
         let refuse = |one: &mut Wanted<'_>| one.refused = one.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
         wanted.iter_mut().filter(is_new).for_each(refuse);
     }
@@ -232,6 +232,9 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
     hub.counters.unsubscribes.add(1);
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
+    if refuse_removal(hub, &mut session.lock(), packet) {
+        return;
+    }
     let is_replica = session.lock().replica.is_some();
     let code = |(whole, was_routed): (&&str, bool)| match remove(&mut session.lock(), whole) || was_routed {
         true => ReasonCode::SUCCESS.0,
@@ -251,9 +254,29 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     }
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
         packet.filters.iter().for_each(|(whole, _)| durable.remove(schema::filter_key(whole)));
-        let group = durable.submit(journal);
+        let has_removed = codes.contains(&ReasonCode::SUCCESS.0);
+        let group = if has_removed { durable.submit_filters(journal) } else { durable.submit(journal) };
         durable.hold(group, held);
     }
+}
+
+/// Refuses an UNSUBSCRIBE of a persistent session while the disk takes no writes, because a restart would bring the
+/// subscriptions back. Before MQTT 5.0, an UNSUBACK cannot say that, and the connection ends. Returns true if refused.
+fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
+    let journal = hub.plane.journal().filter(|journal| journal.is_read_only());
+    let Some((journal, durable)) = journal.zip(state.durable.as_ref()) else { return false };
+    let mut filters = packet.filters.iter();
+    if !filters.any(|(whole, _)| state.subscriptions.contains(whole)) && !durable.has_unsaved_filters(journal) {
+        return false;
+    }
+    let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
+    let has_codes = state.machine.version().is_some_and(Version::is_v5);
+    if has_codes && state.machine.answer_unsubscribe(packet.packet_id, &codes, &mut state.outbox) {
+        hub.counters.packets_sent.add(1);
+    } else {
+        state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
+    }
+    true
 }
 
 /// Removes subscriptions of a session from the routing table.

@@ -87,6 +87,8 @@ struct Range {
     /// First record and end, as the command `read` takes them; `None` for only the last records.
     between: Option<(Value, Value)>,
     follows: bool,
+    /// True if the range has no end, and so also has the records that wait in the outbox.
+    is_open: bool,
 }
 
 /// Connection that reads pages of records.
@@ -143,7 +145,7 @@ impl Read {
         anyhow::ensure!(!has_last || self.to.is_none(), "--from last shows the present state: leave out --to");
         let from = if has_last { "latest" } else { from };
         let between = (follows || !has_last).then(|| (json!(from), json!(self.to)));
-        self.listing.print(channel, Range { has_last, between, follows })
+        self.listing.print(channel, Range { has_last, between, follows, is_open: self.to.is_none() })
     }
 }
 
@@ -153,9 +155,13 @@ impl Pages<'_> {
     fn read(&mut self, range: &mut Range, mut each: impl FnMut(&Value) -> anyhow::Result<()>) -> anyhow::Result<()> {
         self.left = self.listing.max.unwrap_or(u64::MAX);
         self.hidden = 0;
+        // Place among the provisional records. The field is left out until there are any: older brokers refuse it.
+        let mut provisional = None;
         if let Some((from, _)) = &mut range.between {
             // An empty range, whose answer has the offset of the start.
-            *from = self.ask("read", json!({"from": from, "to": 0}))?["next"].take();
+            let mut page = self.ask("read", json!({"from": from, "to": 0}))?;
+            provisional = (range.is_open && page["has_provisional"] == true && *from == "latest").then(|| from.clone());
+            *from = page["next"].take();
         }
         let mut after = Value::Null;
         while range.has_last && self.left > 0 {
@@ -169,12 +175,22 @@ impl Pages<'_> {
         let Some((from, to)) = &mut range.between else { return Ok(()) };
         let mut next = from.clone();
         while self.left > 0 {
-            let mut page = self.ask("read", json!({"from": next, "to": to, "wait": range.follows}))?;
+            let mut fields = json!({"from": next, "to": to, "wait": range.follows});
+            if let Some(place) = &provisional {
+                fields["provisional"] = place.clone();
+            }
+            let mut page = self.ask("read", fields)?;
             each(&page)?;
             next = page["next"].take();
+            let place = match page["provisional"].take() {
+                Value::Null => (range.is_open && page["has_provisional"] == true).then(|| json!("earliest")),
+                place => Some(place),
+            };
+            let has_moved = place != provisional;
+            provisional = place;
             if !range.follows {
                 *to = page["end"].take();
-                if next.as_u64() >= to.as_u64() {
+                if next.as_u64() >= to.as_u64() && !has_moved {
                     break;
                 }
             }
@@ -195,7 +211,7 @@ impl Pages<'_> {
 
 impl Last {
     pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
-        self.print(channel, Range { has_last: true, between: None, follows: false })
+        self.print(channel, Range { has_last: true, between: None, follows: false, is_open: false })
     }
 
     fn print(&self, channel: &Channel, mut range: Range) -> anyhow::Result<()> {
@@ -239,7 +255,8 @@ impl Last {
         let payload = record["text"].as_str().map_or_else(|| format!("base64:{}", text(&record["payload"])), plain);
         let time = show::time(&record["time_unix_ms"]);
         let topic = plain(text(&record["topic"]));
-        Ok(format!("{} {time} {topic} {payload}", record["offset"]).into())
+        let offset = record["offset"].as_u64().map_or_else(|| "provisional".to_owned(), |offset| offset.to_string());
+        Ok(format!("{offset} {time} {topic} {payload}").into())
     }
 }
 
@@ -252,8 +269,8 @@ fn add_columns(csv: &mut CsvExport, page: &Value) -> anyhow::Result<()> {
 }
 
 fn row(csv: &CsvExport, record: &Value) -> anyhow::Result<Vec<u8>> {
-    let number = |field: &str| record[field].as_u64().unwrap_or(0);
-    Ok(csv.row(number("offset"), number("time_unix_ms"), text(&record["topic"]), &payload(record)?))
+    let unix_ms = record["time_unix_ms"].as_u64().unwrap_or(0);
+    Ok(csv.row(record["offset"].as_u64(), unix_ms, text(&record["topic"]), &payload(record)?))
 }
 
 fn tell_gap(page: &Value) {

@@ -30,13 +30,15 @@ struct Member {
     zone: String,
     version: String,
     addresses: Vec<String>,
-    /// `here`, `connected`, `silent` or `lost`.
+    /// `here`, `syncing`, `connected`, `silent` or `lost`.
     state: String,
     is_draining: bool,
     is_full: bool,
     /// True if the disk has failed, hangs or has no free space.
     is_unwritable: bool,
     is_unsteady: bool,
+    /// True if messages for the node wait for seconds.
+    is_slow: bool,
     /// `ahead` or `behind`, if the clock is far off.
     clock: Option<String>,
     /// Node that relays the link.

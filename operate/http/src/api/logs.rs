@@ -324,7 +324,7 @@ impl Exporting {
         while chunk.len() < CSV_CHUNK_BYTES
             && let Some(record) = next_record(&mut self.rows).await?
         {
-            chunk.extend(self.csv.row(record.offset, unix_ms_of(record.time), record.topic(), record.payload()));
+            chunk.extend(self.csv.row(Some(record.offset), unix_ms_of(record.time), record.topic(), record.payload()));
         }
         Ok(chunk)
     }

@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 18] = [
+const ALARMS: [&str; 21] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -65,10 +65,13 @@ const ALARMS: [&str; 18] = [
     "log_blocked",
     "log_room",
     "log_damaged",
+    "log_diverged",
     "store",
     "disk",
     "memory",
     "node",
+    "node_disk",
+    "node_link",
     "certificate",
     "rule_rests",
     "queue_full",

@@ -68,9 +68,8 @@ fn totals(now: &Snapshot) -> [u64; 4] {
 fn subject(alarm: &Finding) -> (&str, Option<&str>) {
     let about = match &*alarm.name {
         "two_devices" => alarm.client.as_deref(),
-        "rule_rests" | "node" | "certificate" | "bridge_refused" | "log_blocked" | "log_room" | "log_damaged" => {
-            Some(&*alarm.text)
-        }
+        "rule_rests" | "certificate" | "bridge_refused" => Some(&*alarm.text),
+        name if name.starts_with("node") || name.starts_with("log_") => Some(&*alarm.text),
         "bridge_down" | "bridge_full" => alarm.text.split(' ').skip_while(|word| *word != "bridge").nth(1),
         _ => alarm.queue.as_deref(),
     };

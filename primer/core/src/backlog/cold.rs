@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use super::{Backlog, Entry, Item, Position};
+use crate::message::hastened;
 
 /// Reference to a message in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +73,15 @@ impl<T: Item> Backlog<T> {
         self.leased_count += 1;
         self.leased_entries += 1;
         self.entries.push_back(Entry { position: position.0, item: Some(item) });
+    }
+
+    /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
+    pub fn hasten_expiry(&mut self, by_ms: u64, is_meant: impl Fn(u64) -> bool) {
+        let stubs = self.cold.iter_mut().flat_map(|cold| &mut cold.stored);
+        for stub in stubs.filter(|stub| is_meant(stub.reference)) {
+            stub.expires_at_ms = hastened(stub.expires_at_ms, by_ms);
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
+        }
     }
 
     /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     backlog::Left,
     limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
+    message::hastened,
 };
 
 impl<T: Content> Queue<T> {
@@ -138,6 +139,16 @@ impl<T: Content> Queue<T> {
             self.due.insert(stub.position.0, due_ms);
         }
         self.append(priority, entry);
+    }
+
+    /// Brings the expiry of the messages below a position nearer.
+    pub fn hasten_expiry(&mut self, by_ms: u64, below: Position) {
+        self.each_entry(|entry| {
+            if entry.position < below.0 {
+                entry.expires_at_ms = hastened(entry.expires_at_ms, by_ms);
+            }
+        });
+        self.soonest_expiry_ms = hastened(self.soonest_expiry_ms, by_ms);
     }
 
     /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.

@@ -16,6 +16,8 @@ pub const APPENDER_KEPT_MS: u64 = 30 * PRODUCER_KEPT_MS;
 pub const TAIL_BATCHES_MAX: usize = 128;
 /// Number of closed ranges in the directory. A replica that has missed more drops its uncommitted batches.
 pub const CLOSED_RANGES_MAX: usize = 16;
+/// Number of earlier starts of which a node remembers the last generation.
+pub const STARTS_MAX: usize = 64;
 /// Distance between the first offsets of forced ranges.
 pub const FORCED_OFFSET_STEP: u64 = 1_000_000_000_000;
 /// Maximum number of unacknowledged records of a group.

@@ -6,6 +6,7 @@
 pub mod dealer;
 mod directory;
 mod entries;
+mod generations;
 mod head;
 pub mod limits;
 mod node;
@@ -18,6 +19,7 @@ pub mod wire;
 pub use self::{
     directory::Amendment,
     entries::{Entries, GAP, GROUP, TRIM},
+    generations::Generations,
     head::{Admitted, Rejection},
     node::{LogNode, Writes},
     register::Register,

@@ -3,15 +3,18 @@
 //! A turn of the host is: any inputs, [`LogNode::decide`], [`LogNode::take_writes`], wait until these are durable,
 //! [`LogNode::send`], [`LogNode::take_commits`]. No input comes between the writes and the sending.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+};
 
 use super::{
     directory::Amendment,
-    limits::{AMENDMENT_MS, RESEND_MS},
+    limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, RESEND_MS},
     register::Register,
     replica::{Replica, ReplicaWrite, StoredReplica},
     view::LogView,
-    wire::{Batch, Directory, Layout, Life, LogId, Packet, Rank, Standing, Vote},
+    wire::{Batch, Directory, Layout, Life, LogId, Packet, Rank, Standing, Vote, Voter},
 };
 
 /// Changes of the durable state.
@@ -85,6 +88,37 @@ impl LogNode {
         self.touched.extend(self.replicas.keys());
     }
 
+    /// Lets any directory of the same founding and era replace the own one. A disk that has gone back to an older image
+    /// may have decided versions of its own, with higher numbers than the real ones.
+    pub fn doubt_directory(&mut self, start: u64) {
+        let mut decided = self.directory().clone();
+        decided.rank.version = 0;
+        self.applied.0 = decided.rank;
+        self.register = Register::new(self.own, start, Voter { decided, ..Voter::default() });
+        self.amendments.clear();
+        self.ask_at_ms.clear();
+        self.has_new_standing = true;
+    }
+
+    /// Empties a replica that is in no chain, because its history may differ from that of the log.
+    pub fn reset(&mut self, log: LogId) {
+        if let Some(replica) = self.replica_mut(log) {
+            replica.reset();
+        }
+    }
+
+    /// Takes in a log of which only the records are left, at the offsets `held`. The log continues with a forced range,
+    /// because records behind the last one may have been given out.
+    pub fn adopt_records(&mut self, mut layout: Layout, held: &[Range<u64>]) {
+        let end = held.last().map_or(0, |last| last.end);
+        layout.epoch = (end / FORCED_OFFSET_STEP) << 32;
+        layout.close(None, vec![self.own]);
+        self.replicas.insert(layout.id, Replica::of_records(self.own, held));
+        self.touched.insert(layout.id);
+        self.orphans.push(layout);
+        self.has_new_standing = true;
+    }
+
     /// Begins a directory with this node as its voter, unless the node knows one.
     pub fn found(&mut self, now_ms: u64, unix_ms: u64) {
         if self.directory().voters.is_empty() {
@@ -104,19 +138,21 @@ impl LogNode {
         self.learn(now_ms, next);
     }
 
-    /// Returns true if the only voter's disk is gone for good, and this node has the only remaining replica of each
+    /// Returns true if the only voter's disk is gone for good, and no other node is a replica of any
     /// log. No decision is possible any more and waiting brings no record back, so the host
     /// [promotes](Self::promote) this node. The voter may have gone on alone before its end. Should its disk return,
     /// those records fit in before the forced ranges.
     #[must_use]
     pub fn is_sole_survivor(&self) -> bool {
         let has_ended = |life: &Life| self.view.ended.contains(life);
-        let is_last_replica = |replica: &Replica| {
-            replica.is_member() && replica.layout.chain.iter().all(|life| *life == self.own || has_ended(life))
-        };
+        let has_no_other =
+            |replica: &Replica| replica.layout.chain.iter().all(|life| *life == self.own || has_ended(life));
+        // The empty box that has replaced the voter must not take the vote as well.
+        let has_taken_part = |replica: &Replica| replica.is_member() || replica.committed().index > 0;
         matches!(&*self.directory().voters, [voter] if has_ended(voter))
             && self.is_spread()
-            && self.replicas.values().all(is_last_replica)
+            && self.replicas.values().all(has_no_other)
+            && (self.replicas.is_empty() || self.replicas.values().any(has_taken_part))
     }
 
     /// Sets the view, and gives each log a turn. Call this every 100 ms or so.
@@ -140,7 +176,12 @@ impl LogNode {
             self.ask_at_ms.remove(&from);
         }
         if packet.asks {
-            self.packets.entry(from).or_default();
+            let directory = &self.register.voter().decided;
+            let answer = self.packets.entry(from).or_default();
+            // `send` tells the nodes of the view. One outside of it needs the directory to check its history.
+            if packet.rank < directory.rank && self.view.get(from).is_none() {
+                answer.directory = Some(directory.clone());
+            }
         }
         self.vote(now_ms, packet.votes.into_iter().map(|vote| (from, vote)).collect());
         for part in packet.parts {
@@ -209,10 +250,12 @@ impl LogNode {
         }
         parts.into_iter().for_each(|(to, part)| packets.entry(to).or_default().parts.push(part));
         let directory = &self.register.voter().decided;
+        // Nobody tells a node outside the view of a new version, so that node keeps asking.
+        let is_outside = self.view.get(self.own).is_none();
         for peer in self.view.peers.iter().filter(|peer| peer.life != self.own) {
             let rank = self.ranks.get(&peer.life);
             let ask_at_ms = self.ask_at_ms.entry(peer.life).or_default();
-            if rank != Some(&directory.rank) && now_ms >= *ask_at_ms {
+            if (is_outside || rank != Some(&directory.rank)) && now_ms >= *ask_at_ms {
                 *ask_at_ms = now_ms + RESEND_MS;
                 let packet = packets.entry(peer.life).or_default();
                 packet.asks = true;
@@ -313,16 +356,27 @@ impl LogNode {
             // A later version of the same directory lacks a log because the log was deleted. A directory of another
             // founding or era may never have known the log, which then waits as an orphan to be taken in. An empty log
             // just yields to one with the same name.
-            if is_successor || replica.end().offset == 0 && directory.named(&layout.name).is_some() {
+            let is_empty = replica.end().offset == 0;
+            // A log that has only ever been at this node may have been created while the node ran on an old image.
+            let is_of_lost_history =
+                rank.version == 0 && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
+            if is_successor && !is_of_lost_history || is_empty && directory.named(&layout.name).is_some() {
                 self.deleted.push(*id);
                 continue;
             }
-            if layout.chain.contains(&self.own) && (voters != [self.own] || layout.chain.len() > 1) {
+            let is_shared = layout.chain.contains(&self.own) && (voters != [self.own] || layout.chain.len() > 1);
+            if is_shared || is_of_lost_history {
                 layout.close(None, vec![self.own]); // the old directory may live on elsewhere
             }
             self.orphans.push(layout);
         }
         self.replicas.retain(|id, _| !self.deleted.contains(id));
+        // A node that has only been alone shares a log with another directory if it has adopted the log's files. Both
+        // may have given out the same offsets since.
+        if !rank.is_shared && rank.origin != directory.rank.origin {
+            let adopted = self.replicas.iter_mut().filter(|(id, one)| listed.contains(id) && one.layout.epoch > 0);
+            adopted.for_each(|(_, replica)| replica.is_broken |= replica.end().offset > 0);
+        }
         self.orphans.retain(|orphan| !listed.contains(&orphan.id));
         for layout in &directory.logs {
             let replica =

@@ -1,11 +1,15 @@
 //! Replica of one log at one node: its entries, and the batches that are not committed. Each node has a replica of
 //! each log, which is idle while the node is not in the chain.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    ops::Range,
+};
 
 use super::{
-    entries::{Entries, GAP},
+    entries::{Entries, GAP, TRIM},
     head::Followers,
+    limits::FORCED_OFFSET_STEP,
     sealer::Sealer,
     wire::{Batch, Checkpoint, Entry, Layout, Life, LogId, Mark, Part},
 };
@@ -68,6 +72,22 @@ impl Replica {
         if last > replica.end().index {
             replica.write.get_or_insert_default().discard_above = Some(replica.end().index);
         }
+        replica
+    }
+
+    /// Creates a replica whose committed records are at the offsets `held`, in ascending order.
+    pub(super) fn of_records(own: Life, held: &[Range<u64>]) -> Self {
+        let mut replica = Self::new(own, StoredReplica::default());
+        let Some((first, last)) = held.first().zip(held.last()) else { return replica };
+        replica.checkpoint.committed = Mark { index: last.end, offset: last.end, ..Mark::default() };
+        replica.apply(&Entry::of(TRIM, &first.start));
+        for (before, behind) in held.iter().zip(held.iter().skip(1)) {
+            let forced_offset = behind.start / FORCED_OFFSET_STEP * FORCED_OFFSET_STEP;
+            if before.end < forced_offset {
+                replica.apply(&Entry::of(format!("{GAP}{}", before.end), &forced_offset));
+            }
+        }
+        replica.write.get_or_insert_default();
         replica
     }
 
@@ -159,6 +179,16 @@ impl Replica {
         self.checkpoint.epoch = 0;
         self.sealer.begin_range(0);
         self.discard_tail();
+    }
+
+    /// Forgets all batches and entries.
+    pub(super) fn reset(&mut self) {
+        let keys = std::mem::take(&mut self.entries).to_vec().into_iter().map(|entry| entry.key);
+        self.changed.extend(keys);
+        self.checkpoint = Checkpoint::default();
+        self.tail.clear();
+        self.commits.clear();
+        self.write = Some(ReplicaWrite { discard_above: Some(0), ..ReplicaWrite::default() });
     }
 
     fn discard_tail(&mut self) {

@@ -183,6 +183,39 @@ pub struct Standing {
     pub orphans: Vec<Layout>,
 }
 
+/// Progress of a node's disk. Both numbers only rise, unless the disk goes back to an older image.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Generation {
+    /// Number of the process.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// Number of the commits about logs, by this process and the earlier ones.
+    #[prost(uint64, tag = "2")]
+    pub commits: u64,
+}
+
+/// Part of each commit about logs in a cluster.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StoredGenerations {
+    /// Number of this commit.
+    #[prost(uint64, tag = "1")]
+    pub commits: u64,
+    /// Last generations that other nodes have told.
+    #[prost(message, repeated, tag = "2")]
+    pub others: Vec<SeenGeneration>,
+}
+
+/// Generation of another node's disk.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct SeenGeneration {
+    /// Life of the disk.
+    #[prost(fixed64, tag = "1")]
+    pub life: Life,
+    /// Last generation that it has told.
+    #[prost(message, required, tag = "2")]
+    pub generation: Generation,
+}
+
 /// Request or answer of Paxos: prepare, promise, accept or accepted.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Vote {
@@ -349,6 +382,10 @@ pub struct Progress {
     /// Unacknowledged records that have failed or gone unanswered.
     #[prost(message, repeated, tag = "7")]
     pub tried: Vec<Tried>,
+    /// End of the log when the group was created or reset. A record below it is dealt even if the group has
+    /// acknowledged it provisionally.
+    #[prost(uint64, tag = "8")]
+    pub replays_below: u64,
 }
 
 /// Deliveries of one record to a group.

@@ -8,7 +8,7 @@ use crate::{
     feed::RowValue,
     frame::Times,
     id::NodeId,
-    limits::WHOLE_MS,
+    limits::{AGREEMENT_MS, WHOLE_MS},
     wall_clock::{WallClock, WallTime},
 };
 
@@ -23,7 +23,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             votes > 1 && 2 * votes > members
         };
         let majority = self.wall_clocks().find(has_majority);
-        self.agreed_wall_clock = majority.or(self.agreed_wall_clock);
+        // Readings are up to a few seconds old. Two clocks that are wrong one after the other look like a majority.
+        let has_jumped = majority.zip(self.agreed_wall_clock).is_some_and(|(new, old)| new.skew(old).is_some());
+        self.jumped_since_ms = has_jumped.then(|| self.jumped_since_ms.unwrap_or(now_ms));
+        if self.jumped_since_ms.is_none_or(|since_ms| now_ms >= since_ms + AGREEMENT_MS) {
+            self.agreed_wall_clock = majority.or(self.agreed_wall_clock);
+        }
     }
 
     /// Returns the time of day. Without an agreement, the guess is the wall clock that is closest to `expected_ms`, the

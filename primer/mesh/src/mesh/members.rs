@@ -12,6 +12,10 @@ pub struct PeerInfo {
     pub presence: Presence,
     /// See [`Mesh::unsteady`].
     pub is_unsteady: bool,
+    /// True if the node answers heartbeats, while messages wait for seconds.
+    pub is_slow: bool,
+    /// True if the node answers, and its subscriptions and other rows have not all arrived yet.
+    pub is_syncing: bool,
     /// Node between the two if they do not reach each other directly.
     pub through: Option<NodeId>,
     /// Nodes that the node knows and does not reach directly.
@@ -45,6 +49,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             node: *node,
             presence: peer.presence,
             is_unsteady: peer.life.is_unsteady,
+            is_slow: peer.life.is_slow,
+            is_syncing: peer.presence == Presence::Steady && !peer.life.has_told,
             through: match peer.sending {
                 Some(Path::Relay(through)) => Some(through),
                 _ => None,

@@ -180,6 +180,8 @@ pub struct Mesh<V, C> {
     wall_clock: WallClock,
     /// Wall clock on which most members have last agreed.
     agreed_wall_clock: Option<WallClock>,
+    /// Time since which most members have another wall clock than the agreed one.
+    jumped_since_ms: Option<u64>,
     /// True once another node has told its cluster time.
     has_heard_time: bool,
     /// Number of the last switch to another path.
@@ -227,6 +229,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             started_ms: now_ms,
             wall_clock: WallClock::new(now_ms, now_ms),
             agreed_wall_clock: None,
+            jumped_since_ms: None,
             has_heard_time: false,
             switches: 0,
             turn: 0,

@@ -6,7 +6,7 @@ use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
     id::NodeId,
-    limits::{CONGESTED_SILENT_MS, LOST_MS, QUIET_MS, SILENT_MS},
+    limits::{CONGESTED_SILENT_MS, LOST_MS, QUIET_MS, SILENT_MS, SLOW_MS},
     wall_clock::WallClock,
 };
 
@@ -100,6 +100,10 @@ pub(super) struct Life {
     pub(super) busy_until_ms: u64,
     /// True if a silent connection was replaced, and the link has been busy ever since.
     pub(super) is_congested: bool,
+    /// Number of a message whose answer is being timed, and the time at which it was waiting already.
+    pub(super) timed: Option<(u64, u64)>,
+    /// True if the last timed message has waited for [`SLOW_MS`].
+    pub(super) is_slow: bool,
 }
 
 /// Progress of the merge with which each new path to a peer begins.
@@ -143,6 +147,19 @@ impl<C: Clone> Peer<C> {
     pub(super) const fn hear(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.life.heard += 1;
+    }
+
+    /// Times the answer to the newest message, one message at a time. Heartbeats alone cannot show that a link passes
+    /// messages: they are small, and overtake a backlog.
+    pub(super) fn time_answers(&mut self, now_ms: u64) {
+        let timed = self.life.timed.filter(|_| self.presence == Presence::Steady);
+        let is_late = timed.is_some_and(|(_, since_ms)| now_ms >= since_ms + SLOW_MS);
+        if timed.is_some_and(|(number, _)| self.outgoing.awaits_up_to(number)) {
+            self.life.is_slow |= is_late;
+            return;
+        }
+        self.life.is_slow = is_late;
+        self.life.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
     }
 
     /// Returns the time since both nodes have last heard each other, in milliseconds.

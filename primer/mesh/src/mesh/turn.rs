@@ -34,6 +34,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.life.busy_until_ms = now_ms + LOST_MS;
             }
             peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
+            peer.time_answers(now_ms);
             let heard = peer.life.heard;
             let misses = misses.clone();
             self.send(node, Frame::Beat { heard, misses, times });

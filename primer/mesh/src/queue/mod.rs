@@ -4,6 +4,7 @@
 //! differ between nodes. `exchange` brings the replicas into step, `home` chooses the node that deals, and `waits`
 //! decides when a publisher gets its answer.
 
+mod doubt;
 mod exchange;
 mod home;
 mod round;
@@ -13,7 +14,10 @@ pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::round::{Mark, Round};
+use self::{
+    doubt::{Doubt, Situation},
+    round::{Mark, Round},
+};
 use crate::{
     id::NodeId,
     limits::{FORMER_MAX, REFUSAL_MS},
@@ -64,6 +68,7 @@ pub struct QueueReplica<W> {
     absent: Option<(Tenure, u64)>,
     /// Time at which the local node has stopped dealing, to hand the queue over.
     resigned_ms: Option<u64>,
+    doubt: Doubt,
     last_wait: u64,
     publishers: VecDeque<(Mark, W)>,
     barriers: VecDeque<(Mark, W)>,
@@ -87,6 +92,7 @@ impl<W> QueueReplica<W> {
             last_round: 0,
             absent: None,
             resigned_ms: None,
+            doubt: Doubt::default(),
             last_wait: 0,
             publishers: VecDeque::new(),
             barriers: VecDeque::new(),
@@ -100,6 +106,21 @@ impl<W> QueueReplica<W> {
         self.refusal_ms = None;
         let actor = |node| self.rounds.get(&node).map_or(0, |round| round.actor);
         self.rounds = view.others().map(|node| (node, Round::begin(now_ms, self.last_round, actor(node)))).collect();
+    }
+
+    /// Records the number of nodes that may deal and are out of reach. The host calls the function before each deal,
+    /// and before it adds a message.
+    pub fn note_cut(&mut self, now_ms: u64, absent: usize) {
+        if absent > 0 || self.doubt.is_open() {
+            let is_in_step = self.is_agreed(now_ms) && !self.is_behind();
+            self.doubt.update(now_ms, Situation { absent, is_in_step, home: self.summary.home, end: self.end });
+        }
+    }
+
+    /// Returns true if another node may have delivered a message during a cut, or before its death.
+    #[must_use]
+    pub fn is_doubtful(&self, now_ms: u64, position: u64) -> bool {
+        self.doubt.covers(now_ms, position)
     }
 
     /// Returns the dot for the next message of a local publisher.

@@ -167,6 +167,9 @@ pub struct Deal {
     /// Number of deliveries in a row that have ended without an answer.
     #[prost(uint32, tag = "7")]
     pub unanswered: u32,
+    /// True if another home may have delivered the message.
+    #[prost(bool, tag = "8")]
+    pub is_doubtful: bool,
 }
 
 /// Answer to a [`Deal`].

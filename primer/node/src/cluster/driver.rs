@@ -69,7 +69,7 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
     shared.act_now(|state, now_ms| {
         state.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
         state.compare_clocks(now_ms, clock);
-        state.tell_skews(now_ms);
+        state.tell_troubles(now_ms);
     });
 }
 

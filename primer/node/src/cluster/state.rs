@@ -138,6 +138,8 @@ pub(super) struct State {
     dropped: u64,
     /// Nodes whose wall clocks the log has called wrong.
     skews: BTreeMap<NodeId, Skew>,
+    /// Nodes whose links are logged as slow.
+    slow: BTreeSet<NodeId>,
     /// Errors of connections that are in the log.
     pub(super) told: BTreeSet<String>,
     started_ms: u64,
@@ -163,6 +165,7 @@ impl State {
             names: BTreeMap::new(),
             dropped: 0,
             skews: BTreeMap::new(),
+            slow: BTreeSet::new(),
             told: BTreeSet::new(),
             started_ms: unix_ms,
             learns_addresses,
@@ -429,9 +432,18 @@ impl State {
         clock.set_wall_time(Some(self.mesh.wall_time(now_ms, now.steady_ms)));
     }
 
-    /// Logs the nodes whose wall clocks have begun or ceased to disagree with the local one.
-    pub(super) fn tell_skews(&mut self, now_ms: u64) {
-        for PeerInfo { node, presence, skew, .. } in self.mesh.infos(now_ms) {
+    /// Logs the nodes whose links have become slow or fast, and those whose wall clocks have begun or ceased to
+    /// disagree with the local one.
+    pub(super) fn tell_troubles(&mut self, now_ms: u64) {
+        for PeerInfo { node, presence, skew, is_slow, .. } in self.mesh.infos(now_ms) {
+            if is_slow && self.slow.insert(node) {
+                let name = self.name_of(node);
+                tracing::warn!(
+                    "Messages for {name} wait for seconds: check the link's bandwidth and MTU, and that node"
+                );
+            } else if !is_slow && self.slow.remove(&node) && presence == Presence::Steady {
+                tracing::info!("Messages for {} pass in time again", self.name_of(node));
+            }
             if presence != Presence::Steady || skew == self.skews.get(&node).copied() {
                 continue;
             }

@@ -15,6 +15,8 @@ use super::{
     error::LogError,
     handle::Log,
     limits::{BEAT, SEARCH},
+    provisional::{self, SeenRecords},
+    reader::{Bookmark, Reader},
     record::Record,
 };
 use crate::{
@@ -210,32 +212,47 @@ impl Shown {
 
 /// Returns a page of records, the offset of the next page, and that of the end. With a filter, a page can be empty
 /// before the end, because no command searches for longer than [`SEARCH`].
+///
+/// With the field `provisional`, the records of the outbox follow the end of the log. The answer has the value of that
+/// field for the next page.
 async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
     let from = start(&mut fields, "from")?.unwrap_or(Start::Earliest);
     let to = start(&mut fields, "to")?.unwrap_or(Start::Latest);
     let mut shown = Shown::new(&mut fields, room)?;
     let waits = fields.flag("wait")?;
     let is_last = fields.flag("last")?;
+    let token = fields.text_if_any("provisional")?;
     fields.finish()?;
+    let log = &if token.is_some() { log.provisional() } else { log.clone() };
+    let shared = log.logs().find(log.name()).await?;
+    let mut seen = match token.as_deref() {
+        None | Some("earliest") => None,
+        Some("latest") => provisional::all_so_far(log.logs(), &shared),
+        Some(token) => {
+            Some(SeenRecords::from_token(token).ok_or("`provisional` is earliest, latest, or as in the last page")?)
+        }
+    };
+    let at = |offset| Bookmark { log: None, start: Start::Offset(offset) };
     if is_last && log.filter.is_some() {
         return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
     }
     let mut next = log.offset_of(from).await?;
     if waits {
         // If no record comes in time, the page is empty.
-        let _ = timeout(BEAT, log.follow(Start::Offset(next)).await?.next()).await;
+        let _ = timeout(BEAT, log.resume_after(at(next), seen.clone()).next()).await;
     }
     let end = log.offset_of(to).await?.min(log.offset_of(Start::Latest).await?);
     if is_last {
         next = next.max(end.saturating_sub(shown.records_max as u64));
     }
-    let mut reader = log.read_between(Start::Offset(next), Start::Offset(end)).await?;
+    let mut reader = Reader::new(log, at(next), seen.clone(), Some(end));
     let mut skipped = None;
     let deadline = Instant::now() + SEARCH;
     while shown.records.len() < shown.records_max && Instant::now() < deadline {
         match timeout_at(deadline, reader.next()).await {
             Ok(None) | Err(_) => {
                 next = next.max(reader.position().unwrap_or(0));
+                seen = reader.seen().cloned();
                 break;
             }
             Ok(Some(Err(LogError::Skipped { next: offset, missing, .. }))) => {
@@ -248,12 +265,18 @@ async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
                 if !shown.add(&record) {
                     break;
                 }
-                next = record.offset + 1;
+                next = next.max(reader.position().unwrap_or(0));
+                seen = reader.seen().cloned();
             }
         }
     }
     let Shown { records, hidden, .. } = shown;
-    Ok(json!({"name": log.name(), "records": records, "next": next, "end": end, "skipped": skipped, "hidden": hidden}))
+    let has_provisional = shared.state.lock().is_provisional(log.logs().clock.now_ms());
+    let token = token.map(|_| seen.as_ref().map_or_else(|| "earliest".to_owned(), SeenRecords::to_token));
+    Ok(json!({
+        "name": log.name(), "records": records, "next": next, "end": end, "skipped": skipped, "hidden": hidden,
+        "has_provisional": has_provisional, "provisional": token,
+    }))
 }
 
 /// Returns a page of the last records of topics. Unless `is_complete` is true, the caller asks again with `after`.
@@ -276,7 +299,7 @@ fn view(record: &Record, payload_max: usize) -> Value {
     let headers = Properties::of(record.message().properties())
         .filter_map(|one| if let Property::User(name, value) = one { Some([name, value]) } else { None });
     json!({
-        "offset": record.offset,
+        "offset": (!record.is_provisional()).then_some(record.offset),
         "time_unix_ms": unix_ms_of(record.time),
         "topic": record.topic(),
         "publisher": record.origin().publisher,

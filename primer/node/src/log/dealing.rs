@@ -1,6 +1,8 @@
 //! Task of a consumer group at the head: reads the log, answers consumers, and commits the progress.
 //!
-//! Each commit expects the task's last one. A task whose commit fails ends, so that a group has one dealer.
+//! Each commit expects the task's last one. A task whose commit fails ends, so that a group has one dealer. While the
+//! log is out of reach, a replica runs the same task for its own consumers, with the records of its outbox, and commits
+//! nothing (see [`provisional`]).
 
 use std::{
     hash::BuildHasher,
@@ -18,6 +20,7 @@ use primer_core::{
 use primer_mesh::log::{
     GROUP,
     dealer::{Dealer, Dealt, Death},
+    limits::GROUPS_MAX,
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -30,8 +33,9 @@ use super::{
     group::split_key,
     limits::{BEAT, GROUP_IDLE_MS, PULLS_MAX, TICK},
     logs::Logs,
+    provisional::{self, ProvisionalGroup},
     record::{self, Record},
-    shared_log::SharedLog,
+    shared_log::{DealerInbox, LogState, SharedLog},
     wire::{Answer, Deal, Page, Pull, Verdict, fault},
 };
 use crate::{
@@ -42,7 +46,9 @@ use crate::{
     system::{HashState, hash_state, random},
 };
 
-type Fetching = Pin<Box<dyn Future<Output = Result<Option<Page>, LogError>> + Send>>;
+/// Offset, time and bytes of the next records.
+type Fetched = Result<Vec<(u64, u64, Bytes)>, LogError>;
+type Fetching = Pin<Box<dyn Future<Output = Fetched> + Send>>;
 
 struct Dealing {
     logs: Arc<Logs>,
@@ -50,8 +56,7 @@ struct Dealing {
     /// Name and filter of the group.
     group: String,
     dealer: Dealer<Deal>,
-    /// Entry of the group as the log has it.
-    committed: Bytes,
+    keeper: Keeper,
     commit_at_ms: u64,
     /// Earliest time of the next move to the dead letters.
     bury_at_ms: u64,
@@ -65,11 +70,21 @@ struct Dealing {
     skipped: u64,
     /// Trim point at the start of the task.
     first: u64,
+    /// See [`Progress::replays_below`].
+    replays_below: u64,
     waiting: Vec<Waiting>,
     keys: HashState,
     charge: Charge,
     /// Held while acknowledgements are not committed.
     unfinished: Option<Arc<()>>,
+}
+
+/// Place of a group's progress.
+enum Keeper {
+    /// The log, which has this entry.
+    Log(Bytes),
+    /// The memory of this node, for a provisional dealer, for as long as the progress there has this writer.
+    Memory { writer: u64 },
 }
 
 struct Waiting {
@@ -81,31 +96,91 @@ struct Waiting {
 
 /// Passes a request to the task of its group, which is started if needed.
 pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker: oneshot::Sender<Answer>) {
-    let mut state = log.state.lock();
-    let Some(committed) = state.groups.get(&pull.group).filter(|_| state.is_head).cloned() else {
+    let state = &mut *log.state.lock();
+    let inbox = match &pull.provisional {
+        Some(if_new) => provisional_inbox(logs, log, state, &pull.group, if_new),
+        None => inbox_at_head(logs, log, state, &pull.group),
+    };
+    match inbox {
+        // If the inbox is full, the consumer asks again.
+        Ok(inbox) => drop(inbox.try_send((pull, asker))),
+        Err(fault) => drop(asker.send(Answer::failed(fault))),
+    }
+}
+
+fn inbox_at_head(
+    logs: &Arc<Logs>,
+    log: &Arc<SharedLog>,
+    state: &mut LogState,
+    group: &str,
+) -> Result<DealerInbox, u32> {
+    let Some(committed) = state.groups.get(group).filter(|_| state.is_head).cloned() else {
         // A head that has just started may not know yet that the group is committed.
         let is_removed = state.is_head && state.has_caught_up;
-        return drop(asker.send(Answer::failed(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })));
+        return Err(if is_removed { fault::CONFLICT } else { fault::NOT_NOW });
     };
-    let first = state.first;
-    let end = state.committed.offset;
     state.dealers.retain(|_, (inbox, _)| !inbox.is_closed());
-    let (inbox, _) = state.dealers.entry(pull.group.clone()).or_insert_with(|| {
-        let dealer =
-            Dealer::new(Progress { writer: random(), ..Progress::decode(&*committed).unwrap_or_default() }, end);
-        let dealing = Dealing {
+    if let Some((inbox, _)) = state.dealers.get(group) {
+        return Ok(inbox.clone());
+    }
+    let progress = Progress { writer: random(), ..Progress::decode(&*committed).unwrap_or_default() };
+    let inbox = Dealing::start(logs, log, state, group, progress, Keeper::Log(committed));
+    state.dealers.insert(group.to_owned(), (inbox.clone(), 0));
+    Ok(inbox)
+}
+
+/// Returns the provisional dealer of a group. It goes on where the last one has ended, unless the log has gone on.
+fn provisional_inbox(
+    logs: &Arc<Logs>,
+    log: &Arc<SharedLog>,
+    state: &mut LogState,
+    group: &str,
+    if_new: &Progress,
+) -> Result<DealerInbox, u32> {
+    let is_provisional = state.is_provisional(logs.clock.now_ms());
+    // Once the log is back, a dealer only takes the last verdicts.
+    let known = state.provisional.groups.get(group).filter(|known| known.base == state.committed || !is_provisional);
+    if let Some(running) = known.filter(|known| !known.inbox.is_closed()) {
+        return Ok(running.inbox.clone());
+    }
+    let of_log = || state.groups.get(group).and_then(|entry| Progress::decode(&**entry).ok());
+    let progress = known.map(|known| known.progress.clone()).or_else(of_log).unwrap_or_else(|| if_new.clone());
+    let has_room = state.provisional.groups.len() < GROUPS_MAX || state.provisional.groups.contains_key(group);
+    if !is_provisional || !has_room || progress.is_at_most_once {
+        return Err(fault::NOT_NOW);
+    }
+    // The head may be dealing all records of the log on the other side of a cut.
+    let writer = random();
+    let progress = Progress { writer, horizon: state.committed.offset, ..progress };
+    let inbox = Dealing::start(logs, log, state, group, progress.clone(), Keeper::Memory { writer });
+    let new = ProvisionalGroup { inbox: inbox.clone(), base: state.committed, progress };
+    state.provisional.groups.insert(group.to_owned(), new);
+    Ok(inbox)
+}
+
+impl Dealing {
+    fn start(
+        logs: &Arc<Logs>,
+        log: &Arc<SharedLog>,
+        state: &LogState,
+        group: &str,
+        progress: Progress,
+        keeper: Keeper,
+    ) -> DealerInbox {
+        let dealing = Self {
             logs: Arc::clone(logs),
             log: Arc::clone(log),
-            group: pull.group.clone(),
-            dealer,
-            committed,
+            group: group.to_owned(),
+            replays_below: progress.replays_below,
+            dealer: Dealer::new(progress, state.committed.offset),
+            keeper,
             commit_at_ms: 0,
             bury_at_ms: 0,
             idle_at_ms: 0,
             listened_ms: 0,
             grace_end_ms: None,
             skipped: 0,
-            first,
+            first: state.first,
             waiting: Vec::new(),
             keys: hash_state(),
             charge: Charge::default(),
@@ -113,13 +188,9 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
         };
         let (inbox, pulls) = mpsc::channel(PULLS_MAX);
         logs.spawn(dealing.run(pulls));
-        (inbox, 0)
-    });
-    // If the inbox is full, the consumer asks again.
-    let _ = inbox.try_send((pull, asker));
-}
+        inbox
+    }
 
-impl Dealing {
     async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, oneshot::Sender<Answer>)>) {
         let mut fetching = None::<Fetching>;
         let mut arrived = Vec::new();
@@ -155,7 +226,13 @@ impl Dealing {
         let state = self.log.state.lock();
         // Without consumers, a window with records that retention has removed is not worth keeping.
         let is_current = self.dealer.consumers() > 0 || state.first == self.first;
-        is_current && state.is_head && !state.is_deleted && state.groups.get(&self.group) == Some(&self.committed)
+        let is_kept = match &self.keeper {
+            Keeper::Log(entry) => state.is_head && state.groups.get(&self.group) == Some(entry),
+            Keeper::Memory { writer } => {
+                state.provisional.groups.get(&self.group).is_some_and(|known| known.progress.writer == *writer)
+            }
+        };
+        is_current && is_kept && !state.is_deleted
     }
 
     fn fetch(&self) -> Option<Fetching> {
@@ -164,8 +241,22 @@ impl Dealing {
             self.dealer.wanted().filter(|_| self.dealer.is_half_empty() && has_room && self.dealer.consumers() > 0)?;
         let logs = Arc::clone(&self.logs);
         let log = Arc::clone(&self.log);
+        let mut is_at_outbox = false;
+        if matches!(self.keeper, Keeper::Memory { .. }) {
+            let state = self.log.state.lock();
+            let known = state.provisional.groups.get(&self.group)?;
+            // If the log has gone on, its new records have to come before those of the outbox.
+            (known.base == state.committed && state.is_provisional(logs.clock.now_ms())).then_some(())?;
+            is_at_outbox = offset >= state.committed.offset;
+        }
         Some(Box::pin(async move {
-            let fetched = logs.fetch(&log, offset).await;
+            let fetched = if is_at_outbox {
+                Some(provisional::read_from(&logs, &log, offset).await)
+                    .filter(|rows| !rows.is_empty())
+                    .ok_or(LogError::Blocked)
+            } else {
+                logs.fetch(&log, offset).await.map(|page| page.into_iter().flat_map(Page::rows).collect())
+            };
             if fetched == Err(LogError::Blocked) {
                 sleep(TICK).await;
             }
@@ -173,7 +264,7 @@ impl Dealing {
         }))
     }
 
-    fn offer(&mut self, fetched: Result<Option<Page>, LogError>) {
+    fn offer(&mut self, fetched: Fetched) {
         if let Err(skipped @ LogError::Skipped { next, missing, .. }) = &fetched {
             tracing::warn!("The group {:?} of the log {:?} is too far behind: {skipped}", self.group, self.log.name());
             self.dealer.skip_to(*next);
@@ -181,11 +272,17 @@ impl Dealing {
         }
         let definition = Arc::clone(&self.log.state.lock().definition);
         let (_, filter) = split_key(&self.group);
-        for (offset, unix_ms, record) in fetched.into_iter().flatten().flat_map(Page::rows) {
+        for (offset, unix_ms, record) in fetched.into_iter().flatten() {
+            // Provisional offsets have gaps.
+            if provisional::is_offset(offset) && self.dealer.wanted().is_some_and(|wanted| wanted < offset) {
+                self.dealer.skip_to(offset);
+            }
             if self.dealer.wanted() != Some(offset) {
                 continue;
             }
-            if !record::is_wanted(filter, &record) {
+            let place = provisional::place_of(&record);
+            let is_done = place.as_ref().is_some_and(|place| place.done_by.contains(&self.group));
+            if (is_done && offset >= self.replays_below) || !record::is_wanted(filter, &record) {
                 self.dealer.skip_to(offset + 1);
                 continue;
             }
@@ -193,7 +290,9 @@ impl Dealing {
                 .and_then(|one| Some(self.keys.hash_one(one.key(&definition.key)?)));
             let record = Bytes::copy_from_slice(&record); // a slice would keep its whole block in memory
             let skipped = std::mem::take(&mut self.skipped);
-            self.dealer.offer(offset, key, record.len(), Deal { offset, unix_ms, record, skipped, ..Deal::default() });
+            let bytes = record.len();
+            let deal = Deal { offset, unix_ms, record, skipped, is_doubtful: place.is_some(), ..Deal::default() };
+            self.dealer.offer(offset, key, bytes, deal);
         }
     }
 
@@ -265,8 +364,10 @@ impl Dealing {
     ) -> Option<(message::Message, DeadLetter, Option<String>)> {
         let record = Record::decode((deal.offset, deal.unix_ms, deal.record.clone()))?;
         let mut properties = Vec::new();
-        // A number is never too long for a property.
-        let _ = put(&mut properties, Property::User("primer-offset", &deal.offset.to_string()));
+        if !record.is_provisional() {
+            // A number is never too long for a property.
+            let _ = put(&mut properties, Property::User("primer-offset", &deal.offset.to_string()));
+        }
         properties.extend_from_slice(record.message().properties());
         let (reason, why) = match death {
             Death::Rejected(why) => (REASONS[0], why.clone()),
@@ -283,6 +384,36 @@ impl Dealing {
             died_unix_ms: self.logs.clock.unix_ms(),
         };
         Some((message::Message::new(&Parts { properties: &properties, ..record.message().parts() }), letter, why))
+    }
+
+    /// Publishes the number of consumers, and commits the progress if that is due. Returns false if the commit has
+    /// failed.
+    async fn keep_progress(&mut self, now_ms: u64, consumers: u32, is_urgent: bool) -> bool {
+        let committed = match &mut self.keeper {
+            Keeper::Log(committed) => committed,
+            Keeper::Memory { writer } => {
+                let mut state = self.log.state.lock();
+                let own =
+                    state.provisional.groups.get_mut(&self.group).filter(|known| known.progress.writer == *writer);
+                own.into_iter().for_each(|known| known.progress = self.dealer.progress());
+                self.unfinished = None;
+                return true;
+            }
+        };
+        self.log.state.lock().dealers.entry(self.group.clone()).and_modify(|(_, known)| *known = consumers);
+        if !is_urgent && now_ms < self.commit_at_ms {
+            return true;
+        }
+        let entry = Entry::of(format!("{GROUP}{}", self.group), &self.dealer.progress());
+        if entry.value != *committed {
+            let expected = std::mem::replace(committed, entry.value.clone());
+            if self.logs.put(&self.log, entry, Some(expected)).await != Ok(true) {
+                return false;
+            }
+            self.commit_at_ms = now_ms + millis(BEAT);
+        }
+        self.unfinished = None;
+        true
     }
 
     /// Deals, commits if that is due, and answers. Returns false if the commit has failed.
@@ -304,18 +435,10 @@ impl Dealing {
         consumers.iter().for_each(|consumer| self.dealer.hear(now_ms, *consumer, None));
         let (hands, must_commit) = self.dealer.deal(now_ms, &consumers);
         let count = self.dealer.consumers() as u32;
-        self.log.state.lock().dealers.entry(self.group.clone()).and_modify(|(_, known)| *known = count);
         self.charge.keep(&self.logs.budget, self.dealer.bytes(), 0);
-        if must_commit || count == 0 || now_ms >= self.commit_at_ms || self.logs.is_flushing.load(Ordering::Relaxed) {
-            let entry = Entry::of(format!("{GROUP}{}", self.group), &self.dealer.progress());
-            if entry.value != self.committed {
-                let expected = std::mem::replace(&mut self.committed, entry.value.clone());
-                if self.logs.put(&self.log, entry, Some(expected)).await != Ok(true) {
-                    return false;
-                }
-                self.commit_at_ms = now_ms + millis(BEAT);
-            }
-            self.unfinished = None;
+        let is_urgent = must_commit || count == 0 || self.logs.is_flushing.load(Ordering::Relaxed);
+        if !self.keep_progress(now_ms, count, is_urgent).await {
+            return false;
         }
         let mut hands = hands.into_iter();
         for one in std::mem::take(&mut self.waiting) {
@@ -327,7 +450,7 @@ impl Dealing {
             let deals = hand.into_iter().map(|Dealt { record, attempts, is_doubtful }| Deal {
                 attempt: attempts.number(),
                 unanswered: attempts.unanswered,
-                is_doubtful,
+                is_doubtful: is_doubtful || record.is_doubtful,
                 ..record
             });
             // If the asker is gone, its leases expire.

@@ -116,6 +116,12 @@ impl LogDelivery {
         self.is_doubtful || self.lease.attempts.is_redelivery()
     }
 
+    /// Returns true if another node may have delivered the record, whatever [`attempt`](Self::attempt) says.
+    #[must_use]
+    pub const fn is_doubtful(&self) -> bool {
+        self.is_doubtful
+    }
+
     /// Returns the number of records before this one that retention has removed before the group got them.
     #[must_use]
     pub const fn skipped(&self) -> u64 {

@@ -9,7 +9,7 @@ use std::{
 use primer_mesh::log::{
     Admitted, LogNode, Rejection,
     limits::STALL_MS,
-    wire::{Batch, LogId, Message, Standing},
+    wire::{Batch, Layout, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{
@@ -56,7 +56,8 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Opens the files of the logs, and publishes the logs.
-    pub(super) fn new(node: &Node, Restored { identity, standing, replicas, places }: Restored) -> Box<Self> {
+    pub(super) fn new(node: &Node, restored: Restored) -> Box<Self> {
+        let Restored { identity, standing, generations, replicas, places } = restored;
         let logs = Arc::clone(node.logs());
         let disk =
             node.journal().map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
@@ -71,13 +72,15 @@ impl Driver {
             if let Some(replica) = replicas.get(id) {
                 let is_committed = |batch: &&Batch| batch.end.index <= replica.checkpoint.committed.index;
                 log.state.lock().add(replica.batches.iter().filter(is_committed).cloned().collect());
-            } else {
+            } else if !standing.voter.decided.voters.is_empty() {
                 tracing::warn!(
                     "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
                 );
             }
         }
-        let mut lives = Lives::new(&logs, identity);
+        let mut lives = Lives::new(&logs, identity, &generations);
+        shared.values().for_each(|log| log.state.lock().must_reconcile = lives.identity.must_reconcile);
+        lives.own.is_stuck = lives.identity.must_reconcile;
         if standing.voter.decided.rank.is_shared && node.journal().is_some_and(|journal| journal.is_damaged) {
             lives.renew();
         }
@@ -122,6 +125,7 @@ impl Driver {
         let is_known = |life| self.logs.reach.borrow().nodes.contains_key(&life);
         let is_stranger = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
         self.lives.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
+        self.lives.own.wants_directory |= node.cluster().is_none() && !self.shared.is_empty();
         self.lives.own.wants_directory &= self.machine.directory().voters.is_empty();
         let must_write = deferred.is_none_or(|bytes| self.deferred_bytes + bytes > MOVE_BYTES);
         let is_tick = now_ms >= self.tick_at_ms
@@ -178,9 +182,14 @@ impl Driver {
         if self.machine.is_broken() {
             self.begin_life();
         }
+        if self.lives.identity.must_reconcile && self.logs.all().iter().all(|log| !log.state.lock().must_reconcile) {
+            self.lives.identity.must_reconcile = false;
+            self.lives.has_changed = true;
+        }
         self.look(node);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
-        if self.logs.reach.borrow().is_whole && self.machine.is_sole_survivor() {
+        let is_current = self.logs.reach.borrow().is_whole && !self.lives.identity.must_reconcile;
+        if is_current && self.machine.is_sole_survivor() {
             tracing::warn!(
                 "The disk of the only voter about logs is gone, and this node takes the vote. Records that the other \
                  node has taken while this one was away are missing, unless its old disk returns"
@@ -189,6 +198,29 @@ impl Driver {
         }
         if self.lives.must_found && self.machine.is_spread() {
             self.machine.found(now_ms, self.logs.clock.cluster_ms());
+            if node.cluster().is_none() {
+                self.adopt_files();
+            }
+        }
+    }
+
+    /// Makes logs of the files that a lone node has found without their store. In a cluster, the directory of the other
+    /// nodes names such logs, and their files are simply used.
+    fn adopt_files(&mut self) {
+        for (id, log) in &self.shared {
+            let held: Vec<_> = log.state.lock().status().held.iter().map(|span| span.first..span.end).collect();
+            if held.is_empty() || self.machine.replica(*id).is_some() {
+                continue;
+            }
+            // A layout without a definition removes no records.
+            let unnamed = || Layout { name: format!("recovered-{id:016x}"), copies: 1, ..Layout::default() };
+            let layout = Layout { id: *id, ..log.label().unwrap_or_else(unnamed) };
+            tracing::warn!(
+                "The store knows nothing of the log {:?}, which continues from its files. Its groups are gone, and so \
+                 are the records that had not moved to the files yet",
+                layout.name
+            );
+            self.machine.adopt_records(layout, &held);
         }
     }
 
@@ -202,6 +234,11 @@ impl Driver {
             "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
         );
         self.machine.begin_life(self.lives.renew(), self.lives.own.start);
+        self.machine.doubt_directory(self.lives.own.start);
+        self.lives.identity.must_reconcile = true;
+        self.lives.own.is_stuck = true;
+        self.logs.all().iter().for_each(|log| log.state.lock().must_reconcile = true);
+        self.logs.has_records_to_move.notify_one(); // the upkeep starts the reconciliation
         self.logs.reach.update(|reach| {
             reach.own = self.lives.own.life;
             true
@@ -233,9 +270,15 @@ impl Driver {
             }
             Input::Found => {}
             Input::Promote => self.machine.promote(now_ms, self.logs.clock.cluster_ms()),
+            Input::Reset(log, done) => {
+                self.places.release(log, 0);
+                self.machine.reset(log);
+                self.shared.get(&log).inspect(|log| log.state.lock().reset());
+                self.flushes.push(done);
+            }
             Input::Leave => {
                 self.abandoned = Some(self.machine.directory().logs.iter().map(|layout| layout.id).collect());
-                self.lives = Lives::new(&self.logs, None);
+                self.lives = Lives::new(&self.logs, None, &StoredGenerations::default());
                 self.machine = LogNode::new(
                     now_ms,
                     self.lives.own.life,
@@ -284,14 +327,24 @@ impl Driver {
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
             let identity = (has_logs && std::mem::take(&mut self.lives.has_changed)).then_some(&self.lives.identity);
             let has_only_records = identity.is_none() && writes.standing.is_none() && writes.deleted.is_empty();
-            for commit in self.places.plan(journal.store(), identity, &writes) {
+            let mut commits = self.places.plan(journal.store(), identity, &writes);
+            let counted = commits.first_mut().filter(|_| node.cluster().is_some());
+            let is_counted = counted.is_some();
+            if let Some(first) = counted {
+                self.places.add_generations(first, &self.logs.generations.lock().next_to_store());
+            }
+            for commit in commits {
                 self.commit(node, journal, commit, may_skip_sync && has_only_records).await;
+            }
+            if is_counted {
+                self.logs.generations.lock().advance();
             }
         }
         self.deferred_bytes = 0;
-        if !self.lives.is_durable || self.lives.own.is_stuck != self.is_backlogged {
+        let is_stuck = self.is_backlogged || self.lives.identity.must_reconcile;
+        if !self.lives.is_durable || self.lives.own.is_stuck != is_stuck {
             self.lives.is_durable = true;
-            self.lives.own.is_stuck = self.is_backlogged;
+            self.lives.own.is_stuck = is_stuck;
             self.look(node);
         }
         for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
@@ -374,7 +427,8 @@ impl Driver {
                 self.logs.has_records_to_move.notify_one();
             }
             let is_whole = layout.chain.iter().all(|life| reach.view.get(*life).is_some())
-                && replica.is_open() == replica.is_member();
+                && replica.is_open() == replica.is_member()
+                && !state.must_reconcile;
             state.blocked_from_ms = (!is_whole).then(|| state.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
         }
         self.publish_directory();
@@ -420,6 +474,9 @@ impl Driver {
                 _ => {}
             }
         }
-        self.flushes.clear();
+        for done in self.flushes.drain(..) {
+            // The asker may have given up.
+            let _ = done.send(());
+        }
     }
 }

@@ -30,7 +30,7 @@ use super::{
     limits::{BEAT, TICK},
     logs::{Logs, OwnedTask},
     shared_log::SharedLog,
-    wire::{Pull, Query},
+    wire::{Answer, Pull, Query},
 };
 use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions, system::random};
 
@@ -49,6 +49,8 @@ pub struct LogGroup {
     pub(super) filter: Option<Arc<str>>,
     pub(super) start: Start,
     pub(super) options: Option<GroupOptions>,
+    /// True if consumers go on with the outbox while the log is out of reach.
+    pub(super) is_provisional: bool,
 }
 
 /// Stream of the records that a group assigns to one consumer.
@@ -68,6 +70,8 @@ struct Member {
     log: std::sync::OnceLock<Arc<SharedLog>>,
     /// Number of the consumer. An answer that may be lost ends a number, and with it the leases.
     number: AtomicU64,
+    /// Number of the consumer at the provisional dealer of this node.
+    provisional_number: u64,
     is_closed: AtomicBool,
     joined: Arc<Confirmation>,
     error: std::sync::OnceLock<LogError>,
@@ -108,6 +112,7 @@ impl LogGroup {
             options: ConsumeOptions { prefetch, ..options },
             log: Default::default(),
             number: random().into(),
+            provisional_number: random(),
             is_closed: false.into(),
             joined: Confirmation::of(1),
             error: Default::default(),
@@ -119,10 +124,10 @@ impl LogGroup {
         let own_verdicts = verdicts.clone();
         let task = self.logs.spawn(async move {
             let error = match own.join().await {
-                Ok(log) => {
+                Ok((log, uncreated)) => {
                     own.log.get_or_init(|| Arc::clone(&log));
                     own.group.logs.spawn(Arc::clone(&own).settle(Arc::clone(&log), settled));
-                    own.pull(&log, &sender, &own_verdicts).await
+                    own.pull(&log, uncreated, &sender, &own_verdicts).await
                 }
                 Err(error) => error,
             };
@@ -187,10 +192,11 @@ impl LogGroup {
     async fn first_progress(&self, log: &SharedLog, start: Start) -> Result<Progress, LogError> {
         let next = self.logs.resolve(log, start).await?;
         let definition = Arc::clone(&log.state.lock().definition);
-        let next = next.min(self.logs.status(log).await?.end);
+        let end = self.logs.status(log).await?.end;
+        let next = next.min(end);
         let is_at_most_once = self.options.map_or(definition.at_most_once, |options| options.mode == Mode::AtMostOnce);
         let is_by_key = self.options.map_or(definition.by_key, |options| options.order == Order::ByKey);
-        Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), ..Progress::default() })
+        Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), replays_below: end, ..Progress::default() })
     }
 }
 
@@ -200,8 +206,9 @@ pub(super) fn split_key(key: &str) -> (&str, Option<&str>) {
 }
 
 impl Member {
-    /// Creates the group if needed. Waits while the log is out of reach.
-    async fn join(&self) -> Result<Arc<SharedLog>, LogError> {
+    /// Creates the group if needed. Waits while the log is out of reach, unless the consumer can begin provisionally.
+    /// The result then has the first progress of the group, which is not created yet.
+    async fn join(&self) -> Result<(Arc<SharedLog>, Option<Progress>), LogError> {
         let group = &self.group;
         let logs = &self.group.logs;
         let mut start = group.start;
@@ -209,15 +216,14 @@ impl Member {
         loop {
             let attempt = async {
                 let log = logs.find(&group.log).await?;
-                if group.progress(&log).await?.is_none() {
-                    logs.put(
-                        &log,
-                        Entry::of(group.entry_key(), &group.first_progress(&log, start).await?),
-                        Some(Bytes::new()),
-                    )
-                    .await?;
+                if group.progress(&log).await?.is_some() {
+                    return Ok((log, None));
                 }
-                Ok(log)
+                let first = group.first_progress(&log, start).await?;
+                match self.create(&log, &first).await {
+                    Err(LogError::Blocked) if self.is_provisional(&log) => Ok((log, Some(first))),
+                    created => created.map(|()| (log, None)),
+                }
             };
             let joined = attempt.await;
             self.joined.confirm(Ok(()));
@@ -229,19 +235,56 @@ impl Member {
         }
     }
 
+    /// Creates the group, unless another consumer has done that.
+    async fn create(&self, log: &SharedLog, first: &Progress) -> Result<(), LogError> {
+        self.group.logs.put(log, Entry::of(self.group.entry_key(), first), Some(Bytes::new())).await.map(drop)
+    }
+
+    /// Returns true while the consumer takes its records from the provisional dealer of this node.
+    fn is_provisional(&self, log: &SharedLog) -> bool {
+        self.group.is_provisional && log.state.lock().is_provisional(self.group.logs.clock.now_ms())
+    }
+
+    /// Asks the provisional dealer. `if_new` is the progress of a group that the log does not have.
+    async fn ask_provisional(&self, log: &SharedLog, pull: Pull, if_new: Option<&Progress>) -> Option<Answer> {
+        let provisional = Some(if_new.cloned().unwrap_or_default());
+        let pull = Pull { group: self.group.key(), consumer: self.provisional_number, provisional, ..pull };
+        let own = self.group.logs.reach.borrow().own;
+        self.group.logs.ask(own, Query { log: log.id, pull: Some(pull), ..Query::default() }).await
+    }
+
     fn query(&self, log: &SharedLog, pull: Pull) -> Query {
         let pull = Pull { group: self.group.key(), consumer: self.number.load(Ordering::Relaxed), ..pull };
         Query { log: log.id, pull: Some(pull), ..Query::default() }
     }
 
     /// Asks for records until the group or the log is gone.
-    async fn pull(&self, log: &SharedLog, deliveries: &mpsc::Sender<LogDelivery>, verdicts: &Verdicts) -> LogError {
+    async fn pull(
+        &self,
+        log: &SharedLog,
+        mut uncreated: Option<Progress>,
+        deliveries: &mpsc::Sender<LogDelivery>,
+        verdicts: &Verdicts,
+    ) -> LogError {
+        let ConsumeOptions { prefetch, is_adaptive, lease, .. } = self.options;
         while log.has_name(&self.group.log) {
-            let head = log.state.lock().layout.head();
-            let consumer = self.number.load(Ordering::Relaxed);
-            let ConsumeOptions { prefetch, is_adaptive, lease, .. } = self.options;
-            let query = self.query(log, Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() });
-            let Some(answer) = self.group.logs.ask(head, query).await else {
+            let pull = Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() };
+            let mut consumer = self.number.load(Ordering::Relaxed);
+            let answer = if self.is_provisional(log) {
+                consumer = self.provisional_number;
+                self.ask_provisional(log, pull, uncreated.as_ref()).await
+            } else if let Some(first) = &uncreated {
+                match self.create(log, first).await {
+                    Ok(()) => uncreated = None,
+                    Err(LogError::Blocked) => {}
+                    Err(error) => return error,
+                }
+                None
+            } else {
+                let head = log.state.lock().layout.head();
+                self.group.logs.ask(head, self.query(log, pull)).await
+            };
+            let Some(answer) = answer else {
                 self.number.store(random(), Ordering::Relaxed);
                 sleep(TICK).await;
                 continue;
@@ -263,8 +306,19 @@ impl Member {
         let mut has_left = false;
         while !has_left && self.error.get().is_none() {
             has_left = timeout(BEAT, settled.recv_many(&mut unsent, usize::MAX)).await == Ok(0);
-            let verdicts = unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect();
             let is_closed = self.is_closed.load(Ordering::Relaxed);
+            let is_provisional = |(verdict, _): &mut Unsent| {
+                verdict.as_ref().is_some_and(|verdict| verdict.consumer == self.provisional_number)
+            };
+            let verdicts: Vec<_> = unsent.extract_if(.., is_provisional).filter_map(|(verdict, _)| verdict).collect();
+            // A first request for records has to begin the dealer, because only that one knows a new group.
+            let has_dealer = log.state.lock().provisional.groups.contains_key(&self.group.key());
+            if has_dealer && (!verdicts.is_empty() || self.is_provisional(&log)) {
+                // If the dealer has ended, the records come again.
+                let _ =
+                    self.ask_provisional(&log, Pull { verdicts, is_closed, has_left, ..Pull::default() }, None).await;
+            }
+            let verdicts = unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect();
             // A stop waits until this reference is dropped.
             let _unfinished = Arc::clone(&self.group.logs.unfinished);
             if self

@@ -16,6 +16,7 @@ use super::{
     last::Topics,
     limits::LAST_PAGE_BYTES,
     logs::Logs,
+    provisional::SeenRecords,
     reader::{Bookmark, Reader},
     record::Record,
     upkeep,
@@ -46,6 +47,8 @@ pub struct Log {
     pub(super) name: Arc<str>,
     /// Filter of the topics that readers and groups get.
     pub(super) filter: Option<Arc<str>>,
+    /// True if readers and groups also get provisional records.
+    pub(super) is_provisional: bool,
 }
 
 impl Log {
@@ -83,6 +86,16 @@ impl Log {
             why: format!("{filter:?} is no topic filter: {error}"),
         })?;
         Ok(Self { filter: (filter != "#").then(|| filter.into()), ..self.clone() })
+    }
+
+    /// Returns a handle whose readers and groups go on while the log is out of reach, if this node is a replica.
+    ///
+    /// They then get the bound publishes that wait in the outbox of this node, as [provisional](Record::is_provisional)
+    /// records. These have no offset in the log yet. When the log has taken them, they are not delivered again, unless
+    /// this node has restarted or the reader has moved to another one. At-most-once groups wait for the log.
+    #[must_use]
+    pub fn provisional(&self) -> Self {
+        Self { is_provisional: true, ..self.clone() }
     }
 
     /// Appends a message, and returns its offset once all replicas have it.
@@ -137,7 +150,7 @@ impl Log {
     /// Fails if no replica answers.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
         let end = self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?);
-        Ok(Reader::new(self.logs(), &self.name, self.filter.clone(), Bookmark { log: None, start }, Some(end)))
+        Ok(Reader::new(self, Bookmark { log: None, start }, None, Some(end)))
     }
 
     /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.
@@ -155,7 +168,14 @@ impl Log {
     /// Follows the log from a stored position.
     #[must_use]
     pub fn resume(&self, bookmark: Bookmark) -> Reader {
-        Reader::new(self.logs(), &self.name, self.filter.clone(), bookmark, None)
+        self.resume_after(bookmark, None)
+    }
+
+    /// Follows the log from a stored position, without the provisional records that an earlier reader has
+    /// [seen](Reader::seen).
+    #[must_use]
+    pub fn resume_after(&self, bookmark: Bookmark, seen: Option<SeenRecords>) -> Reader {
+        Reader::new(self, bookmark, seen, None)
     }
 
     /// Returns the last record of each topic, a page at a time and in the order of the topics. The page has the topics
@@ -207,6 +227,7 @@ impl Log {
             filter: self.filter.clone(),
             start: Start::Earliest,
             options: None,
+            is_provisional: self.is_provisional,
         }
     }
 

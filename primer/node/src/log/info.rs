@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     definition::LogDefinition,
     group,
-    limits::MOVE_MS,
+    limits::{DIVERGENCE_ALARM_MS, MOVE_MS},
     outbox,
     shared_log::SharedLog,
     wire::{GroupStatus, Status},
@@ -30,6 +30,10 @@ pub struct LogInfo {
     pub is_current: bool,
     /// True if the disk limit of this node has removed records in the last ten minutes.
     pub lacks_room: bool,
+    /// True if this node has found in the last hour that it had run on an old image of its disk, and has appended the
+    /// records of that time again.
+    #[serde(default)]
+    pub has_diverged: bool,
     /// Offset of the oldest record.
     pub first_offset: u64,
     /// Offset of the next record.
@@ -131,9 +135,10 @@ impl LogInfo {
             name: state.layout.name.clone(),
             id: format!("{:016x}", log.id),
             definition: LogDefinition::clone(&state.definition),
-            is_blocked: state.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms),
+            is_blocked: state.is_blocked(now_ms),
             is_current: status.is_member,
             lacks_room: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
+            has_diverged: state.divergence.is_some_and(|last| now_ms < last.at_ms + DIVERGENCE_ALARM_MS),
             first_offset: status.first,
             next_offset: status.end,
             messages,

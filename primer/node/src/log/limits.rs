@@ -67,3 +67,7 @@ pub(super) const DUPLICATE_WARNING_MS: u64 = 60_000;
 pub(super) const EVICTED_PATIENCE_MS: u64 = 600_000;
 /// Number of [`RETENTION_STEPS`] by which the other replicas apply the retention later than the head.
 pub(super) const FOLLOWER_STEPS: u64 = 2;
+/// Number of requests that a provisional reader or group takes from the outbox at a time.
+pub(super) const PROVISIONAL_REQUESTS: usize = 8;
+/// Time for which the alarm about a history that has lost stays on.
+pub(super) const DIVERGENCE_ALARM_MS: u64 = 3_600_000;

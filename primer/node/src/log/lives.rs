@@ -1,11 +1,15 @@
 //! Lives of the nodes (R7): which node has which, and which have ended.
 //!
 //! Each node tells the others the number of its start, and that of the start before. A node that has seen a start in
-//! between knows that the disk was restored from an old copy.
+//! between knows that the disk was restored from an old copy. Older versions have only this check, and it also finds a
+//! second running copy of a disk. [`Generations`] finds an image of any age.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
-use primer_mesh::log::{LogPeer, wire::Life};
+use primer_mesh::log::{
+    Generations, LogPeer,
+    wire::{Life, StoredGenerations},
+};
 
 use super::{
     limits::KNOWN_MAX,
@@ -35,10 +39,13 @@ pub(super) struct Lives {
 }
 
 impl Lives {
-    pub(super) fn new(logs: &Logs, stored: Option<Identity>) -> Self {
+    pub(super) fn new(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Self {
         let mut identity = stored.unwrap_or_else(|| Identity { life: random(), ..Identity::default() });
         let previous_start = identity.start;
         identity.start = logs.clock.start_number(previous_start);
+        let generations = Generations::new(identity.start, previous_start, identity.earlier, stored_generations);
+        identity.earlier = generations.earlier().to_vec();
+        *logs.generations.lock() = generations;
         let own = LogMember {
             life: identity.life,
             start: identity.start,
@@ -124,6 +131,7 @@ impl Lives {
         reach.is_whole = peers.iter().all(Peer::is_steady)
             && self.identity.known.iter().all(|known| known.has_ended || reach.nodes.contains_key(&known.life));
         reach.view.ended = self.identity.known.iter().filter(|known| known.has_ended).map(|known| known.life).collect();
+        logs.generations.lock().forget(&reach.view.ended);
         if reach.is_whole {
             self.settles_at_ms = 0;
         }

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use primer_core::{commit::Refused, message::Parts, trie::Trie};
 use primer_mesh::log::{
-    Amendment, LogView,
+    Amendment, Generations, LogView,
     wire::{Directory, Life, LogId},
 };
 use tokio::{
@@ -52,6 +52,7 @@ pub(crate) struct Logs {
     pub(super) has_records_to_move: Notify,
     pub(super) catalog: Watched<Catalog>,
     pub(super) reach: Watched<Reach>,
+    pub(super) generations: Mutex<Generations>,
     /// Definitions from the configuration that the directory does not have yet.
     pub(super) defined: Mutex<BTreeMap<String, Arc<LogDefinition>>>,
     /// Appenders by the name of their log, and by whether they use the outbox.
@@ -92,6 +93,8 @@ pub(super) enum Input {
     Promote,
     /// The node has left its cluster, which keeps the logs.
     Leave,
+    /// The replica of a log is to be emptied. The answer comes when that is durable.
+    Reset(LogId, oneshot::Sender<()>),
     /// All state is to be written now.
     Flush(oneshot::Sender<()>),
 }
@@ -129,6 +132,11 @@ impl Drop for OwnedTask {
 }
 
 impl Reach {
+    /// Returns the life and the start of this node.
+    pub(super) const fn identity(&self) -> (Life, u64) {
+        (self.own, self.start)
+    }
+
     pub(super) fn name_of(&self, life: Life) -> String {
         match self.names.get(&life).filter(|name| !name.is_empty()) {
             Some(name) => name.clone(),
@@ -156,6 +164,7 @@ impl Logs {
             has_records_to_move: Notify::new(),
             catalog: Watched::default(),
             reach: Watched::default(),
+            generations: Mutex::default(),
             defined: Mutex::default(),
             appenders: Mutex::default(),
             bindings: RwLock::new(Trie::new()),

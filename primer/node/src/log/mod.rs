@@ -18,8 +18,10 @@ mod logs;
 pub mod offline;
 mod operating;
 mod outbox;
+mod provisional;
 mod queries;
 mod reader;
+mod reconcile;
 mod record;
 mod repair;
 mod shared_log;
@@ -41,6 +43,7 @@ pub use self::{
     group::{LogConsumer, LogGroup},
     handle::Log,
     info::{LogGroupInfo, LogInfo, ReplicaInfo},
+    provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords},
     reader::{Bookmark, Reader},
     record::Record,
     stored::FoundBatches,

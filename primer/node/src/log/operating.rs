@@ -43,7 +43,7 @@ impl Node {
     /// Returns a log that need not exist. [`Log::resume`] and consumers wait until it does.
     #[must_use]
     pub fn awaited_log(&self, name: &str) -> Log {
-        Log { node: self.clone(), name: name.into(), filter: None }
+        Log { node: self.clone(), name: name.into(), filter: None, is_provisional: false }
     }
 
     /// Creates a log at all nodes. Returns the existing log if its definition is the same.

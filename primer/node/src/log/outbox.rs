@@ -1,11 +1,14 @@
 //! Outbox of a log: a local queue with the requests of its appender while the log is out of reach. The requests keep
 //! their numbers, so that each record is appended once, also after a crash.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use primer_core::{
     commit::Refused,
-    queue::name::{DEFAULT_GROUP, OUTBOX},
+    queue::{
+        Position,
+        name::{DEFAULT_GROUP, OUTBOX},
+    },
 };
 use primer_mesh::{
     log::wire::{Append, Message},
@@ -27,7 +30,7 @@ use crate::{
 /// Maximum number of requests that are read from the queue at a time.
 const PREFETCH: usize = 256;
 
-fn find(node: &Node, log: &str) -> Option<Queue> {
+pub(super) fn find(node: &Node, log: &str) -> Option<Queue> {
     node.find_queue(&format!("{OUTBOX}{log}"))
 }
 
@@ -112,6 +115,8 @@ fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
 /// Starts the task that empties the outbox of a log, if needed.
 pub(super) fn resume(node: &Node, log: &str) {
     if bytes(node, log) > 0 {
+        // Provisional readers wait for new records.
+        node.logs().catalog.borrow().named(log).inspect(|log| log.changed.notify_waiters());
         let own = node.clone();
         let appender = node.logs().appender(log, true);
         node.logs().spawn(async move {
@@ -122,34 +127,48 @@ pub(super) fn resume(node: &Node, log: &str) {
 
 async fn drain(node: &Node, appender: &Appender) -> Option<()> {
     let _guard = appender.draining.try_lock().ok()?;
-    let logs = node.logs();
     let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
-    let mut consumer = find(node, &appender.log)?.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;
+    let queue = find(node, &appender.log)?;
+    let mut consumer = queue.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;
     while bytes(node, &appender.log) > 0 && !consumer.is_deleted() {
         let deliveries = timeout(BEAT, consumer.next_batch(PREFETCH)).await.unwrap_or_default();
-        let mut requests: Vec<_> = deliveries
-            .iter()
-            .filter_map(|one| {
-                Some((Append { is_late: true, ..Append::decode(one.payload()).ok()? }, one.payload().len()))
-            })
-            .collect();
-        requests.dedup_by(|(next, more), (last, bytes)| {
-            let follows = (next.appender, next.number)
-                == (last.appender, if last.appender == 0 { 0 } else { last.number + last.records.len() as u64 })
-                && *bytes + *more <= appender.request_bytes();
-            if follows {
-                last.records.append(&mut next.records);
-                *bytes += *more;
-            }
-            follows
-        });
-        for (request, _) in requests {
-            while !consumer.is_deleted() && appender.send(logs, request.clone()).await.is_err() {
-                sleep(TICK).await;
+        let decode = |one: &Delivery| Some((one.position(), Append::decode(one.payload()).ok()?));
+        let requests: Vec<(Position, Append)> = deliveries.iter().filter_map(decode).collect();
+        let mut left = requests.as_slice();
+        while !left.is_empty() && !consumer.is_deleted() {
+            match send_first(node, appender, &queue, left).await {
+                Some(count) => left = &left[count..],
+                None => sleep(TICK).await,
             }
         }
         Delivery::ack_all(deliveries);
         tokio::task::yield_now().await;
     }
     Some(())
+}
+
+/// Sends the first request, joined with those that continue it. Returns their number, or `None` if that fails.
+async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
+    let logs = node.logs();
+    let log = logs.find(&appender.log).await.ok()?;
+    let (_, first) = requests.first().filter(|_| !log.state.lock().is_blocked(logs.clock.now_ms()))?;
+    let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
+    let mut count = 0;
+    let mut bytes = 0;
+    // Each head takes requests of 7/4 of the common size.
+    let mut room_for_marks = logs.common_record_bytes_max.load(Ordering::Relaxed) / 2;
+    for (position, request) in requests {
+        let next_number = if joined.appender == 0 { 0 } else { joined.number + joined.records.len() as u64 };
+        bytes += request.encoded_len();
+        let continues = (request.appender, request.number) == (joined.appender, next_number);
+        if count > 0 && !(continues && bytes <= appender.request_bytes()) {
+            break;
+        }
+        // Marked only now, because provisional groups acknowledge records for as long as the log is out of reach.
+        let mut request = request.clone();
+        log.state.lock().provisional.mark(queue, *position, &mut request, &mut room_for_marks);
+        joined.records.append(&mut request.records);
+        count += 1;
+    }
+    appender.send(logs, joined).await.ok().map(|_| count)
 }

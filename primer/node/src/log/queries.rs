@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer_mesh::log::wire::{Bytes, Entry, Life, Message as _, Put};
+use primer_mesh::log::wire::{Bytes, Entry, Life, Message as _, Packet, Put};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
@@ -58,6 +58,11 @@ impl Logs {
     /// Handles a frame of another node.
     fn receive(self: &Arc<Self>, mut frame: Frame) {
         let Frame { from, to, number, start, .. } = frame;
+        let (own, own_start) = self.reach.borrow().identity();
+        if to == own && !self.generations.lock().handle(from, frame.generation, frame.known) {
+            let outdated = Frame { to, number: own_start, is_outdated: true, ..Frame::default() };
+            return self.tell(Input::Frame(outdated.into()));
+        }
         if let Some(answer) = frame.answer {
             // The asker may have given up.
             let _ = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
@@ -84,8 +89,16 @@ impl Logs {
         node.is_some_and(|node| self.send_to(node, frame))
     }
 
-    pub(super) fn send_to(&self, to: NodeId, frame: Frame) -> bool {
+    pub(super) fn send_to(&self, to: NodeId, mut frame: Frame) -> bool {
         let from = self.reach.borrow().own;
+        let generations = self.generations.lock();
+        frame.generation = generations.own_for(frame.to);
+        frame.known = generations.of(frame.to);
+        if let Some(packet) = frame.packet.as_mut().filter(|_| !generations.is_vouched_by(frame.to)) {
+            // The answer shows whether this disk is current. All that is left out here is repeated.
+            *packet = Packet { rank: packet.rank, asks: true, ..Packet::default() };
+        }
+        drop(generations);
         let frame = Encoded::new(&Frame { from, ..frame });
         self.node().is_some_and(|node| node.cluster().and_then(|cluster| cluster.try_send(to, &frame)).is_some())
     }
@@ -121,7 +134,8 @@ impl Logs {
         let asking = async {
             loop {
                 let head = log.state.lock().layout.head();
-                if let Some(answer) = self.ask(head, Query { log: log.id, ..query.clone() }).await {
+                let must_wait = query.append.is_some() && log.state.lock().must_reconcile;
+                if !must_wait && let Some(answer) = self.ask(head, Query { log: log.id, ..query.clone() }).await {
                     return answer;
                 }
                 sleep(RETRY).await;
@@ -188,12 +202,7 @@ impl Logs {
         loop {
             match &*log.state.lock() {
                 state if state.is_deleted => return LogError::Unknown(state.layout.name.clone()),
-                state
-                    if self.is_stopped()
-                        || state.blocked_from_ms.is_some_and(|from_ms| self.clock.now_ms() >= from_ms) =>
-                {
-                    return LogError::Blocked;
-                }
+                state if self.is_stopped() || state.is_blocked(self.clock.now_ms()) => return LogError::Blocked,
                 _ => {}
             }
             sleep(TICK).await;
@@ -202,6 +211,8 @@ impl Logs {
 
     async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
         let log = self.catalog.borrow().logs.get(&query.log).cloned();
+        // Records that may belong to a history that has lost must not spread.
+        let log = log.filter(|log| !log.state.lock().must_reconcile);
         let (asker, answer) = oneshot::channel();
         match (log, query.pull.take()) {
             (None, _) => drop(asker),

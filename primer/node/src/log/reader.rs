@@ -8,20 +8,25 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::address::Start;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::{
     error::LogError,
+    handle::Log,
     last::Topics,
     limits::{BEAT, BLOCK_BYTES, BLOCKED_MS, EVICTED_PATIENCE_MS, TICK},
     logs::{Logs, OwnedTask},
+    provisional::{self, SeenRecords},
     record::{self, Record},
-    shared_log::SharedLog,
+    shared_log::{Divergence, SharedLog},
     wire::{Answer, Page, Query, Status},
 };
 use crate::{
     budget::{Budget, Charge},
-    clock::millis,
+    clock::{millis, unix_ms_of},
     cluster::Confirmation,
 };
 
@@ -41,6 +46,8 @@ pub struct Reader {
     page: Records,
     /// Offset behind the records that have been returned or passed over.
     position: Option<u64>,
+    /// Provisional records that have been returned or passed over.
+    seen: Option<SeenRecords>,
     opening: Arc<Opening>,
     _task: OwnedTask,
 }
@@ -49,8 +56,11 @@ pub struct Reader {
 #[derive(Debug, Default)]
 struct Records {
     left: std::vec::IntoIter<Record>,
-    /// Offset behind the page, with the records that the filter has left out; `None` for last records of topics.
+    /// Offset behind the page, with the records that the filter has left out; `None` for last records of topics
+    /// and for provisional records.
     end: Option<u64>,
+    /// Provisional records that the reader has had after the page; `None` for a page of the log.
+    seen: Option<SeenRecords>,
     charge: Option<(Arc<Budget>, Charge)>,
 }
 
@@ -75,17 +85,15 @@ struct Reading {
     log: Arc<SharedLog>,
     filter: Option<Arc<str>>,
     pages: mpsc::Sender<Result<Records, LogError>>,
+    /// True if the reader goes on with the outbox while the log is out of reach.
+    is_provisional: bool,
+    seen: Option<SeenRecords>,
 }
 
 impl Reader {
     /// Reads up to before `end`, or for ever.
-    pub(super) fn new(
-        logs: &Arc<Logs>,
-        name: &str,
-        filter: Option<Arc<str>>,
-        bookmark: Bookmark,
-        end: Option<u64>,
-    ) -> Self {
+    pub(super) fn new(log: &Log, bookmark: Bookmark, seen: Option<SeenRecords>, end: Option<u64>) -> Self {
+        let logs = log.logs();
         let (sender, pages) = mpsc::channel(1);
         let opening = Arc::new(Opening {
             first: OnceLock::new(),
@@ -94,14 +102,20 @@ impl Reader {
             awaits_log: end.is_none(),
         });
         let own = Arc::clone(logs);
-        let name = name.to_owned();
+        let name = Arc::clone(&log.name);
+        let filter = log.filter.clone();
+        let is_provisional = log.is_provisional;
+        let seen_before = seen.clone();
         let shared = Arc::clone(&opening);
         let task = logs.spawn(async move {
             let opened = own.open(&name, bookmark, &shared).await;
+            let is_from_now = is_provisional && bookmark.start == Start::Latest;
+            let so_far = opened.iter().filter(|_| is_from_now).find_map(|(log, ..)| provisional::all_so_far(&own, log));
             shared.tried.confirm(Ok(()));
             let result = async {
                 let (log, offset, since_unix_ms) = opened?;
-                let reading = Reading { logs: own, log, filter, pages: sender.clone() };
+                let seen = so_far.or(seen_before);
+                let reading = Reading { logs: own, log, filter, pages: sender.clone(), is_provisional, seen };
                 let offset = match offset {
                     Some(offset) => offset,
                     None => reading.read_last(&shared).await?,
@@ -113,7 +127,7 @@ impl Reader {
                 let _ = sender.send(Err(error)).await;
             }
         });
-        Self { pages, page: Records::default(), position: None, opening, _task: OwnedTask(task) }
+        Self { pages, page: Records::default(), position: None, seen, opening, _task: OwnedTask(task) }
     }
 
     /// Returns the next record; `None` at the end, and when the node stops. After [`LogError::Skipped`] the reader
@@ -126,6 +140,7 @@ impl Reader {
     pub fn poll_next_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Record, LogError>>> {
         while self.page.left.len() == 0 {
             self.position = self.page.end.or(self.position);
+            self.seen = self.page.seen.take().or(self.seen.take());
             self.page = Records::default();
             let Some(page) = ready!(self.pages.poll_recv(cx)) else { return Poll::Ready(None) };
             self.page = page?;
@@ -134,7 +149,16 @@ impl Reader {
         if self.page.end.is_some() {
             self.position = next.as_ref().map(|record| record.offset + 1);
         }
+        if let Some((seen, record)) = self.page.seen.as_ref().zip(next.as_ref()) {
+            self.seen = Some(seen.before(record.offset + 1));
+        }
         Poll::Ready(next.map(Ok))
+    }
+
+    /// Returns the provisional records that have been returned or passed over.
+    #[must_use]
+    pub const fn seen(&self) -> Option<&SeenRecords> {
+        self.seen.as_ref()
     }
 
     /// Returns the offset behind the records that have been returned or passed over; `None` before the first, and
@@ -145,10 +169,10 @@ impl Reader {
     }
 
     /// Returns the bookmark from which a later reader gets the record at `offset` again, or, without an offset, the
-    /// next record of this reader. Returns `None` until the reader has found its log.
+    /// next record of this reader. Returns `None` until the reader has found its log, and for a provisional record.
     #[must_use]
     pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
-        let first = *self.opening.first.get()?;
+        let first = *self.opening.first.get().filter(|_| !offset.is_some_and(provisional::is_offset))?;
         // The offset of a topic's last record may be days old, and a reader would get all records since.
         let is_behind_last = |offset: &u64| self.opening.behind_last.get().is_none_or(|behind| offset >= behind);
         let start = offset.or(self.position).filter(is_behind_last).map_or(first.start, Start::Offset);
@@ -348,13 +372,33 @@ impl Reading {
     }
 
     /// Sends the records from `offset` on that are not older than `since_unix_ms`, up to before `end` or for ever.
-    async fn read(&self, mut offset: u64, since_unix_ms: u64, end: Option<u64>) -> Result<(), LogError> {
+    async fn read(mut self, mut offset: u64, since_unix_ms: u64, end: Option<u64>) -> Result<(), LogError> {
         let name = self.log.name();
         let last = end.unwrap_or(u64::MAX);
+        let pages = self.pages.clone();
+        let log = Arc::clone(&self.log);
+        let mut divergence = self.log.state.lock().divergence;
+        let mut start = self.charged(Vec::new(), None);
+        start.seen.clone_from(&self.seen);
+        if start.seen.is_some() && pages.send(Ok(start)).await.is_err() {
+            return Ok(());
+        }
         while offset < last
-            && let Ok(room) = self.pages.reserve().await
+            && let Ok(room) = pages.reserve().await
         {
             self.log.has_name(&name).then_some(()).ok_or_else(|| LogError::Unknown(name.clone()))?;
+            if end.is_none() {
+                offset = self.place_in_real_history(offset, &mut divergence).await;
+            }
+            if self.is_at_outbox(offset) {
+                let changed = log.changed.notified();
+                match self.next_provisional(since_unix_ms).await {
+                    Some(records) => room.send(Ok(records)),
+                    // A new record and the end of the pause both lead to another look.
+                    None => drop(timeout(BEAT, changed).await),
+                }
+                continue;
+            }
             let fetched = match end {
                 Some(_) => self.logs.fetch_existing(&self.log, offset).await.map(Some),
                 None => self.logs.fetch(&self.log, offset).await,
@@ -370,6 +414,7 @@ impl Reading {
                         *offset < last
                             && *unix_ms >= since_unix_ms
                             && record::is_wanted(self.filter.as_deref(), encoded)
+                            && !self.seen.as_ref().is_some_and(|seen| seen.has(encoded))
                     });
                     room.send(Ok(self.charged(rows.filter_map(Record::decode).collect(), Some(offset))));
                 }
@@ -382,7 +427,41 @@ impl Reading {
                 Err(error) => return Err(error),
             }
         }
+        // A read up to the end of the log ends with the outbox as it is.
+        while self.is_at_outbox(offset)
+            && let Some(records) = self.next_provisional(since_unix_ms).await
+            && pages.send(Ok(records)).await.is_ok()
+        {}
         Ok(())
+    }
+
+    /// Returns the offset to go on at. A follower that has read in a history that has lost goes back to the fork.
+    async fn place_in_real_history(&self, offset: u64, known: &mut Option<Divergence>) -> u64 {
+        self.log.until(|state| !state.must_reconcile).await;
+        let latest = self.log.state.lock().divergence;
+        let is_new = std::mem::replace(known, latest) != latest;
+        latest.filter(|_| is_new).map_or(offset, |divergence| divergence.offset.min(offset))
+    }
+
+    /// Returns true if the reader has all records of the log that can be had now, and goes on with the outbox.
+    fn is_at_outbox(&self, offset: u64) -> bool {
+        let state = self.log.state.lock();
+        self.is_provisional && state.is_provisional(self.logs.clock.now_ms()) && offset == state.committed.offset
+    }
+
+    /// Returns the next records of the outbox; `None` if there are none now.
+    async fn next_provisional(&mut self, since_unix_ms: u64) -> Option<Records> {
+        let page = provisional::read_after(&self.logs, &self.log, self.seen.as_ref()).await?;
+        let bytes = page.rows.iter().map(|(.., encoded)| encoded.len()).sum();
+        if is_large(bytes) && self.logs.budget.lacks_room_to_keep() {
+            return None;
+        }
+        let rows = page.rows.into_iter().filter(|(.., encoded)| record::is_wanted(self.filter.as_deref(), encoded));
+        let wanted = rows.filter_map(Record::decode).filter(|record| unix_ms_of(record.time) >= since_unix_ms);
+        let mut records = self.charged(wanted.collect(), None);
+        records.seen = Some(page.seen.clone());
+        self.seen = Some(page.seen);
+        Some(records)
     }
 
     fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {
@@ -392,7 +471,7 @@ impl Reading {
             charge.keep(&self.logs.budget, bytes, 0);
             (Arc::clone(&self.logs.budget), charge)
         });
-        Records { left: records.into_iter(), end, charge }
+        Records { left: records.into_iter(), end, seen: None, charge }
     }
 }
 

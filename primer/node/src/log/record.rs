@@ -11,13 +11,13 @@ use primer_core::{
 };
 use primer_mesh::log::wire::{Bytes, Message as _, Submission};
 
-use super::{limits::NAME_BYTES_MAX, wire::Content};
+use super::{limits::NAME_BYTES_MAX, provisional, wire::Content};
 use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
 
 /// Record of a log.
 #[derive(Debug, Clone)]
 pub struct Record {
-    /// Place in the log, from 0.
+    /// Place in the log, from 0. The number of a [provisional](Self::is_provisional) record is no place in the log.
     pub offset: u64,
     /// Time at which the head has taken the record. A record that has waited in an outbox has the time of its publish,
     /// which can be before that of earlier records.
@@ -30,12 +30,19 @@ pub struct Record {
 
 impl Record {
     pub(super) fn decode((offset, unix_ms, bytes): (u64, u64, Bytes)) -> Option<Self> {
-        let Content { message, publisher, key, hops, published_unix_ms } = Content::decode(bytes).ok()?;
+        let Content { message, publisher, key, hops, published_unix_ms, .. } = Content::decode(bytes).ok()?;
         // A publisher's node whose clock is ahead dates nothing in the future.
         let unix_ms = published_unix_ms.map_or(unix_ms, |published_ms| published_ms.min(unix_ms));
         let message = message_bytes::message(&message, NEVER_MS)?;
         let key = key.as_deref().map(Box::from);
         Some(Self { offset, time: time_of(unix_ms), message, publisher, key, hops: hops as u8 })
+    }
+
+    /// Returns true if the record comes from the outbox of this node, and gets its place in the log later. See
+    /// [`Log::provisional`](super::Log::provisional).
+    #[must_use]
+    pub const fn is_provisional(&self) -> bool {
+        provisional::is_offset(self.offset)
     }
 
     /// Returns the topic that the message was published to.
@@ -108,17 +115,17 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
         publisher: publisher.map(str::to_owned),
         key: key.map(Bytes::copy_from_slice),
         hops: hops.into(),
-        published_unix_ms: None,
+        ..Content::default()
     }
     .encode_to_vec()
     .into()
 }
 
-/// Returns an encoded record with the time of its publish.
-pub(super) fn dated(encoded: &[u8], unix_ms: u64) -> Bytes {
-    // Encoded messages that are joined decode as one message.
-    let time = Content { published_unix_ms: Some(unix_ms), ..Content::default() };
-    [encoded, &time.encode_to_vec()].concat().into()
+/// Returns an encoded record with the time of its publish. A time that the record has already stays.
+pub(super) fn dated(encoded: &Bytes, unix_ms: u64) -> Bytes {
+    let Ok(mut content) = Content::decode(encoded.clone()) else { return encoded.clone() };
+    content.published_unix_ms.get_or_insert(unix_ms);
+    content.encode_to_vec().into()
 }
 
 /// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.

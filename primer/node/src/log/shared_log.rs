@@ -18,6 +18,7 @@ use super::{
     definition::LogDefinition,
     last::LastIndexes,
     limits::{BLOCK_BYTES, RECORD_OVERHEAD_BYTES},
+    provisional::Provisional,
     wire::{Answer, GroupStatus, Page, Pull, Span, Status},
 };
 
@@ -67,6 +68,20 @@ pub(super) struct LogState {
     pub(super) evicted_at_ms: Option<u64>,
     /// True if the disk limit may have removed records, in this process or an earlier one.
     pub(super) may_have_evicted: bool,
+    pub(super) provisional: Provisional,
+    /// True while the records of this node may differ from those of the log. See [`reconcile`](super::reconcile).
+    pub(super) must_reconcile: bool,
+    /// Last history of this node that has lost.
+    pub(super) divergence: Option<Divergence>,
+}
+
+/// End of a history that a node has written on an old image of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Divergence {
+    /// First offset at which the log has another record.
+    pub(super) offset: u64,
+    /// Time at which the records from there on had moved to the end of the log.
+    pub(super) at_ms: u64,
 }
 
 pub(super) type DealerInbox = mpsc::Sender<(Pull, oneshot::Sender<Answer>)>;
@@ -95,6 +110,24 @@ impl LogState {
         while let Some(batch) = self.recent.pop_front_if(|batch| batch.end.index <= index) {
             self.recent_bytes -= bytes_of(&batch);
         }
+    }
+
+    /// Forgets the records in memory and the trim point, because the replica has been emptied.
+    pub(super) fn reset(&mut self) {
+        self.release(u64::MAX);
+        self.first = 0;
+        self.first_unix_ms = None;
+    }
+
+    /// Returns true if requests fail, because the log has been out of reach for a while.
+    pub(super) fn is_blocked(&self, now_ms: u64) -> bool {
+        self.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms)
+    }
+
+    /// Returns true if readers and groups may go on with the outbox. Only a replica knows that it has all the records
+    /// that were acknowledged before those of its outbox.
+    pub(super) fn is_provisional(&self, now_ms: u64) -> bool {
+        self.is_member && self.is_blocked(now_ms)
     }
 
     /// Takes over the state of the replica. Returns true if anything has changed.
@@ -176,6 +209,11 @@ impl SharedLog {
         log.note_files(&history);
         *log.history.lock() = Some(history);
         Arc::new(log)
+    }
+
+    /// Returns name and definition as the files have them.
+    pub(super) fn label(&self) -> Option<Layout> {
+        Layout::decode(&*self.history.lock().as_ref()?.label()?).ok()
     }
 
     /// Waits for the work on the files, and allows no more: another node may open them next.

@@ -1,7 +1,7 @@
 //! Logs in the store. Values are encoded as in `primer_mesh::log::wire`.
 //!
 //! ```text
-//! queue "L"          entries "i" `Identity`, "s" `Standing`
+//! queue "L"          entries "i" `Identity`, "s" `Standing`, "g" `StoredGenerations`
 //! queue "l" u64 id   entry "" `Checkpoint`, the entries of the log, a message for each recent `Batch`
 //! ```
 
@@ -12,7 +12,7 @@ use std::{
 
 use primer_mesh::log::{
     ReplicaWrite, StoredReplica, Writes,
-    wire::{Batch, Bytes, Entry, LogId, Message, Standing},
+    wire::{Batch, Bytes, Entry, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::{
     Change, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
@@ -24,6 +24,7 @@ const COMMON: &[u8] = b"L";
 const LOG: &[u8] = b"l";
 const IDENTITY: &[u8] = b"i";
 const STANDING: &[u8] = b"s";
+const GENERATIONS: &[u8] = b"g";
 
 /// Batches of logs, collected while the store is opened.
 #[derive(Debug, Default)]
@@ -34,6 +35,7 @@ pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Whereabouts, Batch)>>);
 pub(super) struct Restored {
     pub(super) identity: Option<Identity>,
     pub(super) standing: Standing,
+    pub(super) generations: StoredGenerations,
     pub(super) replicas: BTreeMap<LogId, StoredReplica>,
     pub(super) places: Places,
 }
@@ -86,6 +88,7 @@ impl FoundBatches {
                 restored.places.common = Some(queue);
                 restored.identity = Identity::decode(value(IDENTITY)).ok().filter(|identity| identity.life != 0);
                 restored.standing = Standing::decode(value(STANDING)).unwrap_or_default();
+                restored.generations = StoredGenerations::decode(value(GENERATIONS)).unwrap_or_default();
             }
             let Some(id) = known.name.strip_prefix(LOG).and_then(|id| id.try_into().ok()).map(u64::from_le_bytes)
             else {
@@ -182,6 +185,13 @@ impl Places {
             fits
         });
         commits
+    }
+
+    /// Adds the generations to a commit of a [plan](Self::plan).
+    pub(super) fn add_generations(&self, commit: &mut Commit, generations: &StoredGenerations) {
+        if let Some(queue) = self.common {
+            commit.put(queue, GENERATIONS, &generations.encode_to_vec());
+        }
     }
 
     fn plan_state(&mut self, store: &Store, write: &ReplicaWrite) -> Commit {

@@ -6,17 +6,18 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use primer_mesh::{
     log::{
         TRIM,
-        wire::{Bytes, Entry, LogId},
+        wire::{Bytes, Entry, Layout, LogId, Message},
     },
     wall_clock::WallTime,
 };
 use tokio::time::timeout;
 
 use super::{
+    definition::LogDefinition,
     error::LogError,
     limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
     logs::{Input, Logs, OwnedTask},
-    outbox, repair,
+    outbox, reconcile, repair,
     shared_log::{self, SharedLog},
     wire::Page,
 };
@@ -37,6 +38,9 @@ struct Chores {
     /// Work that waits for other nodes.
     announcing: Option<OwnedTask>,
     repairing: Option<OwnedTask>,
+    reconciling: Option<OwnedTask>,
+    /// Definition that the label of the files has.
+    labelled: Option<Arc<LogDefinition>>,
 }
 
 pub(super) async fn run(logs: Arc<Logs>) {
@@ -146,10 +150,20 @@ pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64
 
 impl Chores {
     async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64) {
+        if log.state.lock().must_reconcile {
+            if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
+                let logs = node.logs();
+                // All else that the upkeep knows is about a history that may have lost.
+                let reconciling = Some(OwnedTask(logs.spawn(reconcile::run(Arc::clone(logs), Arc::clone(log)))));
+                *self = Self { reconciling, ..Self::default() };
+            }
+            return;
+        }
         let done = self
             .move_records(node, log, move_bytes)
             .await
             .and(self.retain(node, log).await)
+            .and(self.label(log).await)
             .and(self.scrub(node, log).await);
         if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
             tracing::error!(
@@ -237,6 +251,21 @@ impl Chores {
             let time = log.read(oldest.unwrap_or(u64::MAX)).await?.and_then(|page| page.unix_ms.first().copied());
             log.state.lock().first_unix_ms = time;
         }
+        Ok(())
+    }
+
+    /// Writes name and definition beside the files, so that they can be adopted without the store.
+    async fn label(&mut self, log: &Arc<SharedLog>) -> io::Result<()> {
+        let (definition, label) = {
+            let state = log.state.lock();
+            if state.file_bytes == 0 || self.labelled.as_ref() == Some(&state.definition) {
+                return Ok(());
+            }
+            let label = Layout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() };
+            (Arc::clone(&state.definition), label.encode_to_vec())
+        };
+        log.with_files(move |files| files.set_label(&label)).await?;
+        self.labelled = Some(definition);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use primer_mesh::{
-    log::wire::{Append, Bytes, Life, LogId, Message, Packet, Put, Receipt},
+    log::wire::{Append, Bytes, Generation, Life, LogId, Message, Packet, Progress, Put, Receipt},
     queue::wire::VerdictKind,
 };
 use primer_storage::history::Block;
@@ -32,6 +32,30 @@ pub(crate) struct Content {
     /// Time of the publish, for a record that has waited in an outbox.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) published_unix_ms: Option<u64>,
+    /// Place that the record has had in an outbox with provisional readers.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) provisional: Option<ProvisionalPlace>,
+}
+
+/// The field [`Content::provisional`] alone, which decodes without copies.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ProvisionalOnly {
+    #[prost(message, optional, tag = "6")]
+    pub(crate) provisional: Option<ProvisionalPlace>,
+}
+
+/// Place of a record in an outbox.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ProvisionalPlace {
+    /// Random number of the outbox, for the time of one process.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) outbox: u64,
+    /// Provisional offset.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) offset: u64,
+    /// Groups that have acknowledged the record there.
+    #[prost(string, repeated, tag = "3")]
+    pub(crate) done_by: Vec<String>,
 }
 
 /// Consecutive records. Also the body of a block.
@@ -68,6 +92,12 @@ pub(crate) struct Frame {
     /// Process that a query is for; 0 for any. Links repeat old frames to the next process of a node.
     #[prost(uint64, tag = "8")]
     pub(crate) start: u64,
+    /// Generation of the sender's disk.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) generation: Option<Generation>,
+    /// Last generation of the receiver's disk that the sender knows.
+    #[prost(message, optional, tag = "10")]
+    pub(crate) known: Option<Generation>,
 }
 
 /// Question or request about a log. Without any, the answer has the status.
@@ -118,6 +148,10 @@ pub(crate) struct Pull {
     /// Lease that the consumer has asked for.
     #[prost(uint64, optional, tag = "8")]
     pub(crate) lease_ms: Option<u64>,
+    /// Set in a request to the provisional dealer of the consumer's own node: the progress of a group that the log
+    /// does not have yet.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) provisional: Option<Progress>,
 }
 
 /// Answer to a delivery.
@@ -247,6 +281,12 @@ pub(crate) struct Identity {
     pub(crate) start: u64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) known: Vec<KnownLife>,
+    /// Last generations of the earlier processes.
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) earlier: Vec<Generation>,
+    /// True from the end of a life until all logs are reconciled.
+    #[prost(bool, tag = "5")]
+    pub(crate) must_reconcile: bool,
 }
 
 /// Life of another node.

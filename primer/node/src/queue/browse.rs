@@ -147,6 +147,19 @@ impl Queue {
         page
     }
 
+    /// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
+    pub(crate) async fn peek(&self, from: Position, count: usize) -> Option<Vec<(Position, Envelope)>> {
+        let peeked = self.shared_queue.state.lock().machine.peek(from, false, count);
+        let read = self.read_all(peeked).await;
+        read.into_iter().map(|(position, _, envelope)| Some((position, envelope?))).collect()
+    }
+
+    /// Returns the position of the newest message.
+    pub(crate) fn newest_position(&self) -> Option<Position> {
+        let newest = self.shared_queue.state.lock().machine.peek(Position(u64::MAX), true, 1);
+        newest.first().map(|one| one.position)
+    }
+
     /// Returns the messages found at a range of positions, and reads those on the disk.
     async fn read_all(&self, peeked: Vec<Peeked<Shared>>) -> Vec<(Position, Standing, Option<Envelope>)> {
         let queue = self.shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);

@@ -252,6 +252,7 @@ pub struct LeaseOver;
 pub struct Delivery {
     envelope: Envelope,
     lease: QueueLease,
+    is_doubtful: bool,
 }
 
 /// Right to settle a delivered message, without the message.
@@ -301,7 +302,7 @@ impl Settled {
 
 impl Delivery {
     fn new(place: &Arc<Membership>, parcel: Parcel) -> Self {
-        let Parcel { lease, position, attempts, item, dealer } = parcel;
+        let Parcel { lease, position, attempts, is_doubtful, item, dealer } = parcel;
         let envelope = Envelope::new(item.0, position);
         let lease = QueueLease {
             place: Arc::clone(place),
@@ -312,7 +313,7 @@ impl Delivery {
             is_at_most_once: lease.is_none(),
             is_in_batch: false,
         };
-        Self { envelope, lease }
+        Self { envelope, lease, is_doubtful }
     }
 
     pub(super) fn mark_batch(batch: &mut [Self]) {
@@ -390,7 +391,14 @@ impl Delivery {
     /// Returns true if a consumer of the group may have seen the message before, and may even have handled it.
     #[must_use]
     pub const fn is_redelivered(&self) -> bool {
-        self.lease.attempts.is_redelivery()
+        self.is_doubtful || self.lease.attempts.is_redelivery()
+    }
+
+    /// Returns true if another node may have delivered the message: on the other side of a cut, or before its death.
+    /// [`attempt`](Self::attempt) does not count that delivery.
+    #[must_use]
+    pub const fn is_doubtful(&self) -> bool {
+        self.is_doubtful
     }
 
     /// Returns true if the message goes to the dead-letter queue should this attempt fail

@@ -106,7 +106,11 @@ impl SharedQueue {
                 Event::Deliver { group, consumer, lease, position, attempts, item } => {
                     state.note_attempt(group, position, attempts);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
-                    let parcel = Parcel { lease, position, attempts, item, dealer: None };
+                    // An at-most-once group has one dealer, also in a cut.
+                    let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
+                    let is_doubtful =
+                        replicated.is_some_and(|one| one.replica.is_doubtful(inner.clock.now_ms(), position.0));
+                    let parcel = Parcel { lease, position, attempts, is_doubtful, item, dealer: None };
                     if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
                         held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
                     } else {

@@ -20,6 +20,8 @@ pub(crate) struct Parcel {
     pub(crate) lease: Option<LeaseId>,
     pub(crate) position: Position,
     pub(crate) attempts: Attempts,
+    /// True if another home may have delivered the message.
+    pub(crate) is_doubtful: bool,
     pub(crate) item: Shared,
     /// Node that has dealt the message, unless that is the local node.
     pub(crate) dealer: Option<Box<Dealer>>,

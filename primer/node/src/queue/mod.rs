@@ -21,7 +21,7 @@ mod reading;
 pub(crate) mod record;
 mod registry;
 mod restore;
-mod shared_queue;
+pub(crate) mod shared_queue;
 pub(crate) mod timers;
 
 use std::{sync::Arc, time::SystemTime};

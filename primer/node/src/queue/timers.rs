@@ -64,6 +64,7 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_look = Instant::now();
     let mut answered = 0;
+    let mut counted_ms = 0;
     loop {
         let mut next = next_sweep.min(next_look);
         if let Some(at_ms) = timers.deadlines.lock().next() {
@@ -81,6 +82,7 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
         look_at_due(&inner).await;
         if Instant::now() >= next_look {
             inner.journal().into_iter().for_each(Journal::look_at_clock);
+            count_missed_time(&inner, &mut counted_ms);
             make_room(&inner, &mut answered);
             next_look = Instant::now() + CLOCK_INTERVAL;
         }
@@ -88,6 +90,17 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
             sweep(&inner).await;
             next_sweep = Instant::now() + SWEEP_INTERVAL;
         }
+    }
+}
+
+/// Brings the expiry of restored messages nearer once the node [learns](Clock::newly_missed_ms) how long it was off.
+fn count_missed_time(inner: &Arc<Inner>, counted_ms: &mut u64) {
+    let Some(by_ms) = inner.clock.newly_missed_ms(counted_ms) else { return };
+    for shared_queue in inner.registry.all() {
+        shared_queue.with(inner, |state, _| {
+            let restored_below = state.kept.as_ref().map_or(0, |kept| kept.restored_below);
+            state.machine.hasten_expiry(by_ms, primer_core::queue::Position(restored_below));
+        });
     }
 }
 

@@ -99,9 +99,10 @@ fn status(world: &World, node: &Node) -> BTreeMap<usize, Said> {
     let mut listed = BTreeMap::new();
     for peer in node.cluster().unwrap().peers() {
         let Some(at) = world.machines.iter().position(|machine| machine.id == peer.id) else { continue };
-        let is_unsteady = peer.link.as_ref().is_some_and(|link| link.is_unsteady);
-        let is_troubled = is_unsteady || peer.member.is_full || peer.member.is_unwritable;
-        let said = match (peer.is_steady(), is_troubled) {
+        let has_bad_link = peer.link.as_ref().is_some_and(|link| link.is_unsteady || link.is_slow);
+        let is_troubled = has_bad_link || peer.member.is_full || peer.member.is_unwritable;
+        let is_connected = peer.is_steady() && peer.link.as_ref().is_none_or(|link| !link.is_syncing);
+        let said = match (is_connected, is_troubled) {
             (false, _) => Said::Away,
             (true, true) => Said::Troubled,
             (true, false) => Said::Well,

@@ -184,3 +184,31 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         assert_eq!(receive(world, &mut worker, 1), ["dead"]);
     });
 }
+
+/// Regression: SUBACK and UNSUBACK came from memory while the card failed, and a restart undid what they had confirmed.
+#[test]
+fn a_bad_card_confirms_no_change_of_subscriptions() {
+    const UNSPECIFIED_ERROR: u8 = 0x80;
+    let world = &mut World::start(0, &[FEATURE_LEVEL]);
+    let mut early = world.connect(SICK, persistent("early"), &[]);
+    let mut late = world.connect(SICK, persistent("late"), &[("old", 1)]);
+    world.run(SECOND);
+    let fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio };
+    world.machines[SICK].disk.set_fault(Some(fault));
+
+    // The store learns of the fault from this very commit.
+    early.send(&wire::subscribe(Version::V5, 2, &[("new", 1)]));
+    let answer = world.until("an answer", |_| early.next());
+    assert!(matches!(answer, Packet::Disconnect { .. }), "{answer:?}");
+    let mut early = world.connect(SICK, persistent("early"), &[]);
+    early.send(&wire::subscribe(Version::V5, 2, &[("new", 1)]));
+    let answer = world.until("a SUBACK", |_| early.next());
+    assert!(matches!(&answer, Packet::Suback { codes, .. } if codes[0] >= UNSPECIFIED_ERROR), "{answer:?}");
+
+    late.send(&wire::unsubscribe(Version::V5, 2, &["old"]));
+    let answer = world.until("an UNSUBACK", |_| late.next());
+    assert!(matches!(&answer, Packet::Unsuback { codes, .. } if *codes == [UNSPECIFIED_ERROR]), "{answer:?}");
+    // What the card has is still confirmed, so that clients can come and fetch their messages.
+    drop(late);
+    world.connect(SICK, persistent("late"), &[("old", 1)]);
+}

@@ -1,16 +1,21 @@
 //! Logs at nodes that are gone, or whose disks are.
 
 use primer::{
-    Start,
+    LogDefinition, Start,
     cluster::{FEATURE_LEVEL, Short},
 };
-use primer_harness::wire::{self, Version};
+use primer_harness::wire::{self, Packet, Publish, Version};
+use serde_json::json;
 
+use super::header;
 use crate::{
-    load::numbers::Number,
+    load::{
+        numbers::{Number, number_in},
+        persistent,
+    },
     schedule::Workload,
     survey::read_log,
-    world::{Observers, SECOND, World, software::LOG},
+    world::{Connection, Observers, SECOND, World, software::LOG},
 };
 
 fn two_nodes_with_a_log() -> World {
@@ -117,4 +122,214 @@ fn a_log_with_too_few_copies_obeys_short() {
             append(world, alive, 3..=3);
         }
     }
+}
+
+/// Subscribes, and leaves the SUBACK to [`take_all`], because records may come before it.
+fn subscribe(world: &mut World, at: usize, id: &str, filter: &str) -> Connection {
+    let mut client = world.connect(at, persistent(id), &[]);
+    client.send(&wire::subscribe(Version::V5, 1, &[(filter, 1)]));
+    client
+}
+
+/// Acknowledges and returns all messages of the next seconds.
+fn take_all(world: &mut World, client: &mut Connection, seconds: u64) -> Vec<Publish> {
+    let mut messages = Vec::new();
+    for _ in 0..seconds * SECOND {
+        world.step();
+        while let Some(packet) = client.next() {
+            let Packet::Publish(message) = packet else { continue };
+            client.send(&wire::puback(message.pid.unwrap()));
+            messages.push(message);
+        }
+    }
+    messages
+}
+
+fn numbers_of(messages: &[Publish]) -> Vec<Number> {
+    messages.iter().map(|message| number_in(&message.payload)).collect()
+}
+
+/// Returns the node that is the only voter.
+fn voter(world: &World) -> usize {
+    let (voters, _) = world.with(0, primer::Node::voters);
+    world.all().find(|at| voters[0].node == format!("node{at}")).unwrap()
+}
+
+/// Regression: readers and groups got nothing new until the first of two boxes was back.
+#[test]
+fn readers_and_groups_go_on_without_the_first_box_and_get_nothing_twice() {
+    for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
+        let world = &mut two_nodes_with_a_log();
+        let first = voter(world);
+        let second = 1 - first;
+        let mut client = subscribe(world, second, "reader", filter);
+        append(world, first, 1..=3);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [1, 2, 3], "{filter}");
+
+        world.cut_power(first);
+        world.run(6 * SECOND);
+        append(world, second, 4..=6);
+        let provisional = take_all(world, &mut client, 2);
+        assert_eq!(numbers_of(&provisional), [4, 5, 6], "{filter}");
+        for message in &provisional {
+            assert_eq!([header(message, "primer-provisional"), header(message, "primer-offset")], [Some("true"), None]);
+        }
+        drop(client);
+        append(world, second, 7..=8);
+        let mut client = world.connect(second, persistent("reader"), &[]);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [7, 8], "{filter}, after a reconnect");
+
+        world.boot(first);
+        append(world, second, 9..=9);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 10)), [9], "{filter}, with the first box");
+        append(world, first, 10..=10);
+        let latest = take_all(world, &mut client, 3);
+        assert_eq!(header(&latest[0], "primer-offset"), Some("9"), "{filter}");
+        assert_eq!(numbers(world, first), Vec::from_iter(1..=10));
+    }
+}
+
+#[test]
+fn a_provisional_record_without_an_acknowledgement_comes_again_from_the_log() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let mut client = subscribe(world, 1 - first, "reader", "$log/history");
+    take_all(world, &mut client, 1);
+    world.cut_power(first);
+    world.run(6 * SECOND);
+    append(world, 1 - first, 1..=1);
+    world.boot(first);
+    world.run(10 * SECOND);
+    append(world, first, 2..=2);
+    world.run(SECOND);
+    let sent: Vec<_> = std::iter::from_fn(|| client.next()).collect();
+    let [Packet::Publish(_), Packet::Publish(later)] = &sent[..] else { panic!("{sent:?}") };
+    client.send(&wire::puback(later.pid.unwrap()));
+    world.run(SECOND);
+    drop(client);
+    let mut client = world.connect(1 - first, persistent("reader"), &[]);
+    assert_eq!(numbers_of(&take_all(world, &mut client, 2)), [1, 2]);
+}
+
+#[test]
+fn subscriptions_that_begin_without_the_first_box_start_where_they_say() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    append(world, first, 1..=1);
+    world.cut_power(first);
+    world.run(6 * SECOND);
+    append(world, 1 - first, 2..=2);
+    let mut from_now = subscribe(world, 1 - first, "from_now", "$log/history");
+    let mut new_group = subscribe(world, 1 - first, "new_group", "$share/new/$log/history");
+    world.run(3 * SECOND);
+    append(world, 1 - first, 3..=3);
+    assert_eq!(numbers_of(&take_all(world, &mut from_now, 2)), [3]);
+    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [1, 2, 3]);
+
+    world.boot(first);
+    world.run(10 * SECOND);
+    append(world, first, 4..=4);
+    assert_eq!(numbers_of(&take_all(world, &mut from_now, 2)), [4]);
+    // Only the records of the outbox tell the head that they are done.
+    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [1, 4]);
+}
+
+/// Regression: the two replicas had different records under the same offsets for good, and no alarm said so.
+#[test]
+fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
+    // With fewer and with more records than the image has missed.
+    for (last, restarts) in [(25, 0), (70, 0), (70, 2)] {
+        let world = &mut two_nodes_with_a_log();
+        let first = voter(world);
+        append(world, first, 1..=10);
+        let image = world.machines[first].disk.snapshot();
+        append(world, first, 11..=20);
+        world.all().for_each(|at| world.cut_power(at));
+        world.machines[first].load_image(image);
+        world.boot(first);
+        world.run(5 * SECOND);
+        append(world, first, 21..=last);
+        for _ in 0..restarts {
+            world.cut_power(first);
+            world.boot(first);
+            world.run(5 * SECOND);
+        }
+        let mut reader = subscribe(world, first, "reader", "$log/history/from/earliest");
+        let mut got = numbers_of(&take_all(world, &mut reader, 2));
+
+        world.boot(1 - first);
+        append(world, first, last + 1..=last + 5);
+        got.extend(numbers_of(&take_all(world, &mut reader, 15)));
+        for at in world.all() {
+            assert_eq!(numbers(world, at), Vec::from_iter(1..=last + 5), "node{at}, {restarts} restarts");
+        }
+        assert!((1..=last + 5).all(|number| got.contains(&number)), "{got:?}");
+        assert!(world.with(first, |node| node.log_infos()[0].has_diverged));
+
+        world.cut_power(1 - first);
+        world.cut_power(first);
+        world.boot(first);
+        world.run(5 * SECOND);
+        assert_eq!(numbers(world, first), Vec::from_iter(1..=last + 5), "the restored disk has the real history");
+    }
+}
+
+/// Regression: the records of the old image were dropped if the real log had trimmed their offsets.
+#[test]
+fn records_of_an_old_image_are_kept_although_the_log_has_trimmed_their_offsets() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    append(world, first, 1..=5);
+    let image = world.machines[first].disk.snapshot();
+    append(world, first, 6..=20);
+    world.command(first, "log", &json!({"command": "trim", "name": LOG, "before": 15}));
+    world.run(SECOND);
+    world.all().for_each(|at| world.cut_power(at));
+    world.machines[first].load_image(image);
+    world.boot(first);
+    world.run(5 * SECOND);
+    append(world, first, 21..=23);
+    world.boot(1 - first);
+    world.run(15 * SECOND);
+    let mut reader = subscribe(world, 1 - first, "reader", "$log/history/from/earliest");
+    assert_eq!(numbers_of(&take_all(world, &mut reader, 3)), Vec::from_iter(16..=23));
+}
+
+/// Regression: a replay left out the records that the group had acknowledged during an outage.
+#[test]
+fn a_group_that_is_reset_gets_the_records_of_an_outage_again() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let mut client = subscribe(world, 1 - first, "reader", "$share/export/$log/history");
+    take_all(world, &mut client, 1);
+    world.cut_power(first);
+    world.run(6 * SECOND);
+    append(world, 1 - first, 1..=3);
+    assert_eq!(numbers_of(&take_all(world, &mut client, 2)), [1, 2, 3]);
+    world.boot(first);
+    assert_eq!(take_all(world, &mut client, 10), []);
+    world.command(first, "log", &json!({"command": "resetGroup", "name": LOG, "group": "export", "to": "earliest"}));
+    assert_eq!(numbers_of(&take_all(world, &mut client, 5)), [1, 2, 3]);
+}
+
+/// Regression: a log that the node had created on its old image was deleted when the real directory arrived.
+#[test]
+fn a_log_that_was_created_on_an_old_image_is_kept() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let image = world.machines[first].disk.snapshot();
+    append(world, first, 1..=3);
+    world.all().for_each(|at| world.cut_power(at));
+    world.machines[first].load_image(image);
+    world.boot(first);
+    world.run(5 * SECOND);
+    let mut created = world.spawn(first, |node| async move {
+        node.create_log("new", LogDefinition::default()).await.unwrap().append("kept").await.unwrap()
+    });
+    world.until("the log has a record", |_| created.try_recv().ok());
+    world.boot(1 - first);
+    world.run(15 * SECOND);
+    let mut reader = subscribe(world, 1 - first, "reader", "$log/new/from/earliest");
+    assert_eq!(take_all(world, &mut reader, 3).iter().map(Publish::text).collect::<Vec<_>>(), ["kept"]);
+    assert_eq!(numbers(world, first), [1, 2, 3]);
 }

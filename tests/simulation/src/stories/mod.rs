@@ -13,6 +13,8 @@ mod take_overs;
 mod upgrade;
 mod workers;
 
+use primer_harness::wire::{Publish, prop};
+
 use crate::{
     exemptions::{Exemptions, Reason},
     load::Load,
@@ -28,6 +30,11 @@ fn simulate(usual_seeds: u64, level: u32, script: fn(&mut World)) {
     for seed in number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
         script(&mut World::start(seed, &vec![level; 2 + seed as usize % 2]));
     }
+}
+
+/// Returns the value of a user property.
+fn header<'m>(message: &'m Publish, name: &str) -> Option<&'m str> {
+    prop::user_properties(&message.props).into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
 /// Checks all invariants except for the order at clients that move, and that no message at QoS 2 has come twice.

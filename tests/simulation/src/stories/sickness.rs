@@ -135,3 +135,25 @@ fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
     world.run(3 * SECOND);
     assert_eq!(van.next(), None);
 }
+
+/// Regression: the status said `connected` while publishers waited for half a minute.
+#[test]
+fn a_link_on_which_messages_wait_is_shown_as_slow() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
+    let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+    let is_slow = |world: &mut World| {
+        let peers = world.with(0, |node| node.cluster().unwrap().peers());
+        peers[1].link.as_ref().unwrap().is_slow
+    };
+    assert!(!is_slow(world));
+    world.slow_down();
+    for pid in 1..=100 {
+        publisher.send(&wire::publish(Version::V5, "pictures", &[7; 8 << 10]).qos(1, pid).build());
+    }
+    assert!(world.within(10 * SECOND, |world| is_slow(world).then_some(())).is_some());
+    assert!(!world.objections(0).is_empty());
+    world.heal();
+    world.run(10 * SECOND);
+    assert!(!is_slow(world));
+}

@@ -1,8 +1,9 @@
-//! Workers of a queue that come for one job and leave.
+//! Workers of a queue that come and leave, or are on two sides of a cut.
 
 use primer::{Definition, cluster::FEATURE_LEVEL};
 use primer_harness::wire::{self, Packet, Publish, Version};
 
+use super::header;
 use crate::world::{Connection, SECOND, World};
 
 const QUEUE: &str = "$queue/strict";
@@ -37,4 +38,57 @@ fn a_job_that_two_leaving_workers_have_not_taken_is_no_dead_letter() {
     }
     let jobs = [(); 3].map(|()| take_one_job(&mut world));
     assert_eq!(jobs, ["1", "2", "3"]);
+}
+
+fn push(world: &mut World, at: usize, text: &str) {
+    let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
+    publisher.send(&wire::publish(Version::V5, QUEUE, text.as_bytes()).qos(1, 1).build());
+    assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
+}
+
+/// Takes jobs at a node, and compares their texts and their `primer-attempt`.
+fn work(world: &mut World, at: usize, expected: &[(&str, Option<&str>)]) {
+    let mut worker = world.connect(at, wire::connect(Version::V5, ""), &[]);
+    worker.send(&wire::subscribe(Version::V5, 1, &[(QUEUE, 1)]));
+    for (text, attempt) in expected {
+        let job = next_job(world, &mut worker);
+        assert_eq!((&*job.text(), header(&job, "primer-attempt")), (*text, *attempt), "at node{at}");
+        worker.send(&wire::puback(job.pid.unwrap()));
+    }
+    world.run(SECOND);
+}
+
+/// Regression: while one node was dead, a cut between the others marked no job from after that death.
+#[test]
+fn jobs_carry_an_attempt_in_a_cut_after_the_death_of_a_third_node() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+    push(world, 0, "first");
+    work(world, 0, &[("first", None)]);
+    world.cut_power(2);
+    world.run(10 * SECOND);
+    push(world, 0, "before");
+    world.cut_off(0);
+    world.run(5 * SECOND);
+    for at in [0, 1] {
+        work(world, at, &[("before", Some("2"))]);
+    }
+}
+
+/// Regression: a job that a worker on the other side of a cut had got as well looked like a first delivery.
+#[test]
+fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    push(world, 0, "first");
+    work(world, 0, &[("first", None)]);
+    push(world, 0, "before");
+    world.cut_off(0);
+    world.run(5 * SECOND);
+    for at in world.all() {
+        push(world, at, "during");
+        work(world, at, &[("before", Some("2")), ("during", None)]);
+    }
+    world.heal();
+    world.run(5 * SECOND);
+    push(world, 0, "after");
+    work(world, 1, &[("after", None)]);
 }

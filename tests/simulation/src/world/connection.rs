@@ -11,13 +11,14 @@ pub(crate) struct Connection {
     socket: Socket,
     input: Vec<u8>,
     machine: usize,
+    client_id: String,
     trace: Trace,
     pub(crate) is_closed: bool,
 }
 
 impl Connection {
-    pub(crate) const fn new(socket: Socket, machine: usize, trace: Trace) -> Self {
-        Self { socket, input: Vec::new(), machine, trace, is_closed: false }
+    pub(crate) const fn new(socket: Socket, machine: usize, client_id: String, trace: Trace) -> Self {
+        Self { socket, input: Vec::new(), machine, client_id, trace, is_closed: false }
     }
 
     pub(crate) fn send(&mut self, packet: &[u8]) {
@@ -28,7 +29,9 @@ impl Connection {
     pub(crate) fn next(&mut self) -> Option<Packet> {
         loop {
             if let Some(len) = wire::packet_length(&self.input).unwrap().filter(|len| *len <= self.input.len()) {
-                return Some(wire::parse(self.input.drain(..len).as_slice(), true));
+                let packet = wire::parse(self.input.drain(..len).as_slice(), true);
+                tracing::trace!(target: "packets", "{:?} gets from node{}: {packet:?}", self.client_id, self.machine);
+                return Some(packet);
             }
             let mut buffer = [0; 1 << 10];
             let bytes = self.socket.read(&mut buffer);

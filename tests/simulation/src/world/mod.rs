@@ -309,7 +309,7 @@ impl World {
     pub(crate) fn dial(&self, at: usize, connect: Connect) -> Option<Connection> {
         let (socket, stream) = Socket::pair();
         self.serve(at, stream)?;
-        let mut connection = Connection::new(socket, at, self.observers.trace.clone());
+        let mut connection = Connection::new(socket, at, connect.id.clone(), self.observers.trace.clone());
         connection.send(&connect.keep_alive(0).build());
         Some(connection)
     }

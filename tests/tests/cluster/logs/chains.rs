@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, io::Read, process::Command};
 
 use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
 
-use super::{DUPLICATE, await_chain, damage, header, is_redelivered, log, numbered, produce, records};
+use super::{
+    DUPLICATE, NO_OFFSET, await_chain, damage, header, is_redelivered, log, lose_store, numbered, produce, records,
+};
 use crate::cluster::fixture::{
     Cluster, DATA, Sites, await_ready, cluster_args, eventually, expect_numbers, json, publish_numbers, resume,
     status_of, worker,
@@ -85,16 +87,21 @@ fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
     publish_numbers(&sites.nodes[0], "t", 10..20);
     publish_numbers(&sites.nodes[1], "t", 20..1_000);
     assert_eq!(["s", "$log/l"].map(|topic| Client::v5(sites.nodes[1].addr(), "").publish(topic, "x", 1)), [0x97; 2]);
-    assert_eq!(records(&sites.nodes[1]), numbered(0..10));
+    let with_outbox =
+        |end: u64| [numbered(0..10), (20..end).map(|number| (NO_OFFSET, number.to_string())).collect()].concat();
+    assert_eq!(records(&sites.nodes[1]), with_outbox(1_000));
     against(&sites.nodes[1], "log ls").printed(0, &["out of reach", "in the outbox", "node0 (down)"]);
     sites.nodes[1].kill9();
     sites.nodes[1].start_again();
     publish_numbers(&sites.nodes[1], "t", 1_000..1_500);
-    assert_eq!(records(&sites.nodes[1]), numbered(0..10), "a restart takes no record from readers");
+    assert!(records(&sites.nodes[1]).starts_with(&numbered(0..10)), "a restart takes no record from readers");
+    eventually("readers get the outbox again", || records(&sites.nodes[1]) == with_outbox(1_500));
+    expect_numbers(&mut worker(&sites.nodes[1], "$share/late/$log/l/from/10"), 20..1_500);
     sites.heal();
     publish_numbers(&sites.nodes[1], "t", 1_500..2_000);
+    // Until then, a reader would get provisional records first.
+    eventually("the log has taken the outbox", || records(&sites.nodes[0]) == numbered(0..2_000));
     expect_numbers(&mut worker(&sites.nodes[1], "$log/l/from/0"), 0..2_000);
-    assert_eq!(records(&sites.nodes[0]), numbered(0..2_000));
 }
 
 #[test]
@@ -179,6 +186,25 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
     assert_eq!((records(&second), await_chain(&second, 1)), (numbered(0..200), vec![1]));
     assert_eq!(json(&witness, &["queue", "stats"])["messages"], 0);
     assert_eq!(produce(&witness, 0), 0x97);
+}
+
+/// Regression: the records that the node had taken alone never reached the log of the cluster.
+#[test]
+fn a_node_that_has_adopted_its_files_brings_its_new_records_into_the_cluster() {
+    let mut first = lone(0, &[]);
+    let second = lone(1, &["--join", &invite(&first)]);
+    log(&first, "create l --max-bytes 1M");
+    await_chain(&first, 2);
+    publish_numbers(&first, "$log/l", 0..5_000);
+    lose_store(&mut first);
+    publish_numbers(&first, "$log/l", 5_000..5_003);
+    json(&first, &["cluster", "join", &invite(&second)]);
+    let _line = second.wait_for_line("Lost node");
+    let _line = second.wait_for_line("takes the vote");
+    let _line = first.wait_for_line("had two histories");
+    let kept = records(&second);
+    assert!(kept.iter().map(|(_, text)| text.clone()).eq((0..5_003).map(|number| number.to_string())));
+    eventually("both nodes have the same records", || records(&first) == kept);
 }
 
 #[test]

@@ -19,11 +19,14 @@ fn log(node: &Broker, words: &str) -> Value {
     against(node, &format!("log {words} --json")).json()
 }
 
+/// Stands for the offset of a provisional record.
+const NO_OFFSET: u64 = u64::MAX;
+
 /// Returns offset and payload of all records of the log `l`.
 #[track_caller]
 pub(crate) fn records(node: &Broker) -> Vec<(u64, String)> {
     let row =
-        |one: Value| (one["offset"].as_u64().expect("an offset"), one["text"].as_str().expect("a text").to_owned());
+        |one: Value| (one["offset"].as_u64().unwrap_or(NO_OFFSET), one["text"].as_str().expect("a text").to_owned());
     let ran = against(node, "log read l --json");
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     ran.stdout.lines().map(|line| row(serde_json::from_str(line).expect("JSON"))).collect()
@@ -65,6 +68,20 @@ pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
         chain.is_some()
     });
     chain.unwrap_or_default()
+}
+
+/// Restarts a node with nothing but the files of the log `l`, and waits until it has adopted them.
+fn lose_store(node: &mut Broker) {
+    let data = node.dir().join("data");
+    let paths = || std::fs::read_dir(&data).expect("a folder").flatten().map(|entry| entry.path());
+    eventually("the files have a label", || paths().any(|path| path.extension().is_some_and(|end| end == "label")));
+    node.kill9();
+    let is_of_log =
+        |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log-"));
+    paths().filter(|path| !is_of_log(path)).for_each(|path| std::fs::remove_file(path).expect("removed"));
+    node.start_again();
+    let _line = node.wait_for_line("continues from its files");
+    eventually("the log is back", || log(node, "ls")["logs"][0]["name"] == "l");
 }
 
 /// Returns the files of all logs, sorted.

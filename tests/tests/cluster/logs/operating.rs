@@ -6,7 +6,7 @@ use primer_harness::{
     ran::{against, run},
 };
 
-use super::{DUPLICATE, damage, files, header, log, numbered, produce, records};
+use super::{DUPLICATE, damage, files, header, log, lose_store, numbered, produce, records};
 use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
@@ -57,6 +57,22 @@ fn retention_removes_the_oldest_records_and_their_files() {
     assert_eq!(log(&broker, "append l x")["offsets"][0], 20_000);
 }
 
+/// Regression: without its store, a broker only advised to delete the files of its logs.
+#[test]
+fn a_broker_that_has_lost_its_store_adopts_the_files_of_its_log() {
+    let mut broker = Broker::with_args(DATA);
+    log(&broker, "create l --max-bytes 1M --bind plant/#");
+    publish_numbers(&broker, "$log/l", 0..5_000);
+    lose_store(&mut broker);
+    let kept = records(&broker);
+    assert!(kept.len() > 500, "{} records", kept.len());
+    assert_eq!(kept, numbered(0..kept.len() as u64));
+    assert_eq!(Client::v5(broker.addr(), "").publish("plant/1", "new", 1), 0);
+    broker.restart();
+    let new = (1_000_000_000_000, "new".to_owned());
+    assert_eq!(records(&broker), [kept, vec![new]].concat(), "no offset is given out twice");
+}
+
 #[test]
 fn logs_give_way_at_the_disk_limit() {
     let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
@@ -96,9 +112,9 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
     all.filter(|path| path.extension().is_some_and(|end| end == "redb") || path.ends_with("JOURNAL"))
         .for_each(|path| std::fs::write(path, "junk").expect("written"));
     broker.start_again();
-    let _line = broker.wait_for_line("belong to no known log");
-    log(&broker, "create l");
-    log(&broker, "rm l");
+    let _line = broker.wait_for_line("continues from its files");
+    log(&broker, "create other");
+    log(&broker, "rm other");
     assert_eq!(files(&broker), before);
 }
 

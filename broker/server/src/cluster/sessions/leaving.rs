@@ -80,16 +80,18 @@ pub(crate) enum Objection {
     QueuesNotCopied = 5,
     LogsNotCopied = 6,
     OtherDiskFailed = 7,
+    SlowLink = 8,
 }
 
 impl Objection {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::NoSuccessor,
         Self::SessionsNotCopied,
         Self::OnlyCopy,
         Self::QueuesNotCopied,
         Self::LogsNotCopied,
         Self::OtherDiskFailed,
+        Self::SlowLink,
     ];
 
     pub(crate) const fn text(self) -> &'static str {
@@ -104,6 +106,7 @@ impl Objection {
                 "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
             }
             Self::OtherDiskFailed => "the disk of another node takes no writes: see `primer cluster status`",
+            Self::SlowLink => "messages for another node wait for seconds: see `primer cluster status`",
         }
     }
 }
@@ -113,8 +116,10 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     // Both questions can wait for a disk that hangs.
     let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.queues_at_risk()).await;
     let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.are_logs_safe()).await == Ok(true);
-    check_view(hub).await;
+    // On a thin link, the question waits behind all messages.
+    let is_answered = timeout(MOVE_PATIENCE, check_view(hub)).await.is_ok();
     let view = hub.replication.view();
+    let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
     Objection::ALL.into_iter().find(|objection| match objection {
         Objection::NoSuccessor => !has_successor(hub),
         Objection::SessionsNotCopied => !hub.replication.is_in_step(),
@@ -122,6 +127,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
         Objection::QueuesNotCopied => !at_risk.as_ref().is_ok_and(Vec::is_empty),
         Objection::LogsNotCopied => !are_logs_safe,
         Objection::OtherDiskFailed => view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
+        Objection::SlowLink => !is_answered || peers.iter().flat_map(|peer| &peer.link).any(|link| link.is_slow),
     })
 }
 

@@ -78,7 +78,7 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
     let mut exchanges = whole.exchanges.clone().unwrap_or_default();
     let orphans = std::mem::take(&mut exchanges.orphans);
-    state.learn_exchanges(exchanges);
+    state.learn_exchanges(hub, exchanges);
     state.merge(hub, from, report);
     state.take_orphans(hub, orphans);
     drop(state);

@@ -47,6 +47,8 @@ pub(crate) struct Durable {
     pub(crate) promptness: Promptness,
     /// True if a written message is gone since the set of done messages was last stored.
     pub(crate) has_stored_gone: bool,
+    /// Last commit that has added or removed a subscription, until it or a later one is known to be durable.
+    filters_commit: Option<CommitId>,
 }
 
 impl Durable {
@@ -65,6 +67,7 @@ impl Durable {
             waiting_for: None,
             promptness: Promptness::default(),
             has_stored_gone: false,
+            filters_commit: None,
         }
     }
 
@@ -107,6 +110,19 @@ impl Durable {
     /// Submits the changes, for a caller that waits for their commit.
     pub(crate) fn submit(&mut self, journal: &Journal) -> CommitId {
         journal.store().submit(self.take_draft())
+    }
+
+    /// Submits changes that add or remove subscriptions. Their answer is never sent from memory.
+    pub(crate) fn submit_filters(&mut self, journal: &Journal) -> CommitId {
+        let commit = self.submit(journal);
+        self.filters_commit = Some(commit);
+        commit
+    }
+
+    /// Returns true if the subscriptions in memory may differ from those on the disk, which takes no writes.
+    pub(crate) fn has_unsaved_filters(&self, journal: &Journal) -> bool {
+        journal.is_read_only()
+            && self.filters_commit.is_some_and(|commit| journal.store().outcome(commit) != Some(true))
     }
 
     /// Submits the changes without waiting for their commit.
@@ -162,11 +178,13 @@ impl Durable {
             self.held_bytes -= bytes.len();
             // While the disk accepts no writes, exchanges continue in memory. Otherwise no QoS 2 message would arrive.
             if let Err(why) = result
-                && !journal.store().was_read_only_since(commit)
+                && (Some(commit) <= self.filters_commit || !journal.store().was_read_only_since(commit))
             {
                 self.unsettled = Some(commit);
                 return Err(why);
             }
+            // A store that works again has written its whole state.
+            self.filters_commit.take_if(|filters| result.is_ok() && *filters <= commit);
             out.extend_from_slice(&bytes);
         }
         Ok(())

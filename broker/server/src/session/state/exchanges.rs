@@ -40,7 +40,11 @@ impl SessionState {
         }
         // Steady time keeps the versions rising over a restart.
         let clock = &hub.plane.clock;
-        replica.version = (replica.version + 1).max(clock.to_steady_ms(clock.now_ms()).unwrap_or(0) << 10);
+        replica.version = match replica.restored_claim_ms {
+            // The disk may be older than what a follower knows.
+            Some(claim_ms) if claim_ms == replica.note.served_ms => version_at(clock.stored_steady_ms()),
+            _ => (replica.version + 1).max(version_at(clock.to_steady_ms(clock.now_ms()).unwrap_or(0))),
+        };
         let last_packet_id = self.machine.last_packet_id().into();
         let settled = replica.settled.clone();
         Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, settled, ..open })
@@ -75,7 +79,11 @@ impl SessionState {
     /// Exchanges are replaced as a whole, because a union would bring back those that have ended. The client has the
     /// state of its last connection, so the later claim wins. A claim has one writer, whose rising version orders its
     /// reports.
-    pub(crate) fn learn_exchanges(&mut self, new: Exchanges) {
+    pub(crate) fn learn_exchanges(&mut self, hub: &Hub, new: Exchanges) {
+        let restored = self.replica.as_mut().and_then(|one| one.restored_claim_ms.take_if(|own| *own == new.claim_ms));
+        if restored.is_some() && new.version >= version_at(hub.plane.clock.stored_steady_ms()) {
+            return self.recover_exchanges(hub, &new);
+        }
         let Some(replica) = self.replica.as_mut().filter(|one| new.claim_ms > one.note.served_ms) else { return };
         let known = replica.foreign.as_deref();
         if known.is_some_and(|known| (known.claim_ms, known.version) >= (new.claim_ms, new.version)) {
@@ -201,6 +209,11 @@ impl SessionReplica {
         }
         packet_id(self.resumed.remove(&self.messages.dot_at(position.0)?)?.packet_id)
     }
+}
+
+/// Returns the lowest version of exchanges at a steady time. The low bits count the reports within a millisecond.
+const fn version_at(steady_ms: u64) -> u64 {
+    steady_ms << 10
 }
 
 pub(super) fn packet_id(number: u32) -> Option<PacketId> {

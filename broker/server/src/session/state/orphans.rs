@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use primer::cluster::replica::wire::Exchanges;
+use primer::cluster::replica::{Dot, wire::Exchanges};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 
 use super::{SessionState, exchanges::packet_id};
@@ -76,6 +76,19 @@ impl SessionState {
             ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
         }
         self.release(hub, &ids);
+    }
+
+    /// Takes up the exchanges that an earlier process of this node has told a follower, and that its disk lacks. The
+    /// disk may be an older image. After a crash, this repeats at most some PUBREL packets.
+    pub(super) fn recover_exchanges(&mut self, hub: &Hub, told: &Exchanges) {
+        let open = packet_ids(&self.open_exchanges(false));
+        let Some(replica) = &mut self.replica else { return };
+        let sent = told.sent.iter().filter(|one| one.is_exactly_once && !open.contains(&one.packet_id));
+        replica.resumed.extend(sent.map(|one| (Dot { actor: one.actor, number: one.number }, one.clone())));
+        let released = told.released.iter().filter_map(|id| packet_id(*id));
+        let ids: Vec<PacketId> = released.filter(|id| self.machine.is_free(*id)).collect();
+        self.release(hub, &ids);
+        self.release_done(hub, &[]);
     }
 
     /// Sends PUBRELs once the store and the followers know of them.

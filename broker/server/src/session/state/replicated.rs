@@ -92,8 +92,8 @@ impl SessionState {
         let has_just_come = replica.ownership.is_home() && before.is_none_or(|(_, former)| former != home);
         replica.may_lack |= !has_just_come;
         replica.messages.place(&hub.replication.view(), &self.client_id, home);
-        if replica.told.as_ref().is_some_and(|told| told.has_exactly_once()) {
-            replica.messages.offer(0); // a new follower lacks the exchanges
+        if replica.told.iter().chain(&replica.foreign).any(|known| known.has_exactly_once()) {
+            replica.messages.offer(0); // a new follower lacks the exchanges, and so may a home that has restarted
         }
         self.offer_orphans();
         self.schedule(hub);

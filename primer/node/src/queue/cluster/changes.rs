@@ -235,7 +235,7 @@ impl QueueState {
         });
     }
 
-    /// Takes over the present view.
+    /// Takes over the present view, and notes a cut.
     pub(super) fn place(&mut self, inner: &Inner, now_ms: u64) {
         if let Some(replicated) = &mut self.replicated
             && let Some(view) = inner.queue_view()
@@ -244,6 +244,9 @@ impl QueueState {
             replicated.replica.place(now_ms, &view);
             replicated.view = view;
             replicated.arranged = None;
+        }
+        if let Some((replicated, cluster)) = self.replicated.as_mut().zip(inner.cluster()) {
+            replicated.replica.note_cut(now_ms, cluster.membership().absent_dealers());
         }
     }
 

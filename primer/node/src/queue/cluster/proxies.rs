@@ -148,7 +148,7 @@ impl QueueState {
         let mut bytes = 0;
         for (id, proxy) in &mut peer.proxies {
             proxy.unsent.append(&mut proxy.inbox.take());
-            while let Some(Parcel { lease, position, attempts, item, .. }) =
+            while let Some(Parcel { lease, position, attempts, is_doubtful, item, .. }) =
                 proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX))
             {
                 let message = copies::encode(inner, now_ms, &item.0, replicated.replica.dot_at(position.0));
@@ -161,6 +161,7 @@ impl QueueState {
                     attempt: attempts.number(),
                     message,
                     unanswered: attempts.unanswered,
+                    is_doubtful,
                 });
             }
         }
@@ -236,6 +237,7 @@ impl QueueState {
             lease: deal.lease.map(LeaseId),
             position: Position(deal.position),
             attempts: Attempts { failed: deal.attempt.saturating_sub(1), unanswered: deal.unanswered },
+            is_doubtful: deal.is_doubtful,
             item: Shared(Arc::new(item)),
             dealer: Some(dealer),
         };

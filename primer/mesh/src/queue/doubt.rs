@@ -1,0 +1,81 @@
+//! Messages that another node may have delivered while the two did not hear each other.
+//!
+//! Each side of a cut gets a home, which deals what the side has. Both sides have the messages from before the cut.
+//! After the cut, each side also gets the other's messages, of which consumers there may hold some.
+
+use super::summary::Tenure;
+use crate::limits::{LOST_MS, QUIET_MS};
+
+/// Positions of the messages in doubt.
+#[derive(Debug, Default)]
+pub(super) struct Doubt {
+    /// Position after the last message in doubt from the cuts that are over.
+    settled_below: u64,
+    cut: Option<Cut>,
+}
+
+#[derive(Debug)]
+struct Cut {
+    /// Time from which the other side can have a home of its own.
+    vacant_at_ms: u64,
+    home: Tenure,
+    /// Number of nodes that were out of reach at the last update.
+    absent: usize,
+    /// Position after the messages that the other side can have.
+    end: u64,
+    /// Position after the last message before the reunion; `None` until then.
+    reunited_at: Option<u64>,
+}
+
+/// State of a replica at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Situation {
+    /// Number of nodes that may deal and are out of reach.
+    pub(super) absent: usize,
+    /// True if all nodes in the view agree on the home, and have each other's messages.
+    pub(super) is_in_step: bool,
+    pub(super) home: Tenure,
+    /// Position after the last message.
+    pub(super) end: u64,
+}
+
+impl Doubt {
+    pub(super) fn update(&mut self, now_ms: u64, Situation { absent, is_in_step, home, end }: Situation) {
+        // A node leaves the view after `QUIET_MS` of silence.
+        let vacant_at_ms = now_ms + LOST_MS - QUIET_MS;
+        let Some(cut) = &mut self.cut else {
+            self.cut = (absent > 0).then_some(Cut { vacant_at_ms, home, absent, end, reunited_at: None });
+            return;
+        };
+        // One more node is gone, during the cut or its merge. That node can have any message by now.
+        if absent > cut.absent {
+            cut.end = end;
+            cut.reunited_at = None;
+        }
+        cut.absent = absent;
+        if absent > 0 {
+            return;
+        }
+        let reunited_at = *cut.reunited_at.get_or_insert(end);
+        if !is_in_step {
+            return;
+        }
+        // With the same tenure as before the cut, no other node has dealt.
+        if home != cut.home {
+            self.settled_below = if end > reunited_at { end } else { cut.end.max(self.settled_below) };
+        }
+        self.cut = None;
+    }
+
+    /// Returns true from a cut to the end of its merge.
+    pub(super) const fn is_open(&self) -> bool {
+        self.cut.is_some()
+    }
+
+    /// Returns true if another node may have delivered the message at a position.
+    pub(super) fn covers(&self, now_ms: u64, position: u64) -> bool {
+        let is_shared = |cut: &Cut| position < cut.end || cut.reunited_at.is_some_and(|first| position >= first);
+        position < self.settled_below
+            || self.cut.as_ref().is_some_and(|cut| now_ms >= cut.vacant_at_ms && is_shared(cut))
+    }
+}

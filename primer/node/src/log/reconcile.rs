@@ -1,0 +1,164 @@
+//! Reconciliation of a node whose disk has gone back to an older image (docs/decisions/0061).
+//!
+//! The node may have gone on alone, and given out offsets under which the log has other records. The history of the
+//! other nodes wins, because their readers and groups have their positions in it. This node finds the first record that
+//! differs, appends its records from there on to the log, and only then drops them. Until that is done it joins no
+//! chain, serves no reader and appends nothing else, so that the order of its publishers stays.
+//!
+//! A crash repeats the work. The records have their old offsets as numbers, so the head takes each of them once.
+
+use std::sync::Arc;
+
+use primer_mesh::log::wire::{Append, Life, Submission};
+use tokio::{sync::oneshot, time::sleep};
+
+use super::{
+    limits::TICK,
+    logs::{Input, Logs},
+    record,
+    shared_log::{self, Divergence, SharedLog},
+    upkeep,
+    wire::{Page, Query, Status},
+};
+
+/// One attempt to compare the records of this node with those of a replica.
+struct Comparison<'c> {
+    logs: &'c Arc<Logs>,
+    log: &'c Arc<SharedLog>,
+    own: Status,
+    replica: Life,
+    theirs: Status,
+}
+
+/// Reconciles a log. Waits for as long as the nodes that it needs do not answer.
+pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
+    while log.state.lock().must_reconcile {
+        if attempt(&logs, &log).await.is_some() {
+            log.state.lock().must_reconcile = false;
+            log.changed.notify_waiters();
+        }
+        sleep(TICK).await;
+    }
+}
+
+/// Returns `None` if the attempt has to be repeated.
+async fn attempt(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
+    let own_life = logs.reach.borrow().own;
+    for replica in logs.sources(log).into_iter().filter(|life| *life != own_life) {
+        if let Some(theirs) = logs.status_at(log, replica).await.filter(|status| status.is_member) {
+            let own = log.state.lock().status();
+            return Comparison { logs, log, own, replica, theirs }.reconcile().await;
+        }
+    }
+    has_no_rival(logs, log).then_some(())
+}
+
+/// Returns true if the directory is the real one, and names no other living replica of the log. The records of this
+/// node are then all that is left.
+fn has_no_rival(logs: &Logs, log: &SharedLog) -> bool {
+    let chain = log.state.lock().layout.chain.clone();
+    let reach = logs.reach.borrow().clone();
+    let catalog = logs.catalog.borrow();
+    // Without voters, another node is about to take the vote, and to become the replica.
+    let is_present = |voter| voter == reach.own || reach.view.get(voter).is_some();
+    let is_real = catalog.is_spread && catalog.directory.is_majority(is_present);
+    is_real && chain.iter().all(|life| *life == reach.own || reach.view.ended.contains(life))
+}
+
+impl Comparison<'_> {
+    async fn reconcile(self) -> Option<()> {
+        let fork = self.first_difference().await?;
+        let moved = self.append_again(fork).await?;
+        self.drop_from(fork).await?;
+        if moved > 0 {
+            let at_ms = self.logs.clock.now_ms();
+            self.log.state.lock().divergence = Some(Divergence { offset: fork, at_ms });
+            tracing::warn!(
+                "The log {:?} had two histories, because this node has run on an old image of its disk. The {moved} \
+                 records that it has taken from the offset {fork} on are now at the end of the log",
+                self.log.name()
+            );
+        }
+        Some(())
+    }
+
+    /// Returns the offset from which all records of this node differ from those of the log.
+    async fn first_difference(&self) -> Option<u64> {
+        let mut fork = u64::MAX;
+        for span in self.own.held.iter().rev() {
+            // Two histories that have parted never agree again, so the search can halve the span.
+            let mut unknown = span.first..span.end;
+            while !unknown.is_empty() {
+                let middle = unknown.start.midpoint(unknown.end - 1);
+                if self.differs_at(middle).await? {
+                    fork = middle;
+                    unknown.end = middle;
+                } else {
+                    unknown.start = middle + 1;
+                }
+            }
+            if fork != span.first {
+                break;
+            }
+        }
+        Some(fork)
+    }
+
+    /// Returns true if the log has another record at an offset of this node, or has never had one there.
+    async fn differs_at(&self, offset: u64) -> Option<bool> {
+        let Self { own, theirs, .. } = self;
+        if offset < theirs.first {
+            // Retention has removed their record. Times only rise in a log, so a record that both have had is not
+            // younger than the oldest one that is left.
+            let oldest_unix_ms = match theirs.next_held(theirs.first) {
+                Some(oldest) => *self.their_page(oldest).await?.unix_ms.first()?,
+                None => theirs.last_unix_ms,
+            };
+            if *self.log.read(offset).await.ok()??.unix_ms.first()? > oldest_unix_ms {
+                return Some(true);
+            }
+        }
+        if offset < theirs.first || theirs.next_held(offset) != Some(offset) {
+            // Records in a gap that both histories have are older than the fork.
+            let mut new_gaps = theirs.gaps.iter().filter(|gap| !own.gaps.contains(gap));
+            return Some(offset >= theirs.end || new_gaps.any(|gap| (gap.first..gap.end).contains(&offset)));
+        }
+        let of_log = self.their_page(offset).await?;
+        let of_node = self.log.read(offset).await.ok()??;
+        Some(of_log.rows().next() != of_node.rows().next())
+    }
+
+    async fn their_page(&self, offset: u64) -> Option<Page> {
+        let query = Query { log: self.log.id, read: Some(offset), ..Query::default() };
+        self.logs.ask(self.replica, query).await?.page
+    }
+
+    /// Appends the records of this node from an offset on. Returns their number.
+    async fn append_again(&self, mut offset: u64) -> Option<u64> {
+        let appender = self.logs.reach.borrow().own ^ self.log.id;
+        let mut moved = 0;
+        while let Some(first) = self.own.next_held(offset) {
+            let page: Page = self.log.read(first).await.ok()??;
+            offset = page.end();
+            moved += offset - first;
+            let dated = page.rows().map(|(_, unix_ms, encoded)| record::dated(&encoded, unix_ms));
+            let records = dated.map(|record| Submission { record, ..Submission::default() }).collect();
+            let append = Some(Append { appender, number: first, records, is_late: true });
+            let head = self.log.state.lock().layout.head();
+            self.logs.ask(head, Query { log: self.log.id, append, ..Query::default() }).await?.receipt?;
+        }
+        Some(moved)
+    }
+
+    /// Empties the replica, and leaves the records before an offset in the files.
+    async fn drop_from(&self, offset: u64) -> Option<()> {
+        let recent = shared_log::rows(self.log.state.lock().recent.iter()).filter(|row| row.0 < offset).collect();
+        upkeep::write(&self.logs.node()?, self.log, recent).await.ok()?;
+        self.log.with_files(move |files| files.truncate(offset)).await.ok()?;
+        let (done, is_durable) = oneshot::channel();
+        self.logs.tell(Input::Reset(self.log.id, done));
+        is_durable.await.ok()?;
+        *self.log.last.lock().await = Default::default();
+        Some(())
+    }
+}
