@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Ack, ack_with, prop};
-use primer_harness::{Broker, Client, Publish, SILENCE, TIMEOUT, Version};
+use primer_harness::{Broker, Client, Publish, SILENCE, TIMEOUT, Version, eventually};
 use serde_json::{Value, json};
 
 const JOBS: &str = "$queue/jobs";
@@ -498,6 +498,10 @@ fn commands_of_all_kinds_under_load() {
         println!("{published} published, {consumed} acknowledged, {rounds} rounds of commands");
     });
     command(&broker, &json!({"command": "resumeQueue", "name": "jobs"}));
+    // A purge spares leased messages, and the broker may not have seen the end of each connection yet.
+    eventually("no message is leased", || {
+        info(&broker)["groups"].as_array().expect("groups").iter().all(|group| group["leased"] == 0)
+    });
     command(&broker, &json!({"command": "purgeQueue", "name": "jobs"}));
     await_empty(&broker);
     push(&broker, &["last"]);
