@@ -13,7 +13,7 @@ use super::{
     limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, RESEND_MS},
     register::Register,
     replica::{Replica, ReplicaWrite, StoredReplica},
-    view::LogView,
+    view::{LogPeer, LogView},
     wire::{Batch, Directory, Layout, Life, LogId, Packet, Rank, Standing, Vote, Voter},
 };
 
@@ -176,10 +176,11 @@ impl LogNode {
             self.ask_at_ms.remove(&from);
         }
         if packet.asks {
+            let may_spread = self.may_spread();
             let directory = &self.register.voter().decided;
             let answer = self.packets.entry(from).or_default();
             // `send` tells the nodes of the view. One outside of it needs the directory to check its history.
-            if packet.rank < directory.rank && self.view.get(from).is_none() {
+            if may_spread && packet.rank < directory.rank && self.view.get(from).is_none() {
                 answer.directory = Some(directory.clone());
             }
         }
@@ -218,6 +219,17 @@ impl LogNode {
         if !directory.is_majority(|voter| self.view.get(voter).is_some()) {
             return; // a seal could not be finished, and would only stop a chain that may still work
         }
+        if self.may_spread() {
+            self.due_amendments(now_ms).into_iter().for_each(|amendment| self.amend(now_ms, amendment));
+        }
+        if !self.amendments.is_empty() && now_ms >= self.propose_at_ms {
+            self.propose(now_ms);
+        }
+    }
+
+    /// Returns the changes of chains and voters that the view calls for.
+    fn due_amendments(&mut self, now_ms: u64) -> Vec<Amendment> {
+        let directory = &self.register.voter().decided;
         let mut due: Vec<Amendment> =
             self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.roll(now_ms, &self.view)).collect();
         due.extend(self.orphans.iter().filter(|orphan| orphan.head() == self.own).cloned().map(Amendment::Adopt));
@@ -227,10 +239,15 @@ impl LogNode {
             due.push(Amendment::Voters(directory.voters.clone(), self.view.voters(directory)));
             due.extend(self.ranks.values().any(|rank| *rank == directory.rank).then_some(Amendment::Share));
         }
-        due.into_iter().for_each(|amendment| self.amend(now_ms, amendment));
-        if !self.amendments.is_empty() && now_ms >= self.propose_at_ms {
-            self.propose(now_ms);
-        }
+        due
+    }
+
+    /// Returns false while the directory of a lone node may lose to that of another node in the view. If a third node
+    /// took it over meanwhile, it would count as shared, and win by the luck of who has answered first.
+    fn may_spread(&self) -> bool {
+        let own_rank = self.register.rank();
+        let yields = |peer: &LogPeer| self.ranks.get(&peer.life).is_some_and(|rank| *rank <= own_rank);
+        own_rank.is_shared || self.view.peers.iter().filter(|peer| peer.life != self.own).all(yields)
     }
 
     /// Returns the changes of the durable state.
@@ -249,6 +266,7 @@ impl LogNode {
             self.replicas.get_mut(id).into_iter().for_each(|replica| replica.send(now_ms, &mut parts));
         }
         parts.into_iter().for_each(|(to, part)| packets.entry(to).or_default().parts.push(part));
+        let may_spread = self.may_spread();
         let directory = &self.register.voter().decided;
         // Nobody tells a node outside the view of a new version, so that node keeps asking.
         let is_outside = self.view.get(self.own).is_none();
@@ -259,7 +277,8 @@ impl LogNode {
                 *ask_at_ms = now_ms + RESEND_MS;
                 let packet = packets.entry(peer.life).or_default();
                 packet.asks = true;
-                packet.directory = rank.is_some_and(|rank| *rank < directory.rank).then(|| directory.clone());
+                let is_behind = rank.is_some_and(|rank| *rank < directory.rank);
+                packet.directory = (is_behind && may_spread).then(|| directory.clone());
             }
         }
         packets.values_mut().for_each(|packet| packet.rank = directory.rank);

@@ -1,5 +1,6 @@
 //! Simulation of logs: the real state machines at 3 to 5 nodes, with models of disk, network and clients.
 
+mod joining;
 mod register;
 mod world;
 

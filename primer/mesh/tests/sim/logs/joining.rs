@@ -1,0 +1,51 @@
+//! Nodes that have had logs of their own, and meet for the first time.
+
+use std::collections::BTreeMap;
+
+use primer_mesh::log::{
+    LogNode, LogPeer, LogView,
+    wire::{Life, Standing},
+};
+
+const FIRST: Life = 1;
+const SECOND: Life = 2;
+const WITNESS: Life = 3;
+
+/// Runs all nodes for a second from `from_ms` on. Packets from and to the node `slow` are lost.
+fn run(nodes: &mut BTreeMap<Life, LogNode>, from_ms: u64, slow: Option<Life>) {
+    let peers = nodes.keys().map(|life| LogPeer { life: *life, is_witness: *life == WITNESS, ..LogPeer::default() });
+    let view = LogView { peers: peers.collect(), is_settled: true, voters_max: 3, ..LogView::default() };
+    for now_ms in (from_ms..from_ms + 1_000).step_by(10) {
+        let mut under_way = Vec::new();
+        for (from, node) in nodes.iter_mut() {
+            node.handle_tick(view.clone());
+            node.decide(now_ms);
+            node.take_writes();
+            under_way.extend(node.send(now_ms).into_iter().map(|(to, packet)| (*from, to, packet)));
+            node.take_commits();
+        }
+        under_way.retain(|(from, to, _)| slow != Some(*from) && slow != Some(*to));
+        for (from, to, packet) in under_way {
+            nodes.get_mut(&to).expect("a node of the view").handle_packet(now_ms, from, packet);
+        }
+    }
+}
+
+/// Regression: the second node gave its directory to the witness before the first node had answered. That made the
+/// directory shared, so that it won. The log of the first node was renamed, and its offsets jumped.
+#[test]
+fn the_older_directory_wins_whoever_answers_first() {
+    let start = |life| (life, LogNode::new(0, life, 1, Standing::default(), BTreeMap::new()));
+    let mut nodes = BTreeMap::from([FIRST, SECOND, WITNESS].map(start));
+    for (life, founded_unix_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {
+        nodes.get_mut(&life).expect("a node").found(0, founded_unix_ms);
+    }
+    run(&mut nodes, 0, Some(FIRST));
+    for from_ms in [1_000, 2_000, 3_000] {
+        run(&mut nodes, from_ms, None);
+    }
+    for node in nodes.values() {
+        assert_eq!(node.directory().founder, FIRST);
+        assert_eq!(node.directory().voters.len(), 3);
+    }
+}
