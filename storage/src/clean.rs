@@ -1,6 +1,6 @@
 //! Cleaning: moves the live records of an old segment to the active one, so that the old file can be removed.
 
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, time::Instant};
 
 use crate::{
     limits::{CLEAN_BYTES, CLEAN_ROWS},
@@ -17,6 +17,16 @@ pub(crate) struct Cleaning {
     /// Table to read next. The table `kept` comes first, because its records are older.
     part: Part,
     from: u64,
+}
+
+/// Segment that is not cleaned yet, because its records are still being released.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Spared {
+    pub(crate) number: u64,
+    /// Bytes that its live records take.
+    pub(crate) cost: u64,
+    /// Time at which the cleaning begins, unless `cost` falls.
+    pub(crate) until: Instant,
 }
 
 /// A record to move.

@@ -7,17 +7,25 @@ use std::{
 };
 
 use crate::{
-    clean::{Cleaning, Moving},
+    clean::{Cleaning, Moving, Spared},
     cost::row_cost,
     draft::Draft,
     limits::{
-        CLEAN_ATTEMPTS, CLEAN_REST, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_PATIENCE, ROOM_REST, SEGMENTS_RESERVED,
+        CLEAN_ATTEMPTS, CLEAN_REST, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_PATIENCE, ROOM_REST,
+        SEGMENTS_RESERVED,
     },
     room::Room,
     segment::{Rows, Segment, SegmentError, name_of, none},
     stats::{Cause, Stats},
     writer::Writer,
 };
+
+/// Segment that is worth cleaning.
+struct Candidate {
+    number: u64,
+    /// True if no other segment is worth cleaning, and there is no lack of room.
+    may_wait: bool,
+}
 
 impl Writer {
     /// Withdraws messages for which the budget has no room, before anything is written. Changes stay, because they may
@@ -169,10 +177,7 @@ impl Writer {
         if self.is_pressed() && self.making_room_until.is_none() {
             self.evict_oldest();
         }
-        if self.cleaning.is_none() {
-            let numbers: Vec<u64> = self.shared.segments.read().keys().copied().collect();
-            self.cleaning = self.worth_cleaning(&numbers).map(Cleaning::of);
-        }
+        self.choose_cleaning();
         // The oldest segments may hold messages that must stay. The next request is then for newer messages, but only
         // after the owner has answered: a slow owner would otherwise evict more with every second.
         if self.is_pressed() && self.shared.has_evicted() && self.cleaning.is_none() {
@@ -183,9 +188,29 @@ impl Writer {
         }
     }
 
+    /// Begins to clean a segment, unless that one is still being emptied.
+    ///
+    /// A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste.
+    fn choose_cleaning(&mut self) {
+        let spared = self.spared.take();
+        if self.cleaning.is_some() {
+            return;
+        }
+        let numbers: Vec<u64> = self.shared.segments.read().keys().copied().collect();
+        let Some(Candidate { number, may_wait }) = self.worth_cleaning(&numbers) else { return };
+        let cost = self.ledger.cost(number);
+        let unchanged = spared.filter(|spared| (spared.number, spared.cost) == (number, cost));
+        let until = unchanged.map_or(self.now + DRAIN_PAUSE_MAX, |spared| spared.until);
+        if may_wait && self.now < until {
+            self.spared = Some(Spared { number, cost, until });
+        } else {
+            self.cleaning = Some(Cleaning::of(number));
+        }
+    }
+
     /// Returns the segment to clean: a damaged one first, so that later starts do not find the damage again, then an
     /// oversized one, then the emptiest.
-    fn worth_cleaning(&self, numbers: &[u64]) -> Option<u64> {
+    fn worth_cleaning(&self, numbers: &[u64]) -> Option<Candidate> {
         let room = self.rotate_at().saturating_sub(self.active_bytes) + self.free_slots() * self.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
         let room = if self.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
@@ -196,12 +221,12 @@ impl Writer {
             **number != self.active_number && !has_failed && self.ledger.cost(**number) < room
         };
         if let Some(suspect) = numbers.iter().filter(may_be).find(|number| self.suspects.contains_key(number)) {
-            return Some(*suspect);
+            return Some(Candidate { number: *suspect, may_wait: false });
         }
         let segments = self.shared.segments.read();
         let is_oversized = |number: &&u64| segments.get(number).is_some_and(|segment| self.is_oversized(segment));
         if let Some(oversized) = numbers.iter().filter(may_be).find(is_oversized) {
-            return (self.making_room_until.is_none()).then_some(*oversized);
+            return (self.making_room_until.is_none()).then_some(Candidate { number: *oversized, may_wait: false });
         }
         drop(segments);
         let emptiest = numbers.iter().filter(may_be).min_by_key(|number| self.ledger.cost(**number))?;
@@ -209,11 +234,9 @@ impl Writer {
         // is needed and no eviction is in progress.
         let is_needed = self.is_pressed() && self.making_room_until.is_none();
         let worth = if is_needed { self.opener.len_max / 2 } else { self.opener.len_max / 8 };
-        // A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste. So
-        // one segment may wait for a quiet time.
-        let spared = usize::from(self.is_busy && !self.is_pressed() && !self.reserve.lacks_room());
-        let mut sparse = numbers.iter().filter(may_be).filter(|number| self.ledger.cost(**number) <= worth);
-        sparse.nth(spared).map(|_| *emptiest)
+        let sparse = numbers.iter().filter(may_be).filter(|number| self.ledger.cost(**number) <= worth).count();
+        let may_wait = sparse == 1 && !self.is_pressed() && !self.reserve.lacks_room();
+        (sparse > 0).then_some(Candidate { number: *emptiest, may_wait })
     }
 
     /// Returns true at the high watermark of the budget: one segment is left for messages, or two if a few large

@@ -156,6 +156,9 @@ pub const CLEAN_ATTEMPTS: u32 = 3;
 /// Time after a cleaning that did not fit on the disk, in which only segments with half as much to move are cleaned.
 pub(crate) const CLEAN_REST: Duration = Duration::from_secs(600);
 
+/// Time without a release after which a nearly empty segment is cleaned: its other records are there to stay.
+pub(crate) const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// Maximum number of cleaning steps after one group.
 pub const CLEAN_STEPS: usize = 4;
 

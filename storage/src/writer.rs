@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     apart,
-    clean::Cleaning,
+    clean::{Cleaning, Spared},
     commit::Prepared,
     commit_delay::{CommitDelay, Waiting},
     draft::Draft,
@@ -51,6 +51,7 @@ pub struct Writer {
     pub(crate) manifest: Manifest,
     pub(crate) reserve: Reserve,
     pub(crate) cleaning: Option<Cleaning>,
+    pub(crate) spared: Option<Spared>,
     /// Segments with damaged rows or a failed sync, and the number of damaged rows.
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Failed attempts to clean, by segment.
@@ -78,7 +79,7 @@ pub struct Writer {
     /// True if rows were committed after the last commit for a fast reopen.
     pub(crate) is_reopen_slow: bool,
     /// True from a commit until the next quiet time.
-    pub(crate) is_busy: bool,
+    is_busy: bool,
     /// True during the last commit, which marks a clean stop.
     pub(crate) is_closing: bool,
     /// Time at which the last commit began.
@@ -172,6 +173,7 @@ impl Writer {
             manifest,
             reserve,
             cleaning: None,
+            spared: None,
             suspects,
             clean_failures: BTreeMap::new(),
             too_large_to_clean: None,
@@ -250,6 +252,7 @@ impl Writer {
         let timers = [
             (self.retry_at, Work::Retry),
             (self.reserve.try_at().filter(|_| is_well), Work::Tend),
+            (self.spared.map(|spared| spared.until).filter(|_| is_well), Work::Tend),
             (shared.is_any_broken().then(|| self.reopen_at.unwrap_or(now)), Work::Reopen),
             (self.journal.sync_at.filter(|_| is_well), Work::Sync),
         ];

@@ -308,3 +308,26 @@ fn a_segment_is_not_opened_again_while_a_read_is_under_way() {
     }
     assert_eq!(handles_max.recv().unwrap(), Some(1));
 }
+
+/// Regression: a drained segment with one lasting record, such as the presence of a device, was cleaned only after a
+/// second without any commit. With a sensor that publishes twice a second it stayed, until the disk was full.
+#[test]
+fn a_drained_segment_goes_although_commits_keep_coming() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &options());
+    let lasting = driver.define();
+    let backlog = driver.define();
+    driver.message(&[lasting], 50);
+    while driver.store.figures().segments < 2 {
+        for _ in 0..40 {
+            driver.message(&[backlog], 4_000);
+        }
+        assert!(driver.submit());
+    }
+    acknowledge(&mut driver, backlog, |_| true);
+    for _ in 0..6 {
+        driver.message(&[backlog], 50);
+        assert!(driver.submit());
+        driver.pass_ms(500);
+    }
+    assert_eq!(driver.store.figures().segments, 1);
+}

@@ -298,7 +298,7 @@ fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
 
 /// Regression: the last eighth of each segment was copied just before the consumer got to it.
 #[test]
-fn a_draining_backlog_is_not_copied_but_its_rest_is_in_a_quiet_time() {
+fn a_draining_backlog_is_not_copied_but_its_lasting_rest_is() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options { budget_bytes: 8 * BUDGET_BYTES_MIN, ..Options::default() });
     let mut draft = Draft::default();

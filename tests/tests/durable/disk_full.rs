@@ -125,6 +125,9 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
     let accepted = fill(&mut publisher, "full", 0);
     assert_drains(&small.broker, "sleeper", &accepted);
     await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(7), 1) == 0);
+    // That room may be from a small segment. The store frees the large one in the background, and `fill` ends at once.
+    let first_segment = small.mount.path().join("data/0000000001.redb");
+    await_that("the first segment is removed", Duration::from_secs(10), || !first_segment.exists());
     let again = fill(&mut publisher, "full", 10_000);
     assert!(
         again.len() > accepted.len() / 2,
