@@ -500,7 +500,7 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     journal.store().on_alarm(alarm(hub));
     hub.plane.node.restore(queues, &state); // before the sessions, which may consume from queues
     join(hub)?; // before the subscriptions, which the other nodes have to know
-    Rows::lock(hub).iter().for_each(|rows| rows.restore(&state));
+    cluster::older_rows::convert(hub, journal, &state);
     Ok(found.restore(hub, journal, &state))
 }
 

@@ -335,3 +335,7 @@ pub(crate) const SETTLED_ORPHANS_MAX: usize = 8;
 
 /// Bytes of the wills that wait for a store that refuses messages. Enough for 15,000 short ones.
 pub(crate) const WAITING_WILLS_BYTES_MAX: usize = 4 << 20;
+
+/// Bytes by which a retained message may exceed the stored one while the disk of a node in a cluster takes no writes.
+/// Such a message is not charged to this node, so it must not grow without bounds.
+pub(crate) const UNSTORED_GROWTH_BYTES_MAX: usize = 1024;

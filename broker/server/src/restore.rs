@@ -101,9 +101,6 @@ impl Found {
     pub(crate) fn restore(mut self, hub: &Hub, journal: &Journal, state: &StoreState) -> Vec<Due> {
         let mut draft = Draft::default();
         self.restore_retained(hub, journal, &mut draft);
-        if let Some((_, known)) = state.queues().find(|(_, queue)| &*queue.name == RETAINED) {
-            retained::restore_deletions(hub, known);
-        }
         self.restore_delayed(hub, journal);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();
         let mut leftovers = Vec::new();
@@ -170,6 +167,11 @@ impl Found {
         self.retained.sort_unstable_by_key(|own| own.position);
         for own in self.retained.drain(..) {
             journal.retained.take(own.position);
+            let kept = journal::StoredMessage { position: own.position, at: own.at };
+            if retained::is_deleted(hub, own.message.topic(), &own.note) {
+                draft.change(kept.gone(journal.retained.id));
+                continue;
+            }
             let qos = own.note.first().copied().unwrap_or(0) & 3;
             let (unix_s, publisher) = schema::retained_origin(&own.note).unwrap_or_default();
             let new = RetainedMessage {
@@ -177,7 +179,7 @@ impl Found {
                 unix_s,
                 message: own.message.clone(),
                 qos,
-                kept: Some(journal::StoredMessage { position: own.position, at: own.at }),
+                kept: Some(kept),
                 stamp: schema::retained_stamp(&own.note).map(Box::new),
             };
             match hub.plane.retained.publish(&hub.plane.budget, new, true) {

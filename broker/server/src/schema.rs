@@ -11,7 +11,6 @@
 //!              "c" client identifier    a will whose session ends with the connection: entries "w" and "u"
 //!              "r"                      the retained messages
 //!              "d"                      the delayed messages
-//!              "x"                      rows about sessions in a cluster: for each key, "x" as below and the value
 //!
 //! entries of a session's queue
 //!   "e"              u32 session expiry in seconds
@@ -26,9 +25,6 @@
 //!   "R"              in a cluster: u64 epoch, u64 time of the claim of the last connection here, u64 first actor
 //!   "D" u64          in a cluster: messages of this actor that are done (`Runs` in `docs/protocol.md`)
 //!   "X"              in a cluster: exchanges of a connection at another node (`Exchanges` there)
-//!
-//! entry of the queue of retained messages
-//!   "x" topic        deletion in a cluster: u64 time in milliseconds since 1970, u64 node, u64 steady milliseconds
 //!
 //! note of a message
 //!   in a session     flags (QoS, 4 retain, 8 subscription identifiers follow, 16 a share group follows, 32 too many
@@ -88,12 +84,6 @@ pub const REPLICA: &[u8] = b"R";
 pub const EXCHANGES: &[u8] = b"X";
 /// First byte of the key of the done messages of an actor.
 pub const DONE: u8 = b'D';
-/// Name of the queue with the rows about the sessions of a cluster.
-pub const SESSION_ROWS: &[u8] = b"x";
-/// Length of a [`deletion`] in bytes.
-pub const DELETION_BYTES: usize = 24;
-/// First byte of the key of a deleted retained message.
-const DELETED: u8 = b'x';
 
 const RETAIN: u8 = 4;
 const HAS_IDS: u8 = 8;
@@ -464,31 +454,6 @@ pub(crate) fn with_origin(mut note: Vec<u8>, unix_s: u32, publisher: Option<&str
 pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
     let (unix_s, name) = note.get(RETAINED_HEAD_BYTES..)?.split_first_chunk()?;
     Some((u32::from_le_bytes(*unix_s), std::str::from_utf8(name).ok().filter(|name| !name.is_empty()).map(Arc::from)))
-}
-
-/// Returns the key of the deletion of a retained message.
-#[must_use]
-pub fn deletion_key(topic: &str) -> Box<[u8]> {
-    [&[DELETED], topic.as_bytes()].concat().into()
-}
-
-/// Returns the topic of a key made by [`deletion_key`]; `None` for other keys.
-#[must_use]
-pub fn deleted_topic(key: &[u8]) -> Option<&str> {
-    std::str::from_utf8(key.strip_prefix(&[DELETED])?).ok()
-}
-
-/// Encodes the deletion of a retained message: its time in the cluster, and the steady time.
-#[must_use]
-pub fn deletion(stamp: Stamp, steady_ms: u64) -> Box<[u8]> {
-    stamp.to_bytes().into_iter().chain(steady_ms.to_le_bytes()).collect()
-}
-
-/// Decodes the bytes written by [`deletion`].
-#[must_use]
-pub fn read_deletion(value: &[u8]) -> Option<(Stamp, u64)> {
-    let (stamp, rest) = Stamp::read(value)?;
-    Some((stamp, u64::from_le_bytes(*rest.first_chunk()?)))
 }
 
 /// Encodes the note of a delayed message. `identity` is the publisher if its rights are checked again when the message

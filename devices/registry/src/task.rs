@@ -18,7 +18,7 @@ use crate::{
     service::Service,
 };
 
-/// Interval of the search for expired twins and deletions, in milliseconds.
+/// Interval of the search for expired twins, in milliseconds.
 const TIDY_MS: u64 = 3_600_000;
 
 /// Limiter of the saves that nobody waits for.
@@ -105,16 +105,9 @@ fn follow_cluster(service: &Service) {
 }
 
 fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
-    let is_time = now_ms >= *tidied_ms + TIDY_MS;
-    if is_time {
+    if now_ms >= *tidied_ms + TIDY_MS {
         *tidied_ms = now_ms;
         service.twins.iter().for_each(|twins| twins.expire());
-        tables(service).for_each(|table| table.forget_deletions(usize::MAX));
-    }
-    // Clients with random identifiers leave a deletion each.
-    let presences = &service.presences.table;
-    if is_time || presences.deletions() > presences.len() / 2 + 1_000 {
-        presences.forget_deletions(presences.len() / 4);
     }
 }
 

@@ -77,6 +77,12 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
         self.order.first_key_value().map(|(place, _)| place.at_ms)
     }
 
+    /// Returns the earliest deadline, in milliseconds, with its key.
+    #[must_use]
+    pub fn first(&self) -> Option<(u64, &K)> {
+        self.order.first_key_value().map(|(place, key)| (place.at_ms, key))
+    }
+
     /// Returns the deadline of `key`, in milliseconds.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<u64> {

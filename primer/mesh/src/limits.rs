@@ -3,9 +3,18 @@
 /// Time for which a deletion is remembered, in milliseconds: 7 days, and longer while a member is away.
 pub const DELETIONS_KEPT_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// Maximum number of remembered deletions. Clients that use a new reply topic for each connection would otherwise fill
-/// the memory of all nodes.
-pub const DELETIONS_MAX: usize = 100_000;
+/// Interval in which deletions are forgotten for their age, in milliseconds. Each time costs a write to the disk.
+pub const FORGET_EVERY_MS: u64 = 3600 * 1000;
+
+/// Maximum number of bytes of all remembered deletions: 100,000 with short keys. Clients that use a new reply topic for
+/// each connection would otherwise fill the memory of all nodes.
+pub const DELETION_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes of deletions that stay when there were too many. Forgetting many at once saves the disk a write for each.
+pub const DELETION_BYTES_LOW: usize = 31 << 20;
+
+/// Bytes that a remembered deletion counts for beside its key.
+pub const DELETION_OVERHEAD_BYTES: usize = 256;
 
 /// Maximum number of rows in one difference between two feeds, so that heartbeats do not wait behind a large one.
 pub const ROWS_PER_DIFFERENCE_MAX: usize = 1_000;
@@ -160,8 +169,11 @@ pub const FORMER_MAX: usize = 256;
 /// Time within which a node that falls silent twice becomes unsteady, in milliseconds: 5 minutes.
 pub const FLAPPING_MS: u64 = 300_000;
 
-/// Time without an answer to a message after which the link to a node counts as slow, in milliseconds. The status shows
-/// that after twice this time at the latest.
+/// Wait for the answer to a message from which the answer counts as late, in milliseconds.
+pub const LATE_ANSWER_MS: u64 = 1_000;
+
+/// Time with only late answers after which the link to a node counts as slow, in milliseconds. The status shows that
+/// after twice this time at the latest.
 pub const SLOW_MS: u64 = 4_000;
 
 /// Time for which most members have to agree on a jump of the time of day before it counts, in milliseconds. It is

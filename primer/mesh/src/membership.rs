@@ -1,5 +1,5 @@
 //! The one view that a node has of its cluster: which members answer, since when, and whether the node itself has been
-//! running. Sessions and queues choose their nodes from it.
+//! running. Sessions, queues and logs choose their nodes from it.
 //!
 //! The host calls [`Membership::handle_turn`] whenever it sends heartbeats, and [`Membership::handle_members`] after
 //! each turn and after each change of a member. Times are milliseconds of the node's monotonic clock, unless they are
@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use crate::{
     id::NodeId,
     limits::{ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_MS, WAKING_MS},
+    log::LogMember,
     replica::{Candidate, View},
 };
 
@@ -21,7 +22,7 @@ use crate::{
 pub struct Observation {
     /// Cluster time of the moment.
     pub cluster_ms: u64,
-    /// The members.
+    /// The members, the local node first.
     pub members: Vec<ObservedMember>,
     /// True while rows or messages from before a new connection are on their way.
     pub has_backlog: bool,
@@ -30,8 +31,10 @@ pub struct Observation {
 }
 
 /// Member in an [`Observation`].
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedMember {
+    /// Name of the node, for people.
+    pub name: String,
     /// Data for the choice of holders.
     pub candidate: Candidate,
     /// True if the node answers, or is the local one.
@@ -40,11 +43,14 @@ pub struct ObservedMember {
     pub is_witness: bool,
     /// True if the version of the node replicates queues.
     pub has_queues: bool,
+    /// Part of the node in logs; `None` until its life is durable, and for an older version.
+    pub logs: Option<LogMember>,
 }
 
 /// View of the cluster, with its recent history.
 #[derive(Debug, Clone, Default)]
 pub struct Membership {
+    members: Arc<[ObservedMember]>,
     sessions: Arc<View>,
     /// Number of `sessions`; 0 before the first observation.
     number: u64,
@@ -102,13 +108,16 @@ impl Membership {
     /// Takes over the present members. Returns true if a view has changed.
     ///
     /// # Panics
-    /// Panics if the local node is not among the steady members.
+    /// Panics unless the first member is the local node, and steady.
     pub fn handle_members(&mut self, now_ms: u64, observation: &Observation) -> bool {
         let Observation { members, has_backlog, .. } = observation;
         let own = self.sessions.own;
-        let local = members.iter().find(|member| member.candidate.node == own && member.is_steady);
+        let local = members.first().filter(|member| member.candidate.node == own && member.is_steady);
         let local = local.expect("a node always reaches itself");
 
+        if *self.members != **members {
+            self.members = members.as_slice().into();
+        }
         self.is_leaving = observation.is_leaving;
         self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
         self.lacks_news = *has_backlog || members.iter().any(|member| !member.is_steady && !member.is_witness);
@@ -137,6 +146,12 @@ impl Membership {
     /// Records that the node has stopped or has left. The lack of further turns is no pause.
     pub const fn end(&mut self) {
         self.has_ended = true;
+    }
+
+    /// Returns all members, the local node first.
+    #[must_use]
+    pub fn members(&self) -> &[ObservedMember] {
+        &self.members
     }
 
     /// Returns the nodes that answer.

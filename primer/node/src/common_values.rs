@@ -9,7 +9,7 @@ pub trait CommonValues: Debug + Send + Sync {
     /// Returns all values of this node.
     fn all(&self) -> Vec<(String, Vec<u8>)>;
 
-    /// Takes over a value that another node has changed or deleted. Must return soon.
+    /// Takes over a value that may have been changed or deleted. Must return soon.
     /// [`Node::common_value`](crate::Node::common_value) returns the value.
     fn changed(&self, key: &str);
 }

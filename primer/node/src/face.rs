@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::{
     cluster::Channels,
+    cluster::saved_rows::SavedRows,
     journal,
     log::{self, LogCommands},
     node::Node,
@@ -128,6 +129,7 @@ impl Node {
     /// Restores the queues of the store before anything is pushed. For faces, which open the store themselves.
     pub fn restore(&self, mut found: FoundQueues, state: &journal::StoreState) {
         self.inner.tables.restore(state);
+        *self.inner.saved_rows.lock() = SavedRows::find(state);
         if let Some(journal) = self.inner.journal() {
             log::restore(self, std::mem::take(&mut found.of_logs), state);
             self.inner.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);

@@ -5,13 +5,14 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::Mutex;
 use primer_mesh::replica::View;
 
 use crate::{
     budget::Budget,
     calls::Calls,
     clock::Clock,
-    cluster::{Channels, Cluster},
+    cluster::{Channels, Cluster, saved_rows::SavedRows},
     commands::CommandHandlers,
     common_values::Commons,
     drops::Drops,
@@ -44,6 +45,7 @@ pub(crate) struct Inner {
     journal: OnceLock<Journal>,
     runtime: OnceLock<tokio::runtime::Handle>,
     cluster: OnceLock<Cluster>,
+    pub(crate) saved_rows: Mutex<SavedRows>,
     pub(crate) channels: Channels,
     pub(crate) commons: Commons,
     pub(crate) logs: OnceLock<Box<dyn LogPort>>,
@@ -72,6 +74,7 @@ impl Inner {
             journal: OnceLock::new(),
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
+            saved_rows: Mutex::default(),
             channels: Channels::default(),
             commons: Commons::default(),
             logs: OnceLock::new(),

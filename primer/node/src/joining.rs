@@ -1,18 +1,11 @@
 //! A node as part of a cluster: joining, and named values that are the same at all nodes.
 //!
 //! Definitions of queues and scripts of rules are such values. A component of the node registers its values
-//! ([`Node::set_common_values`]), and tells the cluster when it has changed one ([`Node::share`]). The last change
-//! counts. The time of each change is stored, so that a node that was off does not bring an old value back.
-//!
-//! ```text
-//! table "$cluster"
-//!   term          u64 number of the last start
-//!   c/TABLE/KEY   u64 time in milliseconds since 1970, u64 node, u8 1 after a deletion (numbers little-endian)
-//!   key, join     private key and invitation, written by the broker
-//! ```
+//! ([`Node::set_common_values`]), and tells the cluster when it has changed one ([`Node::share`]). The values are
+//! rows of the replicated table, which the component follows.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
 };
 
@@ -23,20 +16,20 @@ use crate::{
     calls,
     cluster::{
         Arrived, Cluster, ClusterOptions, NodeId, Stamp, Transport,
+        content::{KEYED, TABLES},
         host::{Departure, Host},
     },
     common_values::CommonValues,
     drops::Reason,
     inner::Inner,
-    keyed::content::ROWS as KEYED_ROWS,
     log,
     members::Members,
     node::Node,
     queue::cluster::replicator,
-    table,
 };
 
-/// Table of the node with the state of the cluster that outlives the process.
+/// Table of the node with the state of the cluster that outlives the process. The key `term` has the number of the
+/// last start (u64, little-endian). The broker adds its private key and its invitation.
 const TABLE: &str = "$cluster";
 
 impl Node {
@@ -56,6 +49,8 @@ impl Node {
         let host = Box::new(Joined { node: Arc::downgrade(&self.inner), members: Mutex::default() });
         let redundancy = options.redundancy;
         let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
+        // First, so that no task finds the cluster without its rows, or without a view.
+        cluster.restore_rows(&self.inner.saved_rows);
         self.inner.join(cluster.clone());
         cluster.begin();
         self.replicate_queues(&cluster, redundancy);
@@ -104,13 +99,16 @@ impl Node {
         self.cluster()?.value(table, key)?.0.map(Vec::from)
     }
 
-    /// Changes a value at all nodes, after this node has changed it. Deletes the value if `value` is `None`. Does
-    /// nothing without a cluster.
+    /// Changes a value at all nodes, after this node has changed it. Deletes the value if `value` is `None`.
+    ///
+    /// Without a cluster, the change takes effect when the node joins, unless the cluster has a later change by then.
     pub fn share(&self, table: &'static str, key: &str, value: Option<&[u8]>) {
         if let Some(cluster) = self.cluster() {
             cluster.put_now(table, key, value);
             // A change by another node may have arrived since this node has made its own.
             self.change(cluster, table, key);
+        } else if let Some(journal) = self.journal() {
+            self.inner.saved_rows.lock().revise(journal, table, key, value);
         }
     }
 
@@ -126,64 +124,53 @@ impl Node {
 
     /// Writes the values of a component to the cluster, and passes later values of the cluster to the component.
     ///
-    /// Values and deletions go out with their stored stamps. A new stamp would let a node that was off undo the changes
-    /// that it has missed. A value without a stamp is from before the cluster, and loses against every change in the
-    /// cluster.
+    /// A value without a row is from before the cluster, and loses against every change in the cluster.
     fn announce(&self, cluster: &Cluster, table: &'static str, values: &dyn CommonValues) {
+        let own: BTreeMap<String, Vec<u8>> = values.all().into_iter().collect();
+        self.convert_older_stamps(cluster, table, &own);
+        own.iter().for_each(|(key, value)| cluster.put(table, key, Some(value), cluster.first_stamp()));
+        let keys: BTreeSet<String> = own.keys().cloned().chain(cluster.keys(table)).collect();
+        for key in keys.iter().filter(|key| self.common_value(table, key).as_ref() != own.get(*key)) {
+            self.change(cluster, table, key);
+        }
+    }
+
+    /// Makes rows of the stamps that older versions have stored: under `c/TABLE/KEY`, with a 1 behind for a deletion.
+    fn convert_older_stamps(&self, cluster: &Cluster, table: &str, own: &BTreeMap<String, Vec<u8>>) {
         let prefix = format!("c/{table}/");
-        let noted = self.table(TABLE).entries(&prefix);
-        let mut stamps: BTreeMap<String, (Stamp, bool)> = noted
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), read_note(&value)?)))
-            .collect();
-        for (key, value) in values.all() {
-            let (stamp, is_deleted) = stamps.remove(&key).unwrap_or_else(|| (cluster.first_stamp(), false));
-            // A component may keep its own part of a deleted value, as of a queue with messages.
-            cluster.put(table, &key, (!is_deleted).then_some(&*value), stamp);
+        let notes = self.table(TABLE);
+        for (name, note) in notes.entries(&prefix) {
+            let Some((key, (stamp, flag))) = name.strip_prefix(&prefix).zip(Stamp::read(&note)) else { continue };
+            match own.get(key) {
+                _ if flag == [1] => cluster.put(table, key, None, stamp),
+                Some(value) => cluster.put(table, key, Some(value), stamp),
+                None => {}
+            }
+            // The removal of a valid key cannot fail.
+            let _ = notes.set(&name, None);
         }
-        for (key, (stamp, _)) in stamps.into_iter().filter(|(_, (_, is_deleted))| *is_deleted) {
-            cluster.put(table, &key, None, stamp);
-        }
-        cluster.keys(table).iter().for_each(|key| self.change(cluster, table, key));
     }
 
     /// Passes a value of the cluster to its component.
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
-        if let Some((name, key)) = key.split_once('\0').filter(|_| table == table::ROWS) {
+        if let Some((name, key)) = key.split_once('\0').filter(|_| table == TABLES) {
             self.table(name).take_row(key);
             if name == replicator::DELETED && self.find_queue(key).is_some_and(|queue| !queue.definition().local) {
                 self.follow_deletion(key); // a queue without a definition of its own has no other row
             }
             return;
         }
-        if let Some((name, key)) = key.split_once('\0').filter(|_| table == KEYED_ROWS) {
+        if let Some((name, key)) = key.split_once('\0').filter(|_| table == KEYED) {
             return self.keyed_table(name).take_row(cluster, key);
         }
         let commons = &self.inner.commons;
         // The feed has chosen the last writer. Each call reads the present row under this lock, so the component ends
         // with the winner in whatever order the calls come.
         let _order_guard = commons.changing();
-        let (Some(values), Some((value, stamp))) = (commons.get(table), cluster.value(table, key)) else { return };
-        let note = (stamp, value.is_none());
-        let known = self.table(TABLE).get(&format!("c/{table}/{key}")).and_then(|bytes| read_note(&bytes));
-        if known != Some(note) {
-            self.note(table, key, stamp, value.is_none());
+        if let Some(values) = commons.get(table).filter(|_| cluster.value(table, key).is_some()) {
             values.changed(key);
         }
     }
-
-    /// Stores the time of a change.
-    fn note(&self, table: &str, key: &str, stamp: Stamp, is_deleted: bool) {
-        let value = [&stamp.to_bytes()[..], &[u8::from(is_deleted)]].concat();
-        if let Err(error) = self.table(TABLE).set(&format!("c/{table}/{key}"), Some(&value)) {
-            tracing::warn!("Cannot store the time of a change in {table}, so an old {key:?} may come back: {error}");
-        }
-    }
-}
-
-fn read_note(value: &[u8]) -> Option<(Stamp, bool)> {
-    let (stamp, rest) = Stamp::read(value)?;
-    Some((stamp, rest.first() == Some(&1)))
 }
 
 /// Handles a request of another node, or its reply to a call.
@@ -246,9 +233,16 @@ impl Host for Joined {
         }
     }
 
-    fn forget_members(&self) {
+    fn forget_cluster(&self) {
         if let Some(inner) = self.node.upgrade() {
+            inner.journal().into_iter().for_each(|journal| inner.saved_rows.lock().clear(journal));
             Members::forget_all(&Node { inner });
+        }
+    }
+
+    fn save_rows(&self, cluster: &Cluster) {
+        if let Some(inner) = self.node.upgrade() {
+            cluster.save_rows(&inner.saved_rows, inner.journal());
         }
     }
 

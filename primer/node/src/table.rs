@@ -3,7 +3,7 @@
 //!
 //! The store represents a table as a queue without messages. The queue's name is `t` and the name of the table, and its
 //! entries are those of the table. In a cluster, each entry of a shared table has a second entry with the time of its
-//! change, whose key begins with [`TABLE_STAMP`]. That entry alone stands for a deletion.
+//! change, whose key begins with [`TABLE_STAMP`]. The cluster itself remembers deletions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    cluster::{Cluster, Stamp},
+    cluster::{Cluster, Stamp, content::TABLES},
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::Node,
@@ -28,16 +28,6 @@ pub const TABLE_KEY_BYTES_MAX: usize = 1_024;
 pub const TABLE_VALUE_BYTES_MAX: usize = 1 << 19;
 /// Maximum number of bytes of all keys and values of a table.
 pub const TABLE_BYTES_MAX: usize = 8 << 20;
-
-/// Maximum number of bytes of the deletions that a shared table remembers: about 5,000 short keys. Each table has this
-/// room to itself, so that the churn of a rule's state does not push out the deletion of an API key.
-const TABLE_DELETION_BYTES_MAX: usize = 256 << 10;
-
-/// Number of bytes that a deletion in a shared table takes beside its key.
-const DELETION_BYTES: usize = 32;
-
-/// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
-pub(crate) const ROWS: &str = "tables";
 
 /// A named map of small values in a node. Cheap to clone; all clones refer to the same table.
 ///
@@ -68,11 +58,8 @@ struct Content {
     entries: BTreeMap<Box<str>, Box<[u8]>>,
     bytes: usize,
     is_shared: bool,
-    /// Times of the last changes of entries and of deleted keys.
+    /// Times of the last changes of the entries.
     stamps: BTreeMap<Box<str>, Stamp>,
-    /// Deleted keys, oldest first.
-    deletions: BTreeSet<(Stamp, Box<str>)>,
-    deletion_bytes: usize,
     /// Number of changes that other nodes have made.
     foreign_changes: u64,
 }
@@ -166,18 +153,14 @@ impl Tables {
         for (id, known) in state.queues() {
             let Some(name) = read_table_name(&known.name) else { continue };
             let mut content = Content::default();
-            let mut stamps = Vec::new();
             for (key, value) in &known.entries {
                 if let Ok(key) = std::str::from_utf8(key) {
                     content.set(key, Some(value));
                 } else if let Some((&TABLE_STAMP, key)) = key.split_first()
                     && let (Ok(key), Some((stamp, _))) = (std::str::from_utf8(key), Stamp::read(value))
                 {
-                    stamps.push((key, stamp));
+                    content.stamps.insert(key.into(), stamp);
                 }
-            }
-            for (key, stamp) in stamps {
-                content.set_stamp(key, Some(stamp));
             }
             let shared = Shared { name: name.into(), id: Some(id), content: Mutex::new(content) };
             tables.insert(name.into(), Arc::new(shared));
@@ -197,24 +180,9 @@ impl Content {
         self.bytes -= before.map_or(0, |before| key.len() + before.len());
     }
 
-    /// Sets the stamp of an entry, or of its deletion if the key has no entry.
-    fn set_stamp(&mut self, key: &str, stamp: Option<Stamp>) {
-        if let Some(before) = self.stamps.remove(key)
-            && self.deletions.remove(&(before, key.into()))
-        {
-            self.deletion_bytes -= key.len() + DELETION_BYTES;
-        }
-        let Some(stamp) = stamp else { return };
-        self.stamps.insert(key.into(), stamp);
-        if !self.entries.contains_key(key) {
-            self.deletions.insert((stamp, key.into()));
-            self.deletion_bytes += key.len() + DELETION_BYTES;
-        }
-    }
-
-    /// Returns the oldest deleted key while the deletions exceed their room.
-    fn surplus_deletion(&self) -> Option<Box<str>> {
-        self.deletions.first().filter(|_| self.deletion_bytes > TABLE_DELETION_BYTES_MAX).map(|(_, key)| key.clone())
+    /// Returns the keys with an entry or a stamp. Older versions have stored a deletion as a stamp without an entry.
+    fn keys(&self) -> BTreeSet<Box<str>> {
+        self.entries.keys().chain(self.stamps.keys()).cloned().collect()
     }
 }
 
@@ -249,7 +217,7 @@ impl Table {
         self.take_in(key, value);
         let cluster = self.cluster();
         if let Some(cluster) = cluster {
-            cluster.put_now(ROWS, &self.row_key(key), value);
+            cluster.put_now(TABLES, &self.row_key(key), value);
         }
         // One commit has the entry and its stamp. With an old stamp, the change would lose after a restart.
         let mut content = self.shared.content.lock();
@@ -353,7 +321,7 @@ impl Table {
     /// Tells the other nodes about a local change of a shared table.
     pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
         if let Some(cluster) = self.cluster() {
-            cluster.put_now(ROWS, &self.row_key(key), value);
+            cluster.put_now(TABLES, &self.row_key(key), value);
             self.take_row(key);
         }
     }
@@ -374,8 +342,7 @@ impl Table {
     pub(crate) fn clear_locally(&self) {
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
-        let keys: BTreeSet<Box<str>> = content.entries.keys().chain(content.stamps.keys()).cloned().collect();
-        for key in keys {
+        for key in content.keys() {
             self.replace(&mut content, &key, None, &mut draft);
             self.restamp(&mut content, &key, None, &mut draft);
         }
@@ -394,7 +361,7 @@ impl Table {
     /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
     /// lock makes late and repeated calls harmless.
     fn follow_row(&self, cluster: &Cluster, content: &mut Content, key: &str, draft: &mut Draft) {
-        let (value, stamp) = cluster.value(ROWS, &self.row_key(key)).unzip();
+        let (value, stamp) = cluster.value(TABLES, &self.row_key(key)).unzip();
         if stamp.is_none() && !content.stamps.contains_key(key) {
             return; // the entry has never been in the cluster
         }
@@ -404,10 +371,7 @@ impl Table {
             self.replace(content, key, value.as_deref(), draft);
             content.foreign_changes += 1;
         }
-        self.restamp(content, key, stamp, draft);
-        while let Some(oldest) = content.surplus_deletion() {
-            self.restamp(content, &oldest, None, draft);
-        }
+        self.restamp(content, key, stamp.filter(|_| value.is_some()), draft);
     }
 
     fn replace(&self, content: &mut Content, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
@@ -416,9 +380,11 @@ impl Table {
     }
 
     fn restamp(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, draft: &mut Draft) {
-        let is_stored = content.stamps.get(key).copied() == stamp;
-        content.set_stamp(key, stamp);
-        let Some(queue) = self.shared.id.filter(|_| !is_stored) else { return };
+        let before = match stamp {
+            Some(stamp) => content.stamps.insert(key.into(), stamp),
+            None => content.stamps.remove(key),
+        };
+        let Some(queue) = self.shared.id.filter(|_| before != stamp) else { return };
         let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
         draft.change(match stamp {
             Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
@@ -426,19 +392,21 @@ impl Table {
         });
     }
 
-    /// Gives the entries and the deletions to the cluster with their stored stamps, so that a restart does not make an
-    /// old value the latest. An entry from before the cluster loses against every change in the cluster.
+    /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
+    /// latest. An entry from before the cluster loses against every change in the cluster.
     fn announce(&self) {
         let Some(cluster) = self.node.cluster() else { return };
         let content = self.shared.content.lock();
-        let stamp = |key| content.stamps.get(key).copied().or(content.is_shared.then(|| cluster.first_stamp()));
-        let entries = content.entries.iter().filter_map(|(key, value)| Some((stamp(key)?, key, Some(value.clone()))));
-        let deletions = content.deletions.iter().map(|(stamp, key)| (*stamp, key, None));
-        let rows: Vec<_> =
-            entries.chain(deletions).map(|(stamp, key, value)| (stamp, self.row_key(key), value)).collect();
+        let row = |key: Box<str>| {
+            let stamp = content.stamps.get(&key).copied().or(content.is_shared.then(|| cluster.first_stamp()))?;
+            let value = content.entries.get(&key).cloned();
+            Some((key, value, stamp))
+        };
+        let rows: Vec<_> = content.keys().into_iter().filter_map(row).collect();
         drop(content);
-        for (stamp, key, value) in rows {
-            cluster.put(ROWS, &key, value.as_deref(), stamp);
+        for (key, value, stamp) in rows {
+            cluster.put(TABLES, &self.row_key(&key), value.as_deref(), stamp);
+            self.take_row(&key); // the cluster may have saved a later deletion
         }
     }
 

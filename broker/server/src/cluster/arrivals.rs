@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, Short, last_values::Recipient},
+    cluster::{
+        Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, Short, last_values::Recipient,
+        replica::intake::NOT_HELD,
+    },
     journal::CommitId,
 };
 use primer_core::commit::{Durable, Refused};
@@ -159,7 +162,7 @@ async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>,
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
     let answer_here = |taken: &Taken| match stored {
         Err(why) if taken.awaits_store => {
-            taken.answer().and(Err(code(if taken.has_stand_in { copies::NOT_HELD } else { why })))
+            taken.answer().and(Err(code(if taken.has_stand_in { NOT_HELD } else { why })))
         }
         _ => taken.answer(),
     };

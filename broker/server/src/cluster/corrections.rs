@@ -2,7 +2,6 @@
 //! [`LastValues`](primer::cluster::last_values::LastValues) knows them.
 
 use primer::cluster::{Cluster, QUIET_MS, last_values::Recipient};
-use primer_mqtt::codec::packet::QoS;
 
 use super::{replication::hash, retained};
 use crate::{
@@ -12,7 +11,6 @@ use crate::{
         batch::{Batch, Burst, Publication},
         fanout,
     },
-    session::Subscription,
 };
 
 /// Sends the corrections that are due.
@@ -34,7 +32,9 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
         }
         let mut batch = Batch::of_task(hub);
         let publication = Publication::of_message(&message, qos, true, now_ms);
-        fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |one| is_among(&recipient, one, qos));
+        fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |one| {
+            retained::is_among(&recipient, one, qos)
+        });
         batch.finish(hub);
         // A newer publish may have overtaken the correction on another thread.
         hub.replication.after_retained(&hub.plane.node, now_ms, &[recipient], &topic, message.payload());
@@ -48,18 +48,4 @@ fn has_more_to_come(hub: &Hub, recipient: &Recipient) -> bool {
     let state = session.lock();
     let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_home()) else { return false };
     !state.is_connected() || state.queue.has_ready() || replica.is_parking()
-}
-
-fn is_among(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
-    let Subscription { session, options, .. } = subscription;
-    let qos = options.qos.min(qos);
-    // With No Local the value may be the client's own [MQTT-3.8.3-3]. At QoS 2 the client must get nothing twice.
-    if options.no_local || qos == QoS::ExactlyOnce || !session.is_online() {
-        return false;
-    }
-    match recipient {
-        Recipient::Transient => session.lock().replica.is_none(),
-        Recipient::Unqueued => qos == QoS::AtMostOnce && session.lock().replica.is_some(),
-        Recipient::Session(client_id) => session.client_id == *client_id,
-    }
 }

@@ -10,9 +10,11 @@ mod corrections;
 mod delayed;
 mod invitation;
 mod keys;
+pub(crate) mod older_rows;
 pub(crate) mod options;
 mod packet_ids;
 pub(crate) mod questions;
+pub(crate) mod refused_wills;
 pub(crate) mod replication;
 pub(crate) mod retained;
 pub(crate) mod retained_notes;
@@ -84,6 +86,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         None => responder.send(&()),
     });
     on(hub, |hub, answer, responder| responder.send(&questions::settle(&hub, &answer)));
+    on(hub, |hub, will, responder| responder.send(&refused_wills::handle(&hub, will)));
     on(hub, |hub, MayStop, responder| {
         tokio::spawn(async move { responder.send(&Readiness(sessions::leaving::objection(&hub).await)) });
     });

@@ -14,14 +14,13 @@ use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
     Node,
     cluster::{
-        Cluster, Confirmation, LOST_MS, Membership, NodeId, Stamp,
+        Cluster, Confirmation, LOST_MS, Membership, NodeId,
         last_values::{LastValues, Recipient},
         replica::View,
     },
     face::{Clock, RetainedMessage},
-    journal::QueueId,
 };
-use primer_core::{deadlines::Deadlines, message::Message};
+use primer_core::message::Message;
 use tokio::sync::{Notify, Semaphore};
 
 use super::options::ClusterOptions;
@@ -32,7 +31,6 @@ use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
 pub(crate) struct Replication {
     /// Keeps the rows about sessions and the sessions themselves in the same order. Taken before all other locks.
     pub(super) order: ReentrantMutex<()>,
-    pub(super) stored: Mutex<StoredRows>,
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,
     /// Permits for serving the requests of other nodes for messages.
@@ -52,15 +50,6 @@ pub(crate) struct Replication {
     take_over_ms: u64,
     /// Last end of a connection whose client has connected to another node.
     yielded_ms: Mutex<Option<u64>>,
-}
-
-/// Rows about sessions in the store.
-#[derive(Debug, Default)]
-pub(super) struct StoredRows {
-    pub(super) queue: Option<QueueId>,
-    pub(super) stamps: HashMap<Box<str>, Stamp>,
-    /// Deleted keys, with the steady time at which they are forgotten.
-    pub(super) deletions: Deadlines<Box<str>>,
 }
 
 /// Work for later turns.
@@ -89,7 +78,6 @@ impl Replication {
     pub(crate) fn new(options: &ClusterOptions) -> Self {
         Self {
             order: ReentrantMutex::new(()),
-            stored: Mutex::default(),
             work: Mutex::default(),
             has_work: Notify::new(),
             fetches: Semaphore::new(FETCHES_MAX),

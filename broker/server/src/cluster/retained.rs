@@ -1,17 +1,14 @@
 //! Retained messages, which are the same at all nodes of a cluster.
 //!
 //! The last publish counts, wherever it was made. Its time is in the store, so that a message that was replaced or
-//! deleted while a node was off does not come back with that node. Deletions are remembered for 7 days, and
-//! for as long as a member is away.
+//! deleted while a node was off does not come back with that node. The replicated table remembers the
+//! deletions.
 
 use std::sync::Arc;
 
 use primer::{
-    cluster::{
-        Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, Forwarded, LOST_MS, QUIET_MS, last_values::Recipient,
-    },
-    face::{Journal, RetainedMessage},
-    journal::{Change, Draft, QueueState},
+    cluster::{Cluster, Confirmation, Forwarded, LOST_MS, QUIET_MS, last_values::Recipient},
+    face::RetainedMessage,
 };
 use primer_core::{
     commit::Refused,
@@ -24,12 +21,13 @@ use super::retained_notes::Notes;
 use crate::{
     access,
     hub::Hub,
+    limits::UNSTORED_GROWTH_BYTES_MAX,
     publish::{
         batch::{Batch, Burst, Publication, qos_of},
         retaining::{self, Keeping},
     },
     schema,
-    session::delivery::Delivered,
+    session::{Subscription, delivery::Delivered},
 };
 
 /// Maximum number of refused messages that are tried again at once.
@@ -37,13 +35,18 @@ const AGAIN_MAX: usize = 1024;
 /// Maximum length of a payload in the report of a partition.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// Retains a message at all nodes. Returns the answer of the store, and the confirmation that the publisher waits for.
-pub(crate) fn retain(
-    hub: &Hub,
-    cluster: &Cluster,
-    batch: &mut Batch<'_>,
-    publication: &Publication<'_>,
-) -> (Delivered, Option<Arc<Confirmation>>) {
+/// Result of a retained publish.
+pub(crate) struct Retention {
+    /// Answer of the local store.
+    pub(crate) kept: Delivered,
+    /// True if the publish has changed the row of its topic.
+    pub(crate) has_row: bool,
+    /// Confirmation that the publisher waits for.
+    pub(crate) confirmation: Option<Arc<Confirmation>>,
+}
+
+/// Retains a message at all nodes.
+pub(crate) fn retain(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, publication: &Publication<'_>) -> Retention {
     let mut notes = hub.retained_notes.lock();
     let topic = publication.topic;
     hub.replication.before_retained(Recipient::LIVE, topic);
@@ -51,18 +54,35 @@ pub(crate) fn retain(
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
         // Clients delete many topics that have no message. That counts only if a node that is away may have one.
-        return (retaining::keep(hub, batch, publication, Keeping { is_vital: false, stamp: None }), None);
+        let kept = retaining::keep(hub, batch, publication, Keeping { is_vital: false, stamp: None });
+        return Retention { kept, has_row: false, confirmation: None };
     }
     let kept =
         keep(hub, batch, publication, Keeping { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
-    let delivered = retaining::answer(hub, kept);
-    if matches!(delivered, Delivered::Queued(Err(_))) {
-        return (delivered, None);
-    }
+    let is_refused = kept.is_err();
+    let kept = retaining::answer(hub, kept);
     let message = batch.own_message(Burst::one(publication), 0);
+    if is_refused {
+        if !counts_despite_refusal(hub, cluster, &message) {
+            return Retention { kept, has_row: false, confirmation: None };
+        }
+        notes.refused.insert(topic.into());
+    }
     let forwarded = Forwarded { message, qos: publication.qos as u8, retain: true };
-    let confirmation = cluster.retain(&forwarded, stamp);
-    (delivered, confirmation.filter(|_| publication.qos != QoS::AtMostOnce))
+    let confirmation = cluster.retain(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
+    Retention { kept, has_row: true, confirmation }
+}
+
+/// Returns true if a message that the store has refused becomes the retained one of the cluster all the same.
+///
+/// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. New
+/// topics stay refused, so that the rows cannot pile up.
+fn counts_despite_refusal(hub: &Hub, cluster: &Cluster, message: &Message) -> bool {
+    let is_fault_of_disk = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
+    let is_known = cluster.retained(message.topic()).is_some();
+    let stored_bytes = hub.plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
+    let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !hub.plane.budget.lacks_room_to_keep();
+    is_fault_of_disk && is_known && has_room
 }
 
 /// Takes over the retained messages of topics that other nodes have changed.
@@ -78,12 +98,12 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 /// The feed has chosen the last writer, so the function does not ask which stamp is higher. Local publishes change
 /// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
-    let has_subscribers = hub.has_subscribers(topic); // the routing table is locked before the notes
+    let recipients = live_recipients(hub, cluster, topic); // the routing table is locked before the notes
     let mut notes = hub.retained_notes.lock();
     let Some((message, stamp)) = cluster.retained(topic) else { return };
     let present = hub.plane.retained.get(topic);
     let is_known = match (&message, &present) {
-        (None, None) => hub.plane.journal().is_none() || notes.deletions.get(&topic.into()).is_some(),
+        (None, None) => true,
         (Some(_), Some(present)) => present.stamp.as_deref() == Some(&stamp),
         _ => false,
     };
@@ -106,9 +126,11 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         hub.replication
             .note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(&before.message)}));
     }
-    // The row has waited for the end of a cut, for a third node, or for the local disk.
-    let is_late =
-        membership.is_healing(batch.now_ms) || cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
+    // The row has waited for the end of a cut, for a third node, or for the local disk. The first rows after a cut come
+    // even before their node is in the view again.
+    let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !stamp.is_by(one.node));
+    let is_old = cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
+    let is_late = is_from_absent_node || is_old || membership.is_healing(batch.now_ms);
     if let Some(before) = present.as_ref().filter(|_| is_late) {
         hub.replication.note_replaced(before.clone(), &message);
     }
@@ -117,49 +139,60 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into());
-    } else if is_late && has_subscribers {
-        note_missed(hub, batch.now_ms, present.as_ref(), &message);
+    } else if is_late || !message.payload().is_empty() {
+        // A deletion that comes in time may be an operator's, which has no message.
+        note_missed(hub, batch.now_ms, &recipients, present.as_ref(), &message);
     }
     batch.store(hub, Burst::one(&publication));
 }
 
-/// Notes that subscribers are left with the value before a late row, unless the message of the row still arrives.
-fn note_missed(hub: &Hub, now_ms: u64, before: Option<&RetainedMessage>, new: &Message) {
+/// Notes that subscribers are left with the value before a row, unless the message of the row still arrives. The
+/// message never arrives if a cut has dropped it at QoS 0, or if its node has died after sending the row.
+fn note_missed(hub: &Hub, now_ms: u64, recipients: &[Recipient], before: Option<&RetainedMessage>, new: &Message) {
     // Subscribers are not told of an expiry. The node of the publisher notices it a moment before the others.
     let is_expiry = new.payload().is_empty() && before.is_some_and(|kept| kept.message.is_expired(now_ms + LOST_MS));
     if is_expiry {
         return;
     }
     let payload = before.map_or(&[][..], |kept| kept.message.payload());
-    hub.replication.note_stale(now_ms, Recipient::LIVE, new.topic(), payload);
+    hub.replication.note_stale(now_ms, recipients, new.topic(), payload);
 }
 
-/// Forgets old deletions, and takes over messages that the store of this node has refused earlier.
-pub(crate) fn tidy(hub: &Hub) {
-    let Some((journal, cluster)) = hub.plane.journal().zip(hub.plane.node.cluster()) else { return };
-    // No deletion is due at the time 0. A member that is away would bring back what it has not seen deleted.
-    let now_ms = journal.to_steady_ms(hub.plane.clock.now_ms()).filter(|_| cluster.is_whole()).unwrap_or(0);
-    let mut draft = Draft::default();
-    let mut again = Vec::new();
-    {
-        let mut notes = hub.retained_notes.lock();
-        forget_deletions(journal, &mut notes, &mut draft, now_ms);
-        if journal.admits().is_ok() {
-            again.extend(std::iter::from_fn(|| notes.refused.pop_first()).take(AGAIN_MAX));
-        }
+/// Returns the subscribers at this node for which the message of a topic's row is on its way, and not in a queue.
+fn live_recipients(hub: &Hub, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
+    let qos = cluster.retained(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
+    let routes = hub.plane.routes.read();
+    let has_subscriber = |recipient: &&Recipient| {
+        let mut has_any = false;
+        routes.matching(topic, |node| has_any |= node.direct().any(|(_, one)| is_among(recipient, one, qos)));
+        has_any
+    };
+    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.options.queue_qos0;
+    Recipient::LIVE.iter().filter(|recipient| !is_queued(recipient)).filter(has_subscriber).cloned().collect()
+}
+
+/// Returns true if a subscription belongs to the recipient, and may get a message at this QoS again.
+pub(super) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
+    let Subscription { session, options, .. } = subscription;
+    let qos = options.qos.min(qos);
+    // With No Local the value may be the client's own [MQTT-3.8.3-3]. At QoS 2 the client must get nothing twice.
+    if options.no_local || qos == QoS::ExactlyOnce || !session.is_online() {
+        return false;
     }
-    journal.store().note(draft);
-    take_over(hub, &again);
+    match recipient {
+        Recipient::Transient => session.lock().replica.is_none(),
+        Recipient::Unqueued => qos == QoS::AtMostOnce && session.lock().replica.is_some(),
+        Recipient::Session(client_id) => session.client_id == *client_id,
+    }
 }
 
-/// Forgets deletions that are due at `now_ms`, or too many.
-fn forget_deletions(journal: &Journal, notes: &mut Notes, draft: &mut Draft, now_ms: u64) {
-    let is_full = notes.deletions.len() > DELETIONS_MAX;
-    while let Some(topic) = notes.deletions.pop_due(if is_full { u64::MAX } else { now_ms }) {
-        draft.change(Change::Remove { queue: journal.retained.id, key: schema::deletion_key(&topic) });
-        if is_full {
-            return;
-        }
+/// Takes over messages that the store of this node has refused earlier.
+pub(crate) fn tidy(hub: &Hub) {
+    if hub.plane.journal().is_some_and(|journal| journal.admits().is_ok()) {
+        let mut notes = hub.retained_notes.lock();
+        let again: Vec<Box<str>> = std::iter::from_fn(|| notes.refused.pop_first()).take(AGAIN_MAX).collect();
+        drop(notes);
+        take_over(hub, &again);
     }
 }
 
@@ -176,11 +209,11 @@ fn content_of(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
     }
 }
 
-fn deletion_of(topic: &str) -> Message {
+pub(super) fn deletion_of(topic: &str) -> Message {
     Message::new(&Parts { topic, properties: &[], payload: &[], expires_at_ms: NEVER_MS })
 }
 
-/// Changes the retained message of a topic at this node, with the deletions in the store.
+/// Changes the retained message of a topic at this node.
 fn keep(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -189,29 +222,27 @@ fn keep(
     notes: &mut Notes,
 ) -> Result<Delivered, Refused> {
     let delivered = retaining::try_to_keep(hub, batch, publication, keeping)?;
-    let (Some(journal), Some(stamp)) = (hub.plane.journal(), keeping.stamp) else { return Ok(delivered) };
-    let queue = journal.retained.id;
-    let topic = publication.topic;
-    notes.refused.remove(topic);
-    if publication.payload.is_empty() {
-        let now_ms = journal.to_steady_ms(batch.now_ms).unwrap_or(0);
-        notes.deletions.insert(now_ms + DELETIONS_KEPT_MS, topic.into());
-        let key = schema::deletion_key(topic);
-        let value = schema::deletion(stamp, now_ms);
-        batch.draft.change(Change::Put { queue, key, value });
-        forget_deletions(journal, notes, &mut batch.draft, 0); // only a surplus: `tidy` looks at the ages
-    } else if notes.deletions.cancel(&topic.into()) {
-        batch.draft.change(Change::Remove { queue, key: schema::deletion_key(topic) });
-    }
+    notes.refused.remove(publication.topic);
     Ok(delivered)
+}
+
+/// Returns true if a retained message in the store is deleted: the process has ended before it could remove it.
+pub(crate) fn is_deleted(hub: &Hub, topic: &str, note: &[u8]) -> bool {
+    let row = hub.plane.node.cluster().and_then(|cluster| cluster.retained(topic));
+    matches!(row.zip(schema::retained_stamp(note)), Some(((None, deleted), published)) if deleted > published)
 }
 
 /// Tells the other nodes about a retained message that was found in the store.
 ///
-/// The message keeps its stored stamp, and so loses against each publish or deletion that the node has missed.
+/// The message keeps its stored stamp, and so loses against each publish or deletion that the node has missed. A
+/// message without a stamp was published while the node was in no cluster, and so after a deletion that it has saved.
 pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
-    let stamp = schema::retained_stamp(note).unwrap_or_else(|| cluster.first_stamp());
+    let after_deletion = || match cluster.retained(message.topic())? {
+        (None, deleted) => Some(deleted.after(deleted)),
+        (Some(_), _) => None,
+    };
+    let stamp = schema::retained_stamp(note).or_else(after_deletion).unwrap_or_else(|| cluster.first_stamp());
     // No acknowledgement depends on the confirmation.
     let _ = cluster.retain(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
 }
@@ -221,21 +252,6 @@ pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
 pub(super) fn announce(hub: &Hub) {
     for kept in hub.plane.retained.all() {
         restore(hub, &kept.message, kept.qos, &[]);
-    }
-}
-
-/// Restores the deletions from the store.
-pub(crate) fn restore_deletions(hub: &Hub, known: &QueueState) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
-    let mut notes = hub.retained_notes.lock();
-    for (key, value) in &known.entries {
-        let Some((topic, (stamp, at_ms))) = schema::deleted_topic(key).zip(schema::read_deletion(value)) else {
-            continue;
-        };
-        notes.deletions.insert(at_ms + DELETIONS_KEPT_MS, topic.into());
-        let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
-        // No acknowledgement depends on the confirmation.
-        let _ = cluster.retain(&forwarded, stamp);
     }
 }
 

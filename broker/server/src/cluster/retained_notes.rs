@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use parking_lot::{Mutex, MutexGuard};
-use primer_core::deadlines::Deadlines;
 
 /// Notes of a node. Their lock also keeps the retained store and the cluster in the same order.
 #[derive(Debug, Default)]
@@ -11,8 +10,6 @@ pub(crate) struct RetainedNotes(Mutex<Notes>);
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// Topics whose deletion is in the store, with the steady time at which it is forgotten.
-    pub(super) deletions: Deadlines<Box<str>>,
     /// Topics whose message at the other nodes this node could not store. It tries again.
     pub(super) refused: BTreeSet<Box<str>>,
 }

@@ -7,7 +7,7 @@ use primer::{
 use primer_core::commit::Refused;
 
 use crate::{
-    cluster::{retained, sessions::rows::Rows},
+    cluster::{refused_wills, retained, sessions::rows::Rows},
     hub::{Hub, Later},
     publish::{
         batch::{Batch, Publication},
@@ -103,6 +103,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
+    refused_wills::hand_over(hub);
     publish_waiting_wills(hub, batch);
 }
 

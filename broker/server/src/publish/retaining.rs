@@ -14,7 +14,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     access,
-    cluster::retained,
+    cluster::retained::{self, Retention},
     hub::Hub,
     limits::SHOWN_BYTES_MAX,
     publish::{
@@ -26,8 +26,8 @@ use crate::{
     session::delivery::Delivered,
 };
 
-/// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if the node is in
-/// a cluster and has refused to retain it.
+/// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if a cluster does
+/// not retain it, and stays at an older value or deletion.
 pub(crate) fn give_to_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -44,13 +44,13 @@ pub(crate) fn give_to_retained(
         collector.store(kept);
         return false;
     };
-    let (kept, confirmation) = retained::retain(hub, cluster, batch, publication);
-    let is_refused = matches!(kept, Delivered::Queued(Err(_)));
+    let Retention { kept, has_row, confirmation } = retained::retain(hub, cluster, batch, publication);
+    let is_refused = !has_row && matches!(kept, Delivered::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
         collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
     }
-    is_refused
+    is_refused && cluster.retained(publication.topic).is_some()
 }
 
 /// Terms for a new retained message.

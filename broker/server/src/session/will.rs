@@ -54,6 +54,14 @@ impl WaitingWills {
         }
     }
 
+    /// Adds a will that was taken, unless its client has left a later one.
+    pub(crate) fn put_back(&self, client_id: &Arc<str>, will: Box<Will>) {
+        let has_later = self.0.lock().by_client.contains_key(client_id);
+        if !has_later {
+            self.add(client_id, will);
+        }
+    }
+
     /// Takes one will, with the identifier of its client.
     pub(crate) fn take(&self) -> Option<(Arc<str>, Box<Will>)> {
         let mut waiting = self.0.lock();

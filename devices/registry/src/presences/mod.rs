@@ -94,6 +94,7 @@ pub(crate) struct Presences {
 impl Presences {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, options: &FleetOptions) -> Self {
         let table = host.node().keyed_table("devices/presence");
+        table.skip_saving_deletions(); // each client with a random identifier leaves one
         let (outbox, events) = Outbox::open(host.node());
         let foreign = Arc::<Mutex<Vec<Foreign>>>::default();
         let is_started = Arc::new(AtomicBool::new(false));

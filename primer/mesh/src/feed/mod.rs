@@ -6,8 +6,11 @@
 //! numbers and exchange only the [`Difference`].
 //!
 //! Deleted keys stay as rows without a value, so that a node with an older value learns of the deletion. They are
-//! forgotten after [`DELETIONS_KEPT_MS`], or earlier if there are more than [`DELETIONS_MAX`]. A feed that has not seen
-//! a forgotten deletion receives the marks of all rows. Rows that the sender has seen and does not list were deleted.
+//! forgotten after [`DELETIONS_KEPT_MS`], or earlier if they take more than [`DELETION_BYTES_MAX`]. A feed that has not
+//! seen a forgotten deletion receives the marks of all rows. Rows that the sender has seen and does not list were
+//! deleted.
+//!
+//! The host keeps rows over a restart by following [`Feed::take_unsaved`], and gives them back by [`Feed::restore`].
 //!
 //! A value can be older than a forgotten deletion if its writer was away for all that time, and some nodes may still
 //! have the deletion. The first node that notices writes such a value again, so that the value is valid everywhere: an
@@ -16,6 +19,7 @@
 //! The design follows `riak_core`'s cluster metadata, and the observed-remove sets with version vectors of Bieniusa et
 //! al. (An Optimized Conflict-free Replicated Set, 2012).
 
+mod deletions;
 #[cfg(test)]
 mod tests;
 
@@ -25,13 +29,12 @@ use std::{
     sync::Arc,
 };
 
-use primer_core::deadlines::Deadlines;
-
+use self::deletions::Deletions;
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
     limits::{
-        DELETIONS_KEPT_MS, DELETIONS_MAX, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX, STAMP_LEAD_MS, TIME_MS_MAX,
-        TIME_TOLERANCE_MS,
+        DELETION_BYTES_LOW, DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX,
+        STAMP_LEAD_MS, TIME_MS_MAX, TIME_TOLERANCE_MS,
     },
 };
 
@@ -49,6 +52,16 @@ pub trait RowValue: Clone {
     /// Returns false if the stamp has a meaning for the host, so that the feed must not write the value again.
     fn may_be_restamped(&self) -> bool {
         true
+    }
+
+    /// Returns the length of the prefix of a key that names its table. Tables share the room for deletions fairly.
+    fn table_len(_key: &[u8]) -> usize {
+        0
+    }
+
+    /// Returns true if the host follows a row with this key and value by [`Feed::take_unsaved`].
+    fn is_saved(_key: &[u8], _value: Option<&Self>) -> bool {
+        false
     }
 }
 
@@ -75,6 +88,30 @@ impl<V: RowValue> Row<V> {
     fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, V::bytes)
     }
+
+    fn table(&self) -> &[u8] {
+        self.key.get(..V::table_len(&self.key)).unwrap_or_default()
+    }
+
+    fn is_saved(&self) -> bool {
+        V::is_saved(&self.key, self.value.as_ref())
+    }
+}
+
+/// Change that the store of the host has to follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unsaved<V> {
+    /// A key has a new value, or was deleted.
+    Row {
+        /// The key.
+        key: Arc<[u8]>,
+        /// The value; `None` for a deletion.
+        value: Option<V>,
+        /// Time of the write.
+        stamp: Stamp,
+    },
+    /// The saved row of a key is forgotten, or replaced by a row that the host does not save.
+    Gone(Arc<[u8]>),
 }
 
 /// New rows of one origin, in the order of their numbers.
@@ -149,19 +186,53 @@ pub struct Feed<V> {
     lead_ms: u64,
     /// Time that each new stamp exceeds.
     observed_ms: u64,
-    /// Deletions, and when to forget them.
-    deletions: Deadlines<Mark>,
+    deletions: Deletions,
+    /// Keys whose rows the host has yet to save or to remove.
+    unsaved: BTreeSet<Arc<[u8]>>,
 }
 
 impl<V: RowValue> Feed<V> {
     /// Creates an empty feed. The node must never have used the term of `origin`.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
-        let rows = BTreeMap::new();
-        let by_mark = BTreeMap::new();
-        let known = Known::default();
-        let deletions = Deadlines::new();
-        Self { origin, rows, by_mark, known, forgotten_ms: 0, lead_ms: 0, observed_ms: FIRST_MS, deletions }
+        Self {
+            origin,
+            rows: BTreeMap::new(),
+            by_mark: BTreeMap::new(),
+            known: Known::default(),
+            forgotten_ms: 0,
+            lead_ms: 0,
+            observed_ms: FIRST_MS,
+            deletions: Deletions::default(),
+            unsaved: BTreeSet::new(),
+        }
+    }
+
+    /// Writes a row that the host has saved `age_ms` ago. Other nodes get it with their next difference.
+    pub fn restore(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp, age_ms: u64) {
+        let is_deletion = value.is_none();
+        if self.write_at(now_ms, key, value, stamp).is_none() {
+            return;
+        }
+        self.unsaved.remove(key);
+        if let Some(row) = self.rows.get(key).filter(|_| is_deletion) {
+            self.deletions.reschedule(row.table(), row.mark, due_ms(now_ms, age_ms));
+        }
+    }
+
+    /// Returns true if [`take_unsaved`](Self::take_unsaved) may return anything.
+    #[must_use]
+    pub fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Takes the changes of the rows that the host [saves](RowValue::is_saved).
+    pub fn take_unsaved(&mut self) -> Vec<Unsaved<V>> {
+        let change = |key: Arc<[u8]>| match self.rows.get(&key).filter(|row| row.is_saved()) {
+            Some(row) => Unsaved::Row { key, value: row.value.clone(), stamp: row.stamp },
+            None => Unsaved::Gone(key),
+        };
+        std::mem::take(&mut self.unsaved).into_iter().map(change).collect()
     }
 
     /// Writes a value. Returns the batch for the other nodes.
@@ -329,7 +400,7 @@ impl<V: RowValue> Feed<V> {
 
     /// Forgets deletions that are older than [`DELETIONS_KEPT_MS`].
     pub fn forget_deletions(&mut self, now_ms: u64) {
-        while let Some(mark) = self.deletions.pop_due(now_ms) {
+        while let Some(mark) = self.deletions.due(now_ms) {
             self.forget_deletion(&mark);
         }
     }
@@ -430,28 +501,51 @@ impl<V: RowValue> Feed<V> {
     }
 
     fn put(&mut self, now_ms: u64, row: Arc<Row<V>>) {
-        if let Some(replaced) = self.rows.insert(Arc::clone(&row.key), Arc::clone(&row)) {
-            self.by_mark.remove(&replaced.mark);
-            self.deletions.cancel(&replaced.mark);
-        }
+        let replaced = self.rows.insert(Arc::clone(&row.key), Arc::clone(&row));
+        let was_due_ms = replaced.as_ref().and_then(|replaced| self.unlist(replaced));
         self.follow(now_ms, row.stamp);
+        // A node that starts writes all its rows again, under new marks. That must make no deletion younger, or two
+        // nodes that restart in turn would hand it back and forth for ever.
+        let is_repeated = replaced
+            .as_ref()
+            .is_some_and(|replaced| replaced.stamp == row.stamp && replaced.value.is_some() == row.value.is_some());
         if row.value.is_none() {
-            self.deletions.insert(now_ms.saturating_add(DELETIONS_KEPT_MS), row.mark);
+            let age_ms = if replaced.is_some() { 0 } else { self.time_ms(now_ms).saturating_sub(row.stamp.unix_ms) };
+            let due_ms = was_due_ms.filter(|_| is_repeated).unwrap_or(due_ms(now_ms, age_ms));
+            self.deletions.insert(row.table(), &row.key, row.mark, due_ms);
+        }
+        if !is_repeated && (row.is_saved() || replaced.is_some_and(|replaced| replaced.is_saved())) {
+            self.unsaved.insert(Arc::clone(&row.key));
         }
         self.by_mark.insert(row.mark, row);
         assert_eq!(self.rows.len(), self.by_mark.len(), "each key has one row");
-        if self.deletions.len() > DELETIONS_MAX
-            && let Some(oldest) = self.deletions.pop_due(u64::MAX)
+        if self.deletions.bytes() > DELETION_BYTES_MAX {
+            self.make_room_for_deletions();
+        }
+    }
+
+    fn make_room_for_deletions(&mut self) {
+        while self.deletions.bytes() > DELETION_BYTES_LOW
+            && let Some(mark) = self.deletions.most_dispensable()
         {
-            self.forget_deletion(&oldest);
+            self.forget_deletion(&mark);
         }
     }
 
     fn forget(&mut self, mark: &Mark) -> Option<Arc<Row<V>>> {
-        let row = self.by_mark.remove(mark)?;
+        let row = self.by_mark.get(mark).cloned()?;
         self.rows.remove(&row.key);
-        self.deletions.cancel(mark);
+        self.unlist(&row);
+        if row.is_saved() {
+            self.unsaved.insert(Arc::clone(&row.key));
+        }
         Some(row)
+    }
+
+    /// Removes a row from the indexes. For a deletion, returns the time at which it was to be forgotten.
+    fn unlist(&mut self, row: &Row<V>) -> Option<u64> {
+        self.by_mark.remove(&row.mark);
+        if row.value.is_some() { None } else { self.deletions.remove(row.table(), &row.key, row.mark) }
     }
 
     /// Returns true if all rows of two feeds are equal, deletions apart.
@@ -470,6 +564,11 @@ impl<V: RowValue> Feed<V> {
         let first = Mark { origin: Origin { node, term: 0 }, number: 0 };
         self.by_mark.range(first..).next().is_some_and(|(mark, _)| mark.origin.node == node)
     }
+}
+
+/// Returns the time at which a deletion of this age is forgotten.
+const fn due_ms(now_ms: u64, age_ms: u64) -> u64 {
+    now_ms.saturating_add(DELETIONS_KEPT_MS.saturating_sub(age_ms))
 }
 
 /// Raises numbers to those of `others` where these are higher.

@@ -1,9 +1,18 @@
 use super::*;
+use crate::limits::DELETION_OVERHEAD_BYTES;
 
 /// A number from 100,000 stands for a value of so many bytes.
 impl RowValue for u32 {
     fn bytes(&self) -> usize {
         if *self < 100_000 { 4 } else { *self as usize }
+    }
+
+    fn table_len(_key: &[u8]) -> usize {
+        1
+    }
+
+    fn is_saved(_key: &[u8], value: Option<&Self>) -> bool {
+        value.is_none()
     }
 }
 
@@ -136,9 +145,63 @@ fn a_replaced_deletion_takes_no_memory() {
         feeds[0].delete(value, b"door").unwrap();
         assert_eq!(feeds[0].delete(value, b"door"), None, "once is enough");
     }
-    assert_eq!((feeds[0].deletions.len(), feeds[0].rows.len()), (1, 1));
+    assert_eq!((feeds[0].deletions.bytes(), feeds[0].rows.len()), (b"door".len() + DELETION_OVERHEAD_BYTES, 1));
     feeds[0].forget_deletions(u64::MAX);
     assert!(feeds[0].rows.is_empty() && feeds[0].by_mark.is_empty());
+}
+
+/// Regression: deletions were limited by their number alone, and the oldest went first. A client that cleared long
+/// topics filled the memory, and one that cleared many made the cluster forget the deletion of an API key.
+#[test]
+fn the_deletions_of_one_table_push_out_only_their_own() {
+    let mut feed = Feed::<u32>::new(origin(1, 1));
+    feed.write_at(1, b"key", None, feed.stamp(1));
+    let topic = |number: u32| format!("t{number:060000}").into_bytes();
+    for number in 0..2_000 {
+        feed.write_at(2, &topic(number), None, feed.stamp(2));
+        assert!(feed.deletions.bytes() <= DELETION_BYTES_MAX);
+    }
+    assert!(feed.row(b"key").is_some() && feed.row(&topic(1_999)).is_some());
+    assert!(feed.row(&topic(0)).is_none());
+}
+
+#[test]
+fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
+    let mut running = Feed::<u32>::new(origin(1, 1));
+    let stamp = running.stamp(0);
+    running.write_at(0, b"key", None, stamp);
+    let key: Arc<[u8]> = b"key".as_slice().into();
+    assert_eq!(running.take_unsaved(), [Unsaved::Row { key: Arc::clone(&key), value: None, stamp }]);
+
+    let later_ms = DELETIONS_KEPT_MS - 1;
+    let mut restarted = Feed::new(origin(2, 2));
+    restarted.restore(later_ms, b"key", None, stamp, later_ms);
+    running.apply(later_ms, restarted.difference(running.known()));
+    for feed in [&mut running, &mut restarted] {
+        feed.forget_deletions(later_ms);
+        assert_eq!(feed.take_unsaved(), []);
+        feed.forget_deletions(DELETIONS_KEPT_MS);
+        assert_eq!(feed.take_unsaved(), [Unsaved::Gone(Arc::clone(&key))]);
+    }
+
+    // A third node has learned of the deletion late, and still has it.
+    let mut late = Feed::new(origin(3, 2));
+    late.restore(DELETIONS_KEPT_MS, b"key", None, stamp, 0);
+    let now_ms = DELETIONS_KEPT_MS + stamp.unix_ms;
+    running.apply(now_ms, late.difference(running.known()));
+    running.forget_deletions(now_ms);
+    assert!(running.row(b"key").is_none());
+}
+
+#[test]
+fn a_value_takes_the_saved_deletion_of_its_key_away() {
+    let mut feed = Feed::<u32>::new(origin(1, 1));
+    feed.write(1, b"key", 1);
+    assert_eq!(feed.take_unsaved(), []);
+    feed.delete(2, b"key");
+    feed.take_unsaved();
+    feed.write(3, b"key", 2);
+    assert_eq!(feed.take_unsaved(), [Unsaved::Gone(b"key".as_slice().into())]);
 }
 
 /// Both sides of a cut have forgotten deletions when they meet. The side without the row once took the row back.

@@ -53,3 +53,6 @@ pub(super) const RETRY_STEP_MS: u64 = 20;
 
 /// Longest such delay.
 pub(super) const RETRY_DELAY_MS_MAX: u64 = 10_000;
+
+/// Maximum number of other lives that a node remembers.
+pub const KNOWN_LIVES_MAX: usize = 256;

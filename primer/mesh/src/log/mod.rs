@@ -9,6 +9,8 @@ mod entries;
 mod generations;
 mod head;
 pub mod limits;
+mod lives;
+mod member;
 mod node;
 mod register;
 mod replica;
@@ -21,6 +23,8 @@ pub use self::{
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
     head::{Admitted, Rejection},
+    lives::{Lives, Reach, Surroundings},
+    member::LogMember,
     node::{LogNode, Writes},
     register::Register,
     replica::{Replica, ReplicaWrite, StoredReplica},

@@ -439,3 +439,43 @@ impl Receipt {
         }
     }
 }
+
+/// Durable life of a node, and its knowledge of other lives.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Identity {
+    /// The life.
+    #[prost(fixed64, tag = "1")]
+    pub life: Life,
+    /// Number of the last process.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    /// Lives of other nodes, and earlier ones of this node.
+    #[prost(message, repeated, tag = "3")]
+    pub known: Vec<KnownLife>,
+    /// Last generations of the earlier processes.
+    #[prost(message, repeated, tag = "4")]
+    pub earlier: Vec<Generation>,
+    /// True from the end of a life until all logs are reconciled.
+    #[prost(bool, tag = "5")]
+    pub must_reconcile: bool,
+}
+
+/// Life of another node.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KnownLife {
+    /// The life.
+    #[prost(fixed64, tag = "1")]
+    pub life: Life,
+    /// Identifier of its node.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// Latest start that was seen.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    /// True if the life has ended for good.
+    #[prost(bool, tag = "4")]
+    pub has_ended: bool,
+    /// Name of its node.
+    #[prost(string, tag = "5")]
+    pub name: String,
+}

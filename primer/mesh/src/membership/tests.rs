@@ -10,7 +10,7 @@ const LEAD_MS: u64 = 1_000_000;
 
 fn member(node: u64, is_steady: bool) -> ObservedMember {
     let candidate = Candidate { node: NodeId(node), ..Candidate::default() };
-    ObservedMember { candidate, is_steady, is_witness: false, has_queues: true }
+    ObservedMember { candidate, is_steady, has_queues: true, ..ObservedMember::default() }
 }
 
 fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_backlog: bool) -> bool {

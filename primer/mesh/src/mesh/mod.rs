@@ -13,6 +13,7 @@ mod groups;
 mod interests;
 mod members;
 mod peer;
+mod saving;
 mod turn;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -56,6 +57,25 @@ impl<V: RowValue> RowValue for Value<V> {
 
     fn may_be_restamped(&self) -> bool {
         !matches!(self, Self::Host(value) if !value.may_be_restamped())
+    }
+
+    /// Routes and members count as one table.
+    fn table_len(key: &[u8]) -> usize {
+        key.strip_prefix(&[HOST]).map_or(0, |key| 1 + V::table_len(key))
+    }
+
+    /// Routes and members describe running processes, and end with them.
+    fn is_saved(key: &[u8], value: Option<&Self>) -> bool {
+        key.strip_prefix(&[HOST]).is_some_and(|key| V::is_saved(key, value.and_then(Self::of_host)))
+    }
+}
+
+impl<V> Value<V> {
+    const fn of_host(&self) -> Option<&V> {
+        match self {
+            Self::Host(value) => Some(value),
+            Self::Route | Self::Member(_) => None,
+        }
     }
 }
 
@@ -306,10 +326,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub fn row(&self, key: &[u8]) -> Option<(Option<&V>, Stamp)> {
         let row = self.feed.row(&host_key(key))?;
-        match &row.value {
-            Some(Value::Host(value)) => Some((Some(value), row.stamp)),
-            _ => Some((None, row.stamp)),
-        }
+        Some((row.value.as_ref().and_then(Value::of_host), row.stamp))
     }
 
     /// Returns the keys of the host's values that begin with `prefix`.
@@ -322,10 +339,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Returns a value of the host.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&V> {
-        match self.feed.get(&host_key(key))? {
-            Value::Host(value) => Some(value),
-            Value::Route | Value::Member(_) => None,
-        }
+        self.feed.get(&host_key(key))?.of_host()
     }
 
     /// Returns the addresses and other data of a node.

@@ -6,7 +6,7 @@ use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
     id::NodeId,
-    limits::{CONGESTED_SILENT_MS, LOST_MS, QUIET_MS, SILENT_MS, SLOW_MS},
+    limits::{CONGESTED_SILENT_MS, LATE_ANSWER_MS, LOST_MS, QUIET_MS, SILENT_MS, SLOW_MS},
     wall_clock::WallClock,
 };
 
@@ -102,7 +102,9 @@ pub(super) struct Life {
     pub(super) is_congested: bool,
     /// Number of a message whose answer is being timed, and the time at which it was waiting already.
     pub(super) timed: Option<(u64, u64)>,
-    /// True if the last timed message has waited for [`SLOW_MS`].
+    /// Time since which each timed message has waited for [`LATE_ANSWER_MS`].
+    pub(super) late_since_ms: Option<u64>,
+    /// True if answers have been late for [`SLOW_MS`].
     pub(super) is_slow: bool,
 }
 
@@ -151,15 +153,21 @@ impl<C: Clone> Peer<C> {
 
     /// Times the answer to the newest message, one message at a time. Heartbeats alone cannot show that a link passes
     /// messages: they are small, and overtake a backlog.
+    ///
+    /// Late answers in a row add up, as they do for a publish that needs several round trips.
     pub(super) fn time_answers(&mut self, now_ms: u64) {
-        let timed = self.life.timed.filter(|_| self.presence == Presence::Steady);
-        let is_late = timed.is_some_and(|(_, since_ms)| now_ms >= since_ms + SLOW_MS);
-        if timed.is_some_and(|(number, _)| self.outgoing.awaits_up_to(number)) {
-            self.life.is_slow |= is_late;
-            return;
+        let life = &mut self.life;
+        let timed = life.timed.filter(|_| self.presence == Presence::Steady);
+        let is_awaited = timed.is_some_and(|(number, _)| self.outgoing.awaits_up_to(number));
+        match timed.filter(|(_, since_ms)| now_ms >= since_ms + LATE_ANSWER_MS) {
+            Some((_, since_ms)) => life.late_since_ms = life.late_since_ms.or(Some(since_ms)),
+            None if !is_awaited => life.late_since_ms = None,
+            None => {}
         }
-        self.life.is_slow = is_late;
-        self.life.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
+        life.is_slow = life.late_since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS);
+        if !is_awaited {
+            life.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
+        }
     }
 
     /// Returns the time since both nodes have last heard each other, in milliseconds.
@@ -189,5 +197,30 @@ impl<C: Clone> Peer<C> {
     /// use two connections, one for each direction.
     pub(super) fn needs(&self, now_ms: u64, path: Path) -> bool {
         self.sending.is_none_or(|present| self.is_silent(now_ms) || path.is_direct() && !present.is_direct())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{forwards::Parcel, routes::Audience};
+
+    /// Returns true if a link counts as slow after ten round trips of this length.
+    fn is_slow_after(round_trip_ms: u64) -> bool {
+        let mut peer = Peer::new(0, Former::default());
+        peer.presence = Presence::Steady;
+        for sent_ms in (0..10).map(|trip| trip * round_trip_ms) {
+            // The last message has its answer, and the next one leaves.
+            peer.outgoing = Outgoing::after(peer.outgoing.last());
+            peer.outgoing.push(Parcel::new(1, Audience::default(), ()));
+            peer.time_answers(sent_ms);
+        }
+        peer.life.is_slow
+    }
+
+    /// Regression: a publish for a log waited 10 s over several round trips, while the status said that all is well.
+    #[test]
+    fn late_answers_in_a_row_make_a_link_slow() {
+        assert_eq!([500, 1_500].map(is_slow_after), [false, true]);
     }
 }

@@ -5,7 +5,9 @@ use crate::{
     feed::{Batch, RowValue},
     frame::{Frame, Times},
     id::{NodeId, Origin},
-    limits::{BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, LOST_MS, REDIAL_MS, TIMES_MS, TURN_MS, UNSTEADY_MS},
+    limits::{
+        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LOST_MS, REDIAL_MS, TIMES_MS, TURN_MS, UNSTEADY_MS,
+    },
     mesh::peer::Merge,
 };
 
@@ -47,7 +49,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.compare_with_next();
             // A member that is away would bring back what it has not seen deleted.
             if self.is_whole(now_ms) {
-                self.feed.forget_deletions(now_ms);
+                let interval_start_ms = now_ms - now_ms % FORGET_EVERY_MS;
+                self.feed.forget_deletions(interval_start_ms);
             }
         }
     }

@@ -13,6 +13,7 @@ mod catch_up;
 pub mod claim;
 mod dots;
 mod held;
+pub mod intake;
 pub mod ownership;
 mod parking;
 mod report;
@@ -175,7 +176,7 @@ impl Replica {
     }
 
     /// Takes back the last dot, whose message was refused and has not left the node.
-    pub const fn revoke_dot(&mut self) {
+    const fn revoke_dot(&mut self) {
         self.last.number -= 1;
     }
 
@@ -226,7 +227,7 @@ impl Replica {
     }
 
     /// Records that the local node had no room for a message. Schedules a catch-up.
-    pub fn miss(&mut self, now_ms: u64, dot: Dot) {
+    fn miss(&mut self, now_ms: u64, dot: Dot) {
         if self.lost.replace(dot).is_none() {
             self.replies.extend(self.holders.iter().map(|node| (*node, Purpose::Lost)));
         }
@@ -346,6 +347,12 @@ impl Replica {
     #[must_use]
     pub fn dot_at(&self, position: u64) -> Option<Dot> {
         self.held.get(position)
+    }
+
+    /// Returns true if this replica has assigned the dot.
+    #[must_use]
+    pub const fn is_own(&self, dot: Dot) -> bool {
+        dot.actor == self.last.actor
     }
 
     /// Returns true if a message is held or done.

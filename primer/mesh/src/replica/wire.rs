@@ -78,6 +78,14 @@ pub struct Addressee {
     pub placement: u32,
 }
 
+impl Addressee {
+    /// Returns false for a delivery at QoS 0, which goes to the connected client alone.
+    #[must_use]
+    pub const fn needs_copy(&self) -> bool {
+        self.number > 0
+    }
+}
+
 /// Message from one node to another about sessions.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Notice {

@@ -11,7 +11,7 @@ use primer_core::{
     message::{Message, NEVER_MS},
     message_bytes,
 };
-use primer_mesh::{feed::RowValue, wire::Content};
+use primer_mesh::{feed::RowValue, log::LogMember, wire::Content};
 use serde::{Deserialize, Serialize};
 
 const RETAIN: u8 = 4;
@@ -93,23 +93,6 @@ pub struct Member {
     pub logs: Option<LogMember>,
 }
 
-/// Data about the logs of a node that all other nodes have.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LogMember {
-    pub(crate) life: u64,
-    /// Numbers of this process and of the one before it.
-    pub(crate) start: u64,
-    pub(crate) previous_start: u64,
-    pub(crate) is_first: bool,
-    /// Size of the largest record that the store takes.
-    pub(crate) record_bytes_max: usize,
-    /// True while the disk does not finish a write.
-    pub(crate) is_stuck: bool,
-    /// True if the node has a log to create, and knows no directory.
-    pub(crate) wants_directory: bool,
-}
-
 /// Features of this version: 0 replicates sessions, 1 also queues. Two nodes use the features that both have.
 pub const FEATURE_LEVEL: u32 = 1;
 
@@ -140,7 +123,30 @@ impl RowValue for Common {
     fn may_be_restamped(&self) -> bool {
         !matches!(self, Self::Session(_))
     }
+
+    /// Each shared or keyed table counts by itself.
+    fn table_len(key: &[u8]) -> usize {
+        match read_common_key(key) {
+            Some((TABLES | KEYED, inner)) => key.len() - inner.split_once('\0').map_or(0, |(_, rest)| rest.len()),
+            Some((_, rest)) => key.len() - rest.len(),
+            None => key.len().min(1),
+        }
+    }
+
+    /// Retained messages and the entries of tables are in the store already, each in one commit with its stamp.
+    fn is_saved(key: &[u8], value: Option<&Self>) -> bool {
+        match value {
+            None | Some(Self::Session(_)) => true,
+            Some(Self::Text(_)) => !matches!(read_common_key(key), Some((TABLES | KEYED, _))),
+            Some(Self::Member(_) | Self::Retained(_) | Self::Unknown(_)) => false,
+        }
+    }
 }
+
+/// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
+pub(crate) const TABLES: &str = "tables";
+/// The same for the keyed tables.
+pub(crate) const KEYED: &str = "keyed";
 
 /// First byte of an encoded value, and of its key. The table, a zero and the key follow.
 const COMMON: u8 = b'c';
@@ -219,6 +225,15 @@ mod tests {
             assert_eq!(round_trip(&sent, 50_000), arrived);
             assert_eq!(round_trip(&Common::Retained(sent), 50_000), Common::Retained(arrived));
         }
+    }
+
+    #[test]
+    fn the_deletions_of_operators_are_in_other_tables_than_those_of_clients() {
+        let table_of = |key: Vec<u8>| String::from_utf8_lossy(&key[..Common::table_len(&key)]).into_owned();
+        assert_eq!(table_of(common_key(TABLES, "api_keys\0admin")), "ctables\0api_keys\0");
+        assert_eq!(table_of(common_key(KEYED, "devices/registry\0pump\0x")), "ckeyed\0devices/registry\0");
+        assert_eq!(table_of(common_key("queues", "jobs")), "cqueues\0");
+        assert_eq!([b"tvalve".into(), b"spump\0a/#".into(), Vec::new()].map(table_of), ["t", "s", ""]);
     }
 
     #[test]

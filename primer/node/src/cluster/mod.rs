@@ -6,14 +6,16 @@
 
 mod channels;
 mod confirmation;
-mod content;
+pub(crate) mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
 mod peer;
 mod redundancy;
+pub(crate) mod saved_rows;
 mod sessions;
 mod state;
+mod table;
 mod transport;
 mod view;
 
@@ -31,9 +33,9 @@ use primer_mesh::id::Origin;
 use tokio::sync::Notify;
 
 use self::{
-    content::{Common, common_key, read_common_key},
+    content::Common,
     host::{Departure, Host},
-    state::{State, Todo, retained_key},
+    state::{State, Todo},
     view::SharedView,
 };
 use crate::{clock::Clock, watched::Watched};
@@ -41,12 +43,11 @@ use crate::{clock::Clock, watched::Watched};
 pub use primer_mesh::{
     id::Stamp,
     last_values,
-    limits::{
-        DELETIONS_KEPT_MS, DELETIONS_MAX, HEAL_PATIENCE_MS, LOST_MS, PARKING_DISTANCE, QUIET_MS, SILENT_MS, TURN_MS,
-    },
+    limits::{HEAL_PATIENCE_MS, LOST_MS, PARKING_DISTANCE, QUIET_MS, SILENT_MS, TURN_MS},
+    log::LogMember,
     membership::Membership,
     mesh::{PeerInfo, Presence},
-    replica,
+    replica::{self, intake::Short},
     routes::{Audience, Interest},
     wall_clock::Skew,
 };
@@ -55,9 +56,9 @@ pub(crate) use self::channels::Encoded;
 pub use self::{
     channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
-    content::{FEATURE_LEVEL, Forwarded, LogMember, Member},
+    content::{FEATURE_LEVEL, Forwarded, Member},
     peer::Peer,
-    redundancy::{CopySync, Redundancy, Short},
+    redundancy::{CopySync, Redundancy},
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
@@ -218,96 +219,10 @@ impl Cluster {
         self.0.act_now(|state, now_ms| filters.for_each(|filter| state.mesh.unsubscribe(now_ms, filter)));
     }
 
-    /// Makes all later stamps of this node later than `stamp`.
-    pub fn observe(&self, stamp: Stamp) {
-        self.0.act_now(|state, now_ms| state.mesh.observe(now_ms, stamp));
-    }
-
     /// Returns the name of a node for people.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
         self.0.state.lock().name_of(node)
-    }
-
-    /// Returns the stamp of this moment, by the cluster time.
-    #[must_use]
-    pub fn stamp(&self) -> Stamp {
-        self.0.state.lock().mesh.feed().stamp(self.0.now_ms())
-    }
-
-    /// Returns the stamp for a new retained message, which is above that of the topic's present message.
-    #[must_use]
-    pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
-        self.0.state.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
-    }
-
-    /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
-    #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.0.state.lock().mesh.is_whole(self.0.now_ms())
-    }
-
-    /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
-    ///
-    /// A joining node thus adds its keys, and replaces no value that was written in the cluster. Between two values
-    /// from before, that of the cluster's first node wins, and otherwise that of the higher node.
-    #[must_use]
-    pub fn first_stamp(&self) -> Stamp {
-        Stamp { unix_ms: u64::from(self.0.is_first), node: self.node() }
-    }
-
-    /// Replaces the retained message of a topic at all nodes. An empty payload deletes the message. Returns the
-    /// confirmation that the publisher's acknowledgement waits for; `None` if there is no wait.
-    pub fn retain(&self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|state, now_ms| state.retain(now_ms, message, stamp))
-    }
-
-    /// Returns the retained message of a topic, with the time of its publish; `None` in place of the message after its
-    /// deletion.
-    #[must_use]
-    pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
-        let state = self.0.state.lock();
-        let (value, stamp) = state.mesh.row(&retained_key(topic))?;
-        let message = match value {
-            Some(Common::Retained(message)) => Some(message.clone()),
-            _ => None,
-        };
-        Some((message, stamp))
-    }
-
-    /// Changes a value that all nodes have, or deletes it. A later value stays.
-    pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| Common::Text(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
-    }
-
-    /// Replaces or deletes the present value at all nodes.
-    pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
-        let key = common_key(table, key);
-        let value = value.map(|value| Common::Text(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &key, value, state.mesh.next_stamp(now_ms, &key)));
-    }
-
-    /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
-    /// deletion.
-    pub(crate) fn value(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        self.text(&common_key(table, key))
-    }
-
-    fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        let state = self.0.state.lock();
-        let (value, stamp) = state.mesh.row(key)?;
-        let text = match value {
-            Some(Common::Text(text) | Common::Session(text)) => Some(text.clone()),
-            _ => None,
-        };
-        Some((text, stamp))
-    }
-
-    /// Returns the keys of a table that all nodes have.
-    pub(crate) fn keys(&self, table: &str) -> Vec<String> {
-        let keys = self.0.state.lock().mesh.keys(&common_key(table, ""));
-        keys.iter().filter_map(|key| read_common_key(key).map(|(_, key)| key.to_owned())).collect()
     }
 
     /// Answers messages of other nodes: accepted, or refused with a reason code of MQTT 5.0.
@@ -393,7 +308,7 @@ impl Cluster {
         tokio::time::sleep(LAST_FRAMES).await;
         self.stop();
         self.0.act_now(|state, _| state.mesh.end());
-        self.0.host.forget_members();
+        self.0.host.forget_cluster();
         self.0.clock.set_wall_time(None);
     }
 
@@ -489,6 +404,7 @@ impl Shared {
         let result = input(&mut state, mesh_ms);
         self.clock.advance_cluster_time(state.mesh.time_ms(self.base_ms));
         let mut todo = state.carry_out(now_ms, wakers);
+        let has_unsaved = state.mesh.feed().has_unsaved();
         // Under the lock, so that a waiter whom a change has woken finds the new view.
         if state.mesh.take_member_change() {
             todo.has_new_view = self.observe(&state);
@@ -501,6 +417,10 @@ impl Shared {
         if is_ready {
             self.is_ready.store(true, Ordering::Release);
             self.became_ready.notify_waiters();
+        }
+        // Before the owner of a row stores its own part, so that a crash in between loses no deletion.
+        if has_unsaved {
+            self.host.save_rows(&Cluster(Arc::clone(self)));
         }
         self.carry_out(todo);
         result

@@ -1,54 +1,23 @@
-//! Means for a face that replicates sessions: rows about sessions, and messages for one node.
+//! Means for a face that replicates sessions: messages for one node, and the state of a merge.
 
 use std::{sync::Arc, task::Waker};
 
 use primer_core::message::Message;
 use primer_mesh::{
     forwards::Parcel,
-    id::{NodeId, Stamp},
-    replica::{
-        claim,
-        wire::{Addressees, Message as _, Notice},
-    },
+    id::NodeId,
+    replica::wire::{Addressees, Message as _, Notice},
     routes::{Audience, Interest},
 };
 
 use super::{
     Cluster,
     confirmation::Confirmation,
-    content::{Common, Forwarded, Member, SESSION},
+    content::{Common, Forwarded, Member},
 };
 
 /// # For faces
 impl Cluster {
-    /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.
-    pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| Common::Session(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &session_key(key), value, stamp));
-    }
-
-    /// Returns a claim that replaces the present row of a key, and the claims that the node has
-    /// [observed](Self::observe).
-    #[must_use]
-    pub fn next_claim(&self, key: &str) -> Stamp {
-        let now = self.stamp();
-        let least_ms = self.session_row(key).map_or(0, |(_, last)| last.unix_ms.saturating_add(1));
-        claim::of(Stamp { unix_ms: now.unix_ms.max(least_ms), ..now })
-    }
-
-    /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.
-    #[must_use]
-    pub fn session_row(&self, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        self.text(&session_key(key))
-    }
-
-    /// Returns the keys of the rows about sessions that begin with `prefix`, without deletions.
-    #[must_use]
-    pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
-        let keys = self.0.state.lock().mesh.keys(&session_key(prefix));
-        keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
-    }
-
     /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
     #[must_use]
     pub fn is_partial(&self) -> bool {
@@ -105,8 +74,4 @@ impl Cluster {
             }
         });
     }
-}
-
-fn session_key(key: &str) -> Vec<u8> {
-    [&[SESSION], key.as_bytes()].concat()
 }

@@ -61,5 +61,12 @@ fn observed(peer: Peer) -> ObservedMember {
         is_unwritable: member.is_unwritable,
         is_unsteady: link.is_some_and(|link| link.is_unsteady),
     };
-    ObservedMember { candidate, is_steady, is_witness: member.is_witness, has_queues: member.level >= 1 }
+    ObservedMember {
+        name: member.name,
+        candidate,
+        is_steady,
+        is_witness: member.is_witness,
+        has_queues: member.level >= 1,
+        logs: member.logs,
+    }
 }

@@ -19,9 +19,6 @@ use crate::{
     },
 };
 
-/// Name of the keyed tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
-pub(crate) const ROWS: &str = "keyed";
-
 /// Approximate bytes that a row takes beyond its content: on the disk, or in memory with its indexes.
 const ROW_OVERHEAD_BYTES: usize = 80;
 
@@ -35,7 +32,7 @@ pub(crate) struct KeyedTables(pub(super) Mutex<BTreeMap<Arc<str>, Arc<Mutex<Cont
 /// Invariant: a row is in `unsaved`, is part of a pending save, or equals its record in the store.
 #[derive(Default)]
 pub(super) struct Content {
-    /// Rows with their last durable records. A deletion stays until it is saved, and in a cluster for some days.
+    /// Rows with their last durable records. A deletion stays until it is saved.
     pub(super) rows: PackedMap,
     /// Keys without values.
     pub(super) unsaved: PackedMap,

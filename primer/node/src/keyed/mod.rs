@@ -11,12 +11,9 @@ use std::{ops::Bound, sync::Arc};
 
 use parking_lot::Mutex;
 
-use self::{
-    content::{Content, ROWS},
-    row::KeyedRow,
-};
+use self::{content::Content, row::KeyedRow};
 use crate::{
-    cluster::{Cluster, DELETIONS_KEPT_MS, DELETIONS_MAX, Stamp},
+    cluster::{Cluster, Stamp, content::KEYED},
     journal::{Draft, StoredMessage},
     node::Node,
     table::TABLE_KEY_BYTES_MAX,
@@ -61,6 +58,12 @@ impl KeyedTable {
         self.announce();
     }
 
+    /// Lets the cluster keep the deletions of this table in memory alone. For rows that come and go, and do no harm if
+    /// they come back: a stored deletion is part of each snapshot of the store.
+    pub fn skip_saving_deletions(&self) {
+        self.node.inner.saved_rows.lock().skip(KEYED, &self.row_key(""));
+    }
+
     /// Returns the result of `read` for the value of a key. `read` must not use the table.
     pub fn get<T>(&self, key: &str, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
         read(self.content.lock().row(key)?.value?)
@@ -85,8 +88,10 @@ impl KeyedTable {
         let before = content.row(key);
         let Some(value) = change(before.and_then(|row| row.value)) else { return };
         let cluster = self.node.cluster().filter(|_| content.observer.is_some());
-        // The cluster may not have the row's last change yet, and refuses a second value with the same stamp.
-        let last = before.and_then(|row| row.stamp);
+        // The cluster may not have the row's last change yet, and refuses a second value with the same stamp. After
+        // a deletion, only the cluster has the stamp.
+        let in_cluster = cluster.and_then(|cluster| cluster.value(KEYED, &self.row_key(key)));
+        let last = before.and_then(|row| row.stamp).max(in_cluster.map(|(_, stamp)| stamp));
         let stamp = cluster.map(Cluster::stamp).map(|now| last.map_or(now, |last| now.after(last)));
         self.replace(&mut content, KeyedRow { key, stamp, value: value.as_deref() });
         drop(content);
@@ -139,7 +144,7 @@ impl KeyedTable {
         self.content.lock().bytes
     }
 
-    /// Returns the number of deletions that the table still has.
+    /// Returns the number of deletions that are not saved yet.
     #[must_use]
     pub fn deletions(&self) -> usize {
         self.content.lock().deletions
@@ -151,30 +156,10 @@ impl KeyedTable {
         !self.content.lock().unsaved.is_empty()
     }
 
-    /// Forgets the deletions that a cluster does not need any more: those older than 7 days while no member is away,
-    /// and the oldest if there are more than `count_max`. Do not call this during a [`Saving`].
-    pub fn forget_deletions(&self, count_max: usize) {
-        let mut content = self.content.lock();
-        if content.deletions == 0 {
-            return;
-        }
-        let deletions = content.rows_from(Bound::Unbounded).filter(|row| row.value.is_none());
-        let mut all: Vec<(u64, Box<str>)> =
-            deletions.filter_map(|row| Some((row.stamp?.unix_ms, row.key.into()))).collect();
-        all.sort_unstable();
-        let is_whole = self.node.cluster().is_none_or(Cluster::is_whole);
-        let oldest_ms = if is_whole { self.node.clock().cluster_ms().saturating_sub(DELETIONS_KEPT_MS) } else { 0 };
-        let old = all.partition_point(|(unix_ms, _)| *unix_ms < oldest_ms);
-        all.truncate(old.max(all.len().saturating_sub(count_max.min(DELETIONS_MAX))));
-        for (_, key) in all {
-            self.replace(&mut content, KeyedRow { key: &key, stamp: None, value: None });
-        }
-    }
-
     /// Follows a change of a row in the cluster.
     pub(crate) fn take_row(&self, cluster: &Cluster, key: &str) {
         let mut content = self.content.lock();
-        match cluster.value(ROWS, &self.row_key(key)) {
+        match cluster.value(KEYED, &self.row_key(key)) {
             Some(value) => self.take_later(&mut content, cluster, key, value),
             // The other nodes have deleted the row, and have forgotten the deletion while this node was cut off.
             None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value.is_some()) => {
@@ -188,9 +173,9 @@ impl KeyedTable {
     /// value there.
     fn put(&self, cluster: &Cluster, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let row_key = self.row_key(key);
-        cluster.put(ROWS, &row_key, value, stamp);
+        cluster.put(KEYED, &row_key, value, stamp);
         let mut content = self.content.lock();
-        if let Some(value) = cluster.value(ROWS, &row_key) {
+        if let Some(value) = cluster.value(KEYED, &row_key) {
             self.take_later(&mut content, cluster, key, value);
         }
     }
@@ -202,15 +187,22 @@ impl KeyedTable {
     /// the observer merges the replaced value.
     fn take_later(&self, content: &mut Content, cluster: &Cluster, key: &str, row: (Option<Box<[u8]>>, Stamp)) {
         let (value, stamp) = row;
-        let own = content.row(key).map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));
-        if own < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX {
-            self.replace_observed(content, key, Some(stamp), value.as_deref());
+        let own = content.row(key).filter(|row| !row.is_plain_deletion());
+        let own_stamp = own.map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));
+        match value {
+            Some(value) if own_stamp < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX => {
+                self.replace_observed(content, key, Some(stamp), Some(&value));
+            }
+            // A local deletion has its stamp only until the cluster has the deletion.
+            None if own_stamp.is_some_and(|own| own <= stamp) => self.replace_observed(content, key, None, None),
+            _ => {}
         }
     }
 
     fn replace_observed(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) {
-        if let Some(observer) = &content.observer {
-            observer(key, content.row(key).and_then(|before| before.value), value);
+        let before = content.row(key).and_then(|before| before.value);
+        if let Some(observer) = content.observer.as_ref().filter(|_| before.or(value).is_some()) {
+            observer(key, before, value);
         }
         self.replace(content, KeyedRow { key, stamp, value });
     }

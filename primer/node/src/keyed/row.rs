@@ -88,7 +88,7 @@ impl<'a> KeyedRow<'a> {
         HEAD_BYTES + self.key.len() + self.stamp.map_or(0, |_| STAMP_BYTES) + self.value.map_or(0, <[u8]>::len)
     }
 
-    /// Returns true for a deletion that no other node has to learn of. Such a deletion needs no record.
+    /// Returns true for a deletion without a stamp, which needs no record: the cluster has it, or the table is local.
     pub(super) const fn is_plain_deletion(&self) -> bool {
         self.flags() == DELETED
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_mesh::log::{
-    Admitted, LogNode, Rejection,
+    Admitted, Lives, LogNode, Rejection,
     limits::STALL_MS,
     wire::{Batch, Layout, LogId, Message, Standing, StoredGenerations},
 };
@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     definition::LogDefinition,
     limits::{BACKLOG_BYTES_MAX, BEAT, BLOCKED_MS, MOVE_BYTES, TICK},
-    lives::Lives,
+    lives,
     logs::{Catalog, Input, Logs},
     outbox,
     shared_log::SharedLog,
@@ -32,6 +32,7 @@ use crate::{
     definition::Keeping,
     journal::{Disk, Journal, Store, Sync},
     node::Node,
+    system::random,
 };
 
 #[derive(Debug)]
@@ -78,11 +79,11 @@ impl Driver {
                 );
             }
         }
-        let mut lives = Lives::new(&logs, identity, &generations);
+        let mut lives = lives::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = lives.identity.must_reconcile);
         lives.own.is_stuck = lives.identity.must_reconcile;
         if standing.voter.decided.rank.is_shared && node.journal().is_some_and(|journal| journal.is_damaged) {
-            lives.renew();
+            lives.renew(random());
         }
         let machine = LogNode::new(logs.clock.now_ms(), lives.own.life, lives.own.start, standing, replicas);
         let (waiting, abandoned, flushes) = Default::default();
@@ -196,7 +197,8 @@ impl Driver {
             );
             self.machine.promote(now_ms, self.logs.clock.cluster_ms());
         }
-        if self.lives.must_found && self.machine.is_spread() {
+        let must_found = self.logs.reach.borrow().must_found;
+        if must_found && self.machine.is_spread() {
             self.machine.found(now_ms, self.logs.clock.cluster_ms());
             if node.cluster().is_none() {
                 self.adopt_files();
@@ -225,7 +227,7 @@ impl Driver {
     }
 
     fn look(&mut self, node: &Node) {
-        let reach = self.lives.look(node);
+        let reach = lives::look(&mut self.lives, node);
         self.logs.reach.update(|known| std::mem::replace(known, reach) != *known);
     }
 
@@ -233,7 +235,8 @@ impl Driver {
         tracing::warn!(
             "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
         );
-        self.machine.begin_life(self.lives.renew(), self.lives.own.start);
+        self.lives.renew(random());
+        self.machine.begin_life(self.lives.own.life, self.lives.own.start);
         self.machine.doubt_directory(self.lives.own.start);
         self.lives.identity.must_reconcile = true;
         self.lives.own.is_stuck = true;
@@ -278,7 +281,7 @@ impl Driver {
             }
             Input::Leave => {
                 self.abandoned = Some(self.machine.directory().logs.iter().map(|layout| layout.id).collect());
-                self.lives = Lives::new(&self.logs, None, &StoredGenerations::default());
+                self.lives = lives::begin(&self.logs, None, &StoredGenerations::default());
                 self.machine = LogNode::new(
                     now_ms,
                     self.lives.own.life,

@@ -44,9 +44,6 @@ pub(super) const SEARCH: Duration = Duration::from_secs(5);
 /// Time in which each block is verified once.
 pub(super) const SCRUB_MS: u64 = 30 * 24 * 3600 * 1000;
 
-/// Maximum number of other lives that a node remembers.
-pub(super) const KNOWN_MAX: usize = 256;
-
 /// Maximum number of requests that wait for the task of a group. A consumer has two at most.
 pub(super) const PULLS_MAX: usize = 1 << 16;
 

@@ -12,8 +12,8 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use primer_core::{commit::Refused, message::Parts, trie::Trie};
 use primer_mesh::log::{
-    Amendment, Generations, LogView,
-    wire::{Directory, Life, LogId},
+    Amendment, Generations, Reach,
+    wire::{Directory, LogId},
 };
 use tokio::{
     sync::{Notify, oneshot},
@@ -33,7 +33,6 @@ use super::{
 use crate::{
     budget::Budget,
     clock::Clock,
-    cluster::NodeId,
     inner::Inner,
     journal::{CommitId, Patience},
     log_port::{LogPort, Origin, PreparedRecord},
@@ -108,19 +107,6 @@ pub(super) struct Catalog {
     pub(super) is_spread: bool,
 }
 
-/// Nodes that this one can reach.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Reach {
-    pub(super) own: Life,
-    pub(super) start: u64,
-    pub(super) view: LogView,
-    /// Other nodes that answer, including those whose disks take no writes.
-    pub(super) nodes: BTreeMap<Life, NodeId>,
-    pub(super) names: BTreeMap<Life, String>,
-    /// True if all lives answer that have not ended.
-    pub(super) is_whole: bool,
-}
-
 /// Task that ends with this handle.
 #[derive(Debug)]
 pub(super) struct OwnedTask(pub(super) JoinHandle<()>);
@@ -128,21 +114,6 @@ pub(super) struct OwnedTask(pub(super) JoinHandle<()>);
 impl Drop for OwnedTask {
     fn drop(&mut self) {
         self.0.abort();
-    }
-}
-
-impl Reach {
-    /// Returns the life and the start of this node.
-    pub(super) const fn identity(&self) -> (Life, u64) {
-        (self.own, self.start)
-    }
-
-    pub(super) fn name_of(&self, life: Life) -> String {
-        match self.names.get(&life).filter(|name| !name.is_empty()) {
-            Some(name) => name.clone(),
-            None if life == self.own => "this node".to_owned(),
-            None => format!("{life:016x}"),
-        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::{io, sync::Arc};
 use primer_core::message::Parts;
 use primer_mesh::log::{
     ReplicaWrite, Writes,
-    wire::{Bytes, Checkpoint, Directory, Entry, Layout, Mark, Message, Standing, Voter},
+    wire::{Bytes, Checkpoint, Directory, Entry, Identity, Layout, Mark, Message, Standing, Voter},
 };
 use primer_storage::history::History;
 
@@ -19,7 +19,7 @@ use super::{
     record::{self, Record},
     shared_log,
     stored::{FoundBatches, Places},
-    wire::{Identity, Page},
+    wire::Page,
 };
 use crate::{
     journal::{Disk, Draft, Store, StoreState},

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use primer_mesh::log::wire::{Bytes, Entry, Life, Message as _, Packet, Put};
+use primer_mesh::log::{
+    Reach,
+    wire::{Bytes, Entry, Life, Message as _, Packet, Put},
+};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
@@ -12,7 +15,7 @@ use super::{
     dealing,
     error::LogError,
     limits::{BEAT, PATIENCE, RETRY, TICK},
-    logs::{Input, Logs, Reach},
+    logs::{Input, Logs},
     shared_log::SharedLog,
     wire::{Answer, Frame, Query, Status, fault},
 };

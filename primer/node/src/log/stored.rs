@@ -12,13 +12,11 @@ use std::{
 
 use primer_mesh::log::{
     ReplicaWrite, StoredReplica, Writes,
-    wire::{Batch, Bytes, Entry, LogId, Message, Standing, StoredGenerations},
+    wire::{Batch, Bytes, Entry, Identity, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::{
     Change, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
 };
-
-use super::wire::Identity;
 
 const COMMON: &[u8] = b"L";
 const LOG: &[u8] = b"l";

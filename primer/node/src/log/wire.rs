@@ -272,39 +272,6 @@ pub(crate) struct GroupStatus {
     pub(crate) consumers: u32,
 }
 
-/// Durable life of a node, and its knowledge of other lives.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Identity {
-    #[prost(fixed64, tag = "1")]
-    pub(crate) life: Life,
-    #[prost(uint64, tag = "2")]
-    pub(crate) start: u64,
-    #[prost(message, repeated, tag = "3")]
-    pub(crate) known: Vec<KnownLife>,
-    /// Last generations of the earlier processes.
-    #[prost(message, repeated, tag = "4")]
-    pub(crate) earlier: Vec<Generation>,
-    /// True from the end of a life until all logs are reconciled.
-    #[prost(bool, tag = "5")]
-    pub(crate) must_reconcile: bool,
-}
-
-/// Life of another node.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct KnownLife {
-    #[prost(fixed64, tag = "1")]
-    pub(crate) life: Life,
-    #[prost(uint64, tag = "2")]
-    pub(crate) node: u64,
-    /// Latest start that was seen.
-    #[prost(uint64, tag = "3")]
-    pub(crate) start: u64,
-    #[prost(bool, tag = "4")]
-    pub(crate) has_ended: bool,
-    #[prost(string, tag = "5")]
-    pub(crate) name: String,
-}
-
 impl Verdict {
     pub(super) fn new(consumer: u64, offset: u64, kind: VerdictKind, time_ms: Option<u64>) -> Self {
         let has_usual_time = time_ms.is_none();

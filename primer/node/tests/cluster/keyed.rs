@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{
-    Node,
+    Definition, Node,
     face::{KeyedTable, Saving},
     journal::{BUDGET_BYTES_MIN, Options, Sync},
 };
@@ -299,4 +299,21 @@ async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
         assert_eq!(two.stored().await, rows(&[("later", "2")]));
         assert_eq!(one.end().await, two.end().await);
     }
+}
+
+/// The saved row of a definition must not undo a change that a program makes before it joins its cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_definition_that_is_changed_before_the_join_stays() {
+    let listeners = Listeners::default();
+    let definition = |deliveries_max| Definition { deliveries_max, ..Definition::default() };
+    let first = Process::on(SimDisk::new()).await;
+    join(&first.node, &listeners, 1);
+    first.node.create_queue("jobs", definition(3)).unwrap();
+    first.end().await;
+
+    let second = Process::on(first.disk).await;
+    second.node.queue("jobs").unwrap().redefine(definition(7)).unwrap();
+    join(&second.node, &listeners, 1);
+    assert_eq!(*second.node.queue("jobs").unwrap().definition(), definition(7));
+    second.end().await;
 }

@@ -164,6 +164,8 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
             let will = Will::new(&format!("n/{id}"), id.as_bytes()).qos(1).retain();
             world.connect(at, wire::connect(Version::V5, id).will(will), &[])
         };
+        // A draining node takes over no wills.
+        (1..world.all().end).for_each(|at| world.with(at, |node| node.cluster().unwrap().set_draining(true)));
         let devices = ["back", "dead"].map(|id| device(world, SICK, id));
         let mut watcher = world.connect(SICK, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
         break_card(world, error);
@@ -182,6 +184,47 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         let mut worker = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
         worker.send(&wire::subscribe(Version::V5, 1, &[("$queue/jobs", 1)]));
         assert_eq!(receive(world, &mut worker, 1), ["dead"]);
+    });
+}
+
+/// Regression: the will waited in memory for the card, and ended when the operator pulled the plug to change the card.
+#[test]
+fn a_will_that_a_bad_card_has_refused_outlives_its_node() {
+    each(&[2, 3], |world, error| {
+        let will = Will::new("n/1", b"dead").qos(1);
+        let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
+        let mut worker = world.connect(1, persistent("worker"), &[("$queue/jobs", 1)]);
+        break_card(world, error);
+        drop(device);
+        world.run(2 * SECOND);
+        world.cut_power(SICK);
+        assert_eq!(receive(world, &mut worker, 1), ["dead"]);
+    });
+}
+
+/// Regression: subscribers got the new value, while the cluster retained the old one. After a cut, such a value also
+/// came behind later ones, and stayed the last.
+#[test]
+fn what_subscribers_get_from_a_node_with_a_bad_card_is_retained() {
+    each(&[2], |world, error| {
+        let retain = |world: &mut World, text: &str| {
+            let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+            publisher.send(&wire::publish(Version::V5, "valve", text.as_bytes()).retain().qos(1, 1).build());
+            world.until("a PUBACK", |_| publisher.next()).reason()
+        };
+        let mut watcher = world.connect(1, wire::connect(Version::V5, ""), &[("valve", 1)]);
+        assert_eq!(retain(world, "open"), Some(0));
+        break_card(world, error);
+        assert_ne!(retain(world, "closed"), Some(0), "no disk is known to have the value");
+        assert_eq!(receive(world, &mut watcher, 2), ["open", "closed"]);
+        world.run(5 * SECOND);
+        assert_eq!(watcher.next(), None);
+        mend_card(world);
+        world.run(6 * SECOND);
+        for at in world.all() {
+            let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("valve", 1)]);
+            assert_eq!(receive(world, &mut reader, 1), ["closed"], "at node{at}");
+        }
     });
 }
 

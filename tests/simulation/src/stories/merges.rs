@@ -1,6 +1,6 @@
 //! After a cut, clients end up with the truth, however long the merge takes.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
@@ -77,6 +77,54 @@ fn each_kind_of_subscriber_ends_with_the_retained_value() {
             assert_eq!(got.last().unwrap(), winner, "{name} has {got:?} from publishers at QoS {publisher_qos}");
         }
     }
+}
+
+/// Regression: a full disk refused the first value of a topic in a cut. The message crossed after the cut, and stayed
+/// the last one of the subscribers at the other side.
+#[test]
+fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    world.run(SECOND);
+    world.machines[0].disk.set_fault(Some(FULL));
+    retain(world, 0, "other", "x", 1);
+    world.until("the store has failed", |world| (!world.process(0).is_store_well()).then_some(()));
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    retain(world, 0, "valve", "open", 1);
+    retain(world, 1, "valve", "closed", 1);
+    world.heal();
+    world.run(10 * SECOND);
+    assert_eq!(payloads(world, &mut subscriber), ["closed", "open", "closed"]);
+}
+
+/// Regression: the row of a retained message arrived, and its node died before the message itself had crossed the link.
+#[test]
+fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies() {
+    let mut last_values = BTreeSet::new();
+    for steps in (0..SECOND).step_by(10) {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+        retain(world, 0, "valve", "open", 1);
+        world.slow_down();
+        retain(world, 0, "valve", &"closed".repeat(900), 1);
+        world.run(steps);
+        world.cut_power(0);
+        let last = payloads(world, &mut subscriber).pop();
+        let mut reader = world.connect(1, clean(""), &[("valve", 1)]);
+        assert!(last == payloads(world, &mut reader).pop(), "the node has died after {steps} steps");
+        last_values.insert(last.unwrap());
+    }
+    assert_eq!(last_values.len(), 2, "the node dies before and after the row");
+}
+
+#[test]
+fn a_new_subscriber_gets_a_fresh_retained_value_once() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    world.connect(1, persistent("archive"), &[("valve", 1)]).send(&wire::disconnect());
+    retain(world, 0, "valve", "open", 1);
+    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    assert_eq!(payloads(world, &mut subscriber), ["open"]);
 }
 
 #[test]

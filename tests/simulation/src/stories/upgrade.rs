@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
-use primer::cluster::FEATURE_LEVEL;
+use primer::{
+    Definition, Node,
+    cluster::{FEATURE_LEVEL, Stamp},
+    journal::{Change, Draft, TABLE_STAMP},
+};
 use primer_harness::wire::{self, Version};
 
 use super::{check, simulate};
 use crate::{
-    load::Load,
+    load::{Load, persistent},
     world::{SECOND, World},
 };
 
@@ -65,4 +69,55 @@ fn only_nodes_of_level_1_or_more_get_copies_of_queues() {
     world.run(5 * SECOND);
     let objections = world.objections(0);
     assert!(objections.concat().contains("feature level 0"), "{objections:?}");
+}
+
+/// Stores deletions as the versions before the replicated table did, each kind in a place of its own.
+fn store_older_deletions(node: &Node, stamp: Stamp) {
+    let journal = node.journal().unwrap();
+    let entry = [&stamp.to_bytes()[..], &[0; 8]].concat();
+    let mut draft = Draft::default();
+    draft.change(Change::Put { queue: journal.retained.id, key: (*b"xvalve").into(), value: entry.clone().into() });
+
+    let sessions = journal.store().new_queue();
+    draft.change(Change::Define { queue: sessions, name: (*b"x").into() });
+    draft.change(Change::Put { queue: sessions, key: (*b"pump").into(), value: entry.into() });
+
+    let Some(Change::Remove { queue, .. }) = node.table("settings").change("limit", None) else { unreachable!() };
+    let key = [&[TABLE_STAMP][..], b"limit"].concat().into();
+    draft.change(Change::Put { queue, key, value: stamp.to_bytes().into() });
+    journal.store().submit(draft);
+
+    node.table("$cluster").set("c/queues/orders", Some(&[&stamp.to_bytes()[..], &[1]].concat())).unwrap();
+}
+
+#[test]
+fn deletions_that_an_older_version_has_stored_outlive_the_upgrade() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    let mut pump = world.connect(1, persistent("pump"), &[]);
+    pump.send(&wire::publish(Version::V5, "valve", b"open").retain().build());
+    pump.send(&wire::disconnect());
+    world.with(1, |node| {
+        node.shared_table("settings").set("limit", Some(b"80")).unwrap();
+        node.create_queue("orders", Definition::default()).unwrap();
+    });
+    world.run(2 * SECOND);
+    world.with(0, |node| store_older_deletions(node, node.cluster().unwrap().stamp()));
+    // The second start finds only what the first one has converted.
+    for _ in 0..2 {
+        world.run(2 * SECOND);
+        world.cut_power(0);
+        world.boot(0);
+    }
+    world.heal();
+    world.await_whole();
+    world.run(5 * SECOND);
+    world.with(1, |node| {
+        let cluster = node.cluster().unwrap();
+        assert!(matches!(cluster.retained("valve"), Some((None, _))));
+        assert!(matches!(cluster.session_row("pump"), Some((None, _))));
+        assert_eq!(node.shared_table("settings").get("limit"), None);
+        assert_eq!(node.common_value("queues", "orders"), None);
+    });
 }

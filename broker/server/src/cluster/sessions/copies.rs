@@ -1,7 +1,7 @@
 //! Messages for replicated sessions, on their way from the publisher's node to the holders.
 //!
 //! The publisher waits for all holders. If a holder falls silent or has no room, the publisher's node holds the message
-//! instead, and offers it until the holders have it (hinted handoff; DeCandia et al., Dynamo, 2007).
+//! instead, and offers it until the holders have it. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
 use std::{
     sync::Arc,
@@ -14,6 +14,7 @@ use primer::{
         last_values::Recipient,
         replica::{
             Dot, DotSet, Purpose, Report, Sender, Supply,
+            intake::{Holding, Reaction},
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
         },
     },
@@ -36,29 +37,6 @@ use crate::{
     },
 };
 
-/// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
-pub(crate) const NOT_HELD: Refused = Refused::ByNode(0x11);
-
-/// Result of holding one message for several sessions.
-#[derive(Debug, Default)]
-pub(crate) struct Holding {
-    /// Refusal by a session for which the local node is the first holder.
-    refused: Option<Refused>,
-    /// True if any other session does not have the message.
-    is_partial: bool,
-    /// True if the answer has to wait for the store.
-    pub(crate) awaits_store: bool,
-    /// Number of sessions that had the message already.
-    known: u64,
-}
-
-impl Holding {
-    /// Returns the answer to the sender.
-    pub(crate) fn answer(&self) -> Result<(), Refused> {
-        self.refused.or(self.is_partial.then_some(NOT_HELD)).map_or(Ok(()), Err)
-    }
-}
-
 /// Sends the publications of a burst to the holders that the sessions have [named](Batch::address).
 #[cold]
 pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
@@ -72,15 +50,24 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
         let hub = Arc::clone(&hub);
         let settled = Confirmation::of(1);
         answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
-        // Only the first holder can refuse a message. Silence and `NOT_HELD` leave a copy missing, which this node then
-        // holds. If the silent holder has the message after all, the dot makes both copies one message.
-        sent.then(move |result| match result {
-            Some(Ok(())) => settled.confirm(Ok(())),
-            Some(Err(why)) if why != NOT_HELD => {
-                withdraw(&hub, node, &addressees);
-                settled.confirm(Err(why));
+        sent.then(move |answer| {
+            let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
+            if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
+                let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
+                hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
             }
-            _ => stand_in(&hub, &message, addressees, short, settled),
+            match reaction {
+                Reaction::Confirm => settled.confirm(Ok(())),
+                Reaction::Withdraw(why) => {
+                    withdraw(&hub, node, &addressees);
+                    settled.confirm(Err(why));
+                }
+                Reaction::Reject => {
+                    hub.plane.drops.add(Reason::TooFewCopies, 1);
+                    settled.confirm(Err(Refused::TooFewCopies));
+                }
+                Reaction::StandIn => stand_in(&hub, &message, addressees, short, settled),
+            }
         });
     }
 }
@@ -107,25 +94,19 @@ fn stand_in(
     short: Short,
     mut settled: Arc<Confirmation>,
 ) {
-    hub.plane.drops.add(Reason::NodeBehind, addressees.all.extract_if(.., |one| one.number == 0).count() as u64);
-
-    if short == Short::Reject && !addressees.all.is_empty() {
-        hub.plane.drops.add(Reason::TooFewCopies, 1);
-        return settled.confirm(Err(Refused::TooFewCopies));
-    }
+    addressees.all.retain(Addressee::needs_copy);
     let mut batch = Batch::begin(hub);
     let holding = hold_all(hub, &mut batch, message, &addressees.all, Supply::Repaired, true);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
-    let missing = holding.known + u64::from(holding.is_partial);
-    if short == Short::Wait && missing > 0 && holding.refused.is_none() {
+    if holding.awaits_copies(short) {
         let stored = Confirmation::of(1);
         let outer = settled;
         let both = Confirmation::all([Arc::clone(&stored), hub.replication.await_copies()]).unwrap_or_default();
         both.then(move |answer| outer.confirm(answer.unwrap_or(Ok(()))));
         settled = stored;
     } else {
-        hub.counters.short.add(missing);
+        hub.counters.short.add(holding.missing_copies());
     }
     match (holding.refused, commit) {
         (Some(why), _) => {
@@ -185,13 +166,13 @@ fn hold_all(
     // The sender may not know yet that the disk has failed, and will hold the message itself.
     let may_decide = stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
     batch.next_burst();
-    let is_unqueued_value = was_retained && addressees.iter().any(|one| one.number == 0);
+    let is_unqueued_value = was_retained && addressees.iter().any(|one| !one.needs_copy());
     if is_unqueued_value {
         hub.replication.before_retained(&[Recipient::Unqueued], message.topic());
     }
     for one in addressees {
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
-            holding.is_partial |= one.number > 0;
+            holding.is_partial |= one.needs_copy();
             continue;
         };
         if schema::has_many_ids(&one.note) {
@@ -205,13 +186,13 @@ fn hold_all(
         let mut state = session.lock();
         state.place(hub);
         let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
-            holding.is_partial |= one.number > 0;
+            holding.is_partial |= one.needs_copy();
             continue;
         };
         holding.known += u64::from(replica.messages.has_seen(dot));
         if stands_in {
             replica.messages.offer(batch.now_ms);
-        } else if dot.number > 0 && supply.is_new() {
+        } else if one.needs_copy() && supply.is_new() {
             replica.messages.check_placement(batch.now_ms, one.placement);
         }
         // A message for the last process of this node is old, and must not be parked between new messages.
@@ -220,7 +201,7 @@ fn hold_all(
             && hub.replication.membership().is_starting(batch.now_ms);
         let supply = if is_old { Supply::Repaired } else { supply };
         state.ensure_buffer();
-        if dot.number > 0 {
+        if one.needs_copy() {
             match state.hold(hub, batch, &Held { burst, index: 0, wish, dot, supply, is_first }) {
                 Delivered::Queued(Err(why)) if is_first && !is_old => holding.refused = Some(why),
                 Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,

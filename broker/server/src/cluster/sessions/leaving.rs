@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use primer::journal::{Change, Draft};
 use primer_mqtt::ReasonCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -131,7 +130,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     })
 }
 
-/// Drops the sessions and rows of a cluster that the local node has left.
+/// Drops the sessions of a cluster that the local node has left.
 pub(crate) fn forget_all(hub: &Hub) {
     let _order_guard = hub.replication.order.lock();
     for session in hub.registry.all() {
@@ -140,11 +139,5 @@ pub(crate) fn forget_all(hub: &Hub) {
         }
         session.lock().stop_replicating();
         session.changed.notify_waiters();
-    }
-    let stored = std::mem::take(&mut *hub.replication.stored.lock());
-    if let Some((journal, queue)) = hub.plane.journal().zip(stored.queue) {
-        let mut draft = Draft::default();
-        draft.change(Change::Drop(queue));
-        journal.store().note(draft);
     }
 }

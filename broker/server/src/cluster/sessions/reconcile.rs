@@ -28,7 +28,6 @@ pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
     let (subscriptions, sessions): (Vec<&Box<str>>, _) = keys.iter().partition(|key| key.contains('\0'));
     for key in sessions.into_iter().chain(subscriptions) {
         let Some(rows) = Rows::lock(hub) else { return };
-        rows.store(key);
         match key.split_once('\0') {
             Some((client_id, whole)) => {
                 hub.registry.get(client_id).iter().for_each(|one| subscription(&rows, one, whole));

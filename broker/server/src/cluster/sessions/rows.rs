@@ -1,4 +1,4 @@
-//! Rows about sessions, which every node has in memory and in its store.
+//! Rows about sessions, in the replicated table.
 //!
 //! ```text
 //! client identifier               `SessionRow`
@@ -10,19 +10,15 @@
 use std::sync::Arc;
 
 use parking_lot::ReentrantMutexGuard;
-use primer::{
-    cluster::{
-        Cluster, Confirmation, DELETIONS_KEPT_MS, DELETIONS_MAX, NodeId, Stamp,
-        replica::{
-            claim,
-            wire::{Message as _, Notice, SessionRow, UrgentRow},
-        },
+use primer::cluster::{
+    Cluster, Confirmation, NodeId, Stamp,
+    replica::{
+        claim,
+        wire::{Message as _, Notice, SessionRow, UrgentRow},
     },
-    journal::{Change, Draft, StoreState},
 };
 
 use crate::{
-    cluster::replication::StoredRows,
     hub::Hub,
     schema,
     session::{SessionState, SharedSession},
@@ -61,7 +57,6 @@ impl<'h> Rows<'h> {
 
     pub(super) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         self.cluster.put_session_row(key, value, stamp);
-        self.store(key);
     }
 
     /// Changes or deletes a row without a new claim. `read` is the stamp on which the caller has decided. A claim of
@@ -192,70 +187,6 @@ impl<'h> Rows<'h> {
         let view = self.hub.replication.view();
         let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
         Confirmation::all(answers.chain(self.cluster.subscribe(std::iter::empty())))
-    }
-
-    /// Brings the store up to date for one row.
-    ///
-    /// Each node stores each row. After a power cut of all nodes, the wills of a node that stays off are due.
-    pub(super) fn store(&self, key: &str) {
-        let (Some(journal), Some((value, stamp))) = (self.hub.plane.journal(), self.cluster.session_row(key)) else {
-            return;
-        };
-        let mut stored = self.hub.replication.stored.lock();
-        let known = stored.stamps.get(key);
-        let is_end_of_unknown_session = known.is_none() && value.is_none() && !key.contains('\0');
-        if known == Some(&stamp) || is_end_of_unknown_session {
-            return;
-        }
-        let mut draft = Draft::default();
-        let queue = *stored.queue.get_or_insert_with(|| {
-            let queue = journal.store().new_queue();
-            draft.change(Change::Define { queue, name: schema::SESSION_ROWS.into() });
-            queue
-        });
-        let now_ms = journal.to_steady_ms(self.hub.plane.clock.now_ms()).unwrap_or(0);
-        stored.stamps.insert(key.into(), stamp);
-        match value {
-            Some(_) => drop(stored.deletions.cancel(&key.into())),
-            None => stored.deletions.insert(now_ms + DELETIONS_KEPT_MS, key.into()),
-        }
-        let value = [&*schema::deletion(stamp, now_ms), value.as_deref().unwrap_or_default()].concat().into();
-        draft.change(Change::Put { queue, key: key.as_bytes().into(), value });
-        if let Some(old) = self.pop_old_deletion(&mut stored, now_ms) {
-            draft.change(Change::Remove { queue, key: old.as_bytes().into() });
-        }
-        draft.sync_soon();
-        journal.store().note(draft);
-    }
-
-    /// Forgets the oldest deletion if there are too many, or if it is due and no member is away. Returns its key.
-    fn pop_old_deletion(&self, stored: &mut StoredRows, now_ms: u64) -> Option<Box<str>> {
-        let due_ms = if stored.deletions.len() > DELETIONS_MAX {
-            u64::MAX
-        } else {
-            self.cluster.is_whole().then_some(now_ms)?
-        };
-        let old = stored.deletions.pop_due(due_ms)?;
-        stored.stamps.remove(&old);
-        Some(old)
-    }
-
-    /// Writes the stored rows to the cluster, with their old stamps.
-    pub(crate) fn restore(&self, state: &StoreState) {
-        let Some((queue, known)) = state.queues().find(|(_, one)| &*one.name == schema::SESSION_ROWS) else { return };
-        let mut stored = self.hub.replication.stored.lock();
-        stored.queue = Some(queue);
-        for (key, entry) in &known.entries {
-            let (Ok(key), Some((stamp, at_ms))) = (std::str::from_utf8(key), schema::read_deletion(entry)) else {
-                continue;
-            };
-            let value = entry.get(schema::DELETION_BYTES..).filter(|value| !value.is_empty());
-            self.cluster.put_session_row(key, value, stamp);
-            stored.stamps.insert(key.into(), stamp);
-            if value.is_none() {
-                stored.deletions.insert(at_ms + DELETIONS_KEPT_MS, key.into());
-            }
-        }
     }
 }
 

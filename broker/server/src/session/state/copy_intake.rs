@@ -1,12 +1,16 @@
 //! Delivery to a replicated session. The publisher's node numbers each message and chooses its holders. Each holder
-//! adds the message to its own queue.
+//! adds the message to its own queue. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
 use std::sync::Arc;
 
 use primer::{
     cluster::{
         Receivers, Short,
-        replica::{Admission, Dot, Sender, Supply, wire::Addressee},
+        replica::{
+            Admission, Dot, Sender, Supply,
+            intake::{Arrival, DiskHealth, Intake, Storage},
+            wire::Addressee,
+        },
     },
     drops::Reason,
     journal::Whereabouts,
@@ -114,66 +118,46 @@ impl SessionState {
             return Delivered::Gone;
         };
         let own = cluster.node();
-        let holders = replica.messages.holders().to_vec();
         let short = batch.short(hub, burst.first().topic);
-        let mut is_short = holders.len() < hub.options.cluster.node.redundancy.copies;
-        if is_short && short == Short::Reject {
-            self.count_drops(hub, Reason::TooFewCopies, 1);
-            return Delivered::Queued(Err(Refused::TooFewCopies));
-        }
-        // A message that needs all its copies cannot do without the home's disk.
-        let first = if short == Short::Accept {
-            hub.replication.view().first_holder(&holders)
-        } else {
-            holders.first().copied()
+        let mut message = match replica.messages.address(&hub.replication.view(), short) {
+            Ok(message) => message,
+            Err(why) => {
+                self.count_drops(hub, Reason::TooFewCopies, 1);
+                return Delivered::Queued(Err(why));
+            }
         };
-        let dot = replica.messages.next_dot();
-        let is_first = first == Some(own);
+        let dot = message.dot;
         let mut delivered = Delivered::Live;
-        if holders.contains(&own) {
+        if message.holders.contains(&own) {
             // The own messages of a node have no backlog.
             let supply = Supply::Published(Sender { node: own, is_merging: false });
+            let is_first = message.first == Some(own);
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply, is_first });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
-            // The refusal stands if this node decides, or if every copy is required. No other node has seen the dot,
-            // and taking it back leaves no gap to search for. Otherwise only a copy is missing, and the first holder
-            // decides.
-            if is_first || short != Short::Accept {
-                replica.messages.revoke_dot();
+            if replica.messages.handle_own_refusal(own, &mut message) {
                 return delivered;
             }
             delivered = Delivered::Live;
-            is_short = true;
         }
-        hub.counters.short.add(u64::from(is_short && short == Short::Accept));
-        for node in holders.into_iter().filter(|node| *node != own) {
+        hub.counters.short.add(u64::from(message.counts_as_short()));
+        for node in message.holders.into_iter().filter(|node| *node != own) {
             let Dot { actor, number } = dot;
-            batch.address(index, node, Addressee { actor, number, is_first: first == Some(node), ..addressee.clone() });
+            let is_first = message.first == Some(node);
+            batch.address(index, node, Addressee { actor, number, is_first, ..addressee.clone() });
         }
         delivered
     }
 
     /// Adds a message to the queue, unless the message is held or done.
-    ///
-    /// If the disk takes no writes, a connected client still gets the message, from memory. The result is a refusal
-    /// nevertheless, because such a message is no copy.
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
-        // Only the first holder applies the overflow policy, and only to a new message. Its drops count at all nodes. A
-        // repaired message was accepted before, and must not push out another one.
-        let decides = held.is_first && held.supply.is_new();
-        // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
-        let accepts_short = || hub.options.cluster.short(held.burst.first().topic) == Short::Accept;
-        let journal = hub.plane.journal().filter(|_| self.durable.is_some());
-        // A hung disk counts as failed if another holder stores the message. Otherwise its publisher waits.
-        let is_hung = !held.is_first && journal.is_some_and(|journal| journal.is_hung()) && accepts_short();
-        let unwritable =
-            if is_hung { Some(Refused::DiskFailed) } else { journal.and_then(|one| one.takes_writes().err()) };
-        let is_volatile = unwritable.is_some() && !decides && self.is_connected() && accepts_short();
-        let room = self.check_room(hub, held).and_then(|()| match unwritable {
-            _ if is_volatile => Ok(()),
-            Some(why) => Err(why),
-            None => self.check_disk(hub, held),
+        let arrival = Arrival { dot: held.dot, supply: held.supply, is_first: held.is_first };
+        let short = || hub.options.cluster.short(held.burst.first().topic);
+        let storage = arrival.storage(self.disk_health(hub), self.is_connected(), short);
+        let room = self.check_room(hub, held).and_then(|()| match storage {
+            Storage::Disk => self.check_disk(hub, held),
+            Storage::Memory(_) => Ok(()),
+            Storage::Nowhere(why) => Err(why),
         });
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
@@ -181,45 +165,43 @@ impl SessionState {
         if std::mem::take(&mut replica.may_lack) && hub.replication.membership().is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
-        let refusal = unwritable.map(|why| Delivered::Queued(Err(why)));
-        // A repetition needs no room, and is confirmed like the first copy unless the disk has failed.
-        if replica.messages.has_seen(held.dot) {
-            batch.awaits_earlier = true; // the first copy may still be on its way to the disk
-            return refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live });
-        }
+        let intake = replica.messages.take_in(batch.now_ms, arrival, room);
+        let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
         batch.dot = Some(held.dot);
-        let delivered = match room {
-            // A copy without room: the node drops nothing for it, and fetches it later. The copy is not admitted, so
-            // that later messages see the gap and wait behind it.
-            Err(why) if !decides => {
-                if held.supply.is_new() {
-                    replica.messages.miss(batch.now_ms, held.dot);
-                }
-                Delivered::Queued(Err(why))
+        let delivered = match intake {
+            // A repetition is confirmed like the first copy, which may still be on its way to the disk.
+            Intake::Known => {
+                batch.awaits_earlier = true;
+                refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live })
             }
-            _ => match replica.messages.admit(batch.now_ms, held.dot, held.supply) {
-                // A copy with room, or a new message with room that has to be parked: the policy has nothing to decide.
-                admission if room.is_ok() && (!decides || admission != Admission::Append) => {
-                    let is_stored = self.durable.is_some() && !is_volatile;
-                    let delivered = self.hold_copy(hub, batch, held, admission, is_stored);
-                    refusal.filter(|_| is_volatile).unwrap_or(delivered)
+            Intake::Miss(why) => Delivered::Queued(Err(why)),
+            Intake::Keep(admission) => {
+                let is_stored = self.durable.is_some() && storage == Storage::Disk;
+                let delivered = self.hold_copy(hub, batch, held, admission, is_stored);
+                refusal.unwrap_or(delivered)
+            }
+            Intake::ByPolicy { unparks } => {
+                if unparks {
+                    self.unpark();
                 }
-                // A new message at the first holder, in order or without room. The policy needs the whole queue, so a
-                // lack of room ends the parking, at the cost of the order.
-                _ => {
-                    if room.is_err() || !replica.messages.is_suspended() {
-                        self.unpark();
-                    }
-                    self.hold_by_policy(hub, batch, held)
-                }
-            },
+                self.hold_by_policy(hub, batch, held)
+            }
         };
         batch.dot = None;
-        if !decides && self.is_connected() {
+        if !arrival.decides() && self.is_connected() {
             self.pump(hub, batch.now_ms);
         }
         self.schedule(hub);
         delivered
+    }
+
+    fn disk_health(&self, hub: &Hub) -> DiskHealth {
+        let Some(journal) = hub.plane.journal().filter(|_| self.durable.is_some()) else { return DiskHealth::Sound };
+        match journal.takes_writes() {
+            Err(why) => DiskHealth::Refusing(why),
+            Ok(()) if journal.is_hung() => DiskHealth::Hung,
+            Ok(()) => DiskHealth::Sound,
+        }
     }
 
     /// Checks that a message fits without dropping another message. A follower has twice the room of the home, because

@@ -117,6 +117,7 @@ impl SessionState {
             };
             if item.is_withdrawn() {
                 self.queue.ack(position);
+                self.lose_withdrawn(hub);
                 continue;
             }
             if !rights::may_go(hub, reader.as_deref(), item) {

@@ -16,7 +16,7 @@ use primer::{
 };
 use primer_core::{
     address::SHARE,
-    backlog::{Left, OverflowPolicy, Position},
+    backlog::{Item as _, Left, OverflowPolicy, Position},
 };
 use primer_mqtt::ReasonCode;
 
@@ -198,15 +198,39 @@ impl SessionState {
     }
 
     /// Forgets the messages of failed commits, so that other nodes send them again.
+    ///
+    /// Later messages that are only in memory would overtake them. If these are from other nodes, which never count on
+    /// such a copy, they are fetched again as well.
+    #[cold]
     pub(crate) fn lose_withdrawn(&mut self, hub: &Hub) {
-        let is_lost = |position: &u64| match self.peek(Position(*position)) {
-            Some(Left::Item(item)) => item.is_withdrawn(),
-            Some(Left::Stub(_)) => false,
-            None => true,
-        };
-        let held = self.replica.iter().flat_map(|replica| replica.messages.messages());
-        let lost: Vec<u64> = held.map(|(position, _)| position).filter(is_lost).collect();
-        lost.into_iter().for_each(|position| self.lose(hub, Position(position)));
+        let Some(replica) = &self.replica else { return };
+        let in_flight: BTreeSet<Position> = self.queue.leased().map(|(position, _)| position).collect();
+        let mut lost = Vec::new();
+        let mut has_gap = false;
+        for (position, dot) in replica.messages.messages() {
+            let position = Position(position);
+            let waits = !in_flight.contains(&position);
+            let would_overtake = has_gap && waits && !replica.messages.is_own(dot);
+            let is_lost = match self.peek(position) {
+                Some(Left::Item(item)) => item.is_withdrawn() || (would_overtake && !item.is_durable()),
+                Some(Left::Stub(_)) => false,
+                None => true,
+            };
+            if is_lost {
+                has_gap |= waits;
+                lost.push(position);
+            }
+        }
+        for position in lost {
+            self.lose(hub, position);
+            if !in_flight.contains(&position) {
+                self.remove_all(&[position.0]);
+            }
+        }
+        let is_served = self.is_connected();
+        if let Some(replica) = self.replica.as_mut().filter(|_| has_gap && is_served) {
+            replica.messages.catch_up(); // new messages wait from now on
+        }
     }
 
     /// Records that the local node alone has lost a message.

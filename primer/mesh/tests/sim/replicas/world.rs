@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_mesh::{
     id::NodeId,
-    replica::{Candidate, Dot, Purpose, Report, Sender, Supply},
+    replica::{
+        Candidate, Dot, Purpose, Report, Sender, Supply,
+        intake::{Addressed, Short},
+    },
 };
 
 use super::node::{Content, Node, Stored};
@@ -254,16 +257,17 @@ impl World {
 
     fn publish(&mut self, at: usize) {
         self.counter += 1;
-        let dot = self.nodes[at].replica.next_dot();
+        let node = &mut self.nodes[at];
+        let Addressed { dot, holders, first, .. } = node.replica.address(&node.view, Short::Accept).expect("accepted");
         let content = (at, self.counter);
         let placement = self.nodes[at].replica.placement();
         assert!(self.dots.insert(dot), "seed {}: {dot:?} names two messages", self.seed);
         self.unanswered.insert((content, at), (dot, false));
         // The host's guess may be wrong either way.
         let supply = Supply::Published(Sender { node: NodeId(at as u64), is_merging: self.seed.is_multiple_of(2) });
-        for (rank, holder) in self.nodes[at].replica.holders().to_vec().into_iter().enumerate() {
+        for holder in holders {
             let to = holder.0 as usize;
-            let is_first = rank == 0;
+            let is_first = first == Some(holder);
             if to == at {
                 self.hold(at, (dot, content), supply, is_first);
                 continue;

@@ -74,6 +74,8 @@ struct Task {
     /// View for which all queues have got a turn.
     view: Arc<View>,
     disk: StallDetector<CommitId>,
+    /// Last failed commit whose messages have left their queues.
+    cleared: Option<CommitId>,
 }
 
 impl Task {
@@ -87,6 +89,7 @@ impl Task {
             ticked_ms: None,
             view: Arc::default(),
             disk: StallDetector::default(),
+            cleared: None,
         }
     }
 
@@ -130,6 +133,7 @@ impl Task {
             queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
         }
         let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
+        self.clear_refused(inner);
         Self::receive(inner, packets);
         for _ in 0..SLICE {
             let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
@@ -160,6 +164,18 @@ impl Task {
         let is_unwritable = is_hung || inner.journal().is_some_and(|one| one.takes_writes().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
+        }
+    }
+
+    /// Removes the messages of failed commits before the store takes the next copies. Until then they count as seen, so
+    /// that other nodes would send the later messages first.
+    fn clear_refused(&mut self, inner: &Arc<Inner>) {
+        let Some(journal) = inner.journal().filter(|journal| journal.admits().is_ok()) else { return };
+        let failed = journal.store().last_failed();
+        if std::mem::replace(&mut self.cleared, failed) != failed {
+            for queue in inner.registry.all() {
+                queue.with(inner, |state, _| state.machine.end_void());
+            }
         }
     }
 

@@ -1,0 +1,265 @@
+//! Decisions about one message for a session: who gets it, who may refuse it, where a holder puts it, and who stands
+//! in for a holder that cannot take it (hinted handoff; DeCandia et al., Dynamo, 2007).
+//!
+//! 1. The publisher's node calls [`Replica::address`], and sends the message to the holders.
+//! 2. Each holder calls [`Arrival::storage`] and [`Replica::take_in`], and answers with a [`Holding`].
+//! 3. The publisher's node calls [`Reaction::to`] for each answer. If it has to stand in, it holds the message as in
+//!    step 2, and [`Holding::awaits_copies`] says whether the publisher has to wait.
+
+#[cfg(test)]
+mod tests;
+
+use primer_core::commit::Refused;
+use serde::{Deserialize, Serialize};
+
+use super::{Admission, Dot, Replica, Supply, View};
+use crate::id::NodeId;
+
+/// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
+pub const NOT_HELD: Refused = Refused::ByNode(0x11);
+
+/// Treatment of a message while too few nodes can take a copy. A later variant is stricter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Short {
+    /// Acknowledges and counts the message, and copies it later.
+    #[default]
+    Accept,
+    /// Stores and delivers the message, and holds the acknowledgement back until the copies exist.
+    Wait,
+    /// Refuses the message.
+    Reject,
+}
+
+/// New message at the publisher's node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Addressed {
+    /// Identifier of the message.
+    pub dot: Dot,
+    /// Nodes that get the message.
+    pub holders: Vec<NodeId>,
+    /// Holder that accepts or refuses the message.
+    pub first: Option<NodeId>,
+    /// True if the message gets fewer copies than it should have.
+    pub is_short: bool,
+    short: Short,
+}
+
+/// State of a holder's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskHealth {
+    /// The disk takes writes, or the session is not stored.
+    Sound,
+    /// The disk has finished no write for seconds.
+    Hung,
+    /// The disk has failed, or its file system is full.
+    Refusing(Refused),
+}
+
+/// Message that has reached a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Arrival {
+    /// Identifier of the message.
+    pub dot: Dot,
+    /// Way on which it has come.
+    pub supply: Supply,
+    /// True if the local node accepts or refuses the message. Other holders only need room.
+    pub is_first: bool,
+}
+
+/// Place in which a holder can keep a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Storage {
+    /// In the store, if that has room.
+    Disk,
+    /// In memory, for the connected client. The answer is this refusal, because such a message is no copy.
+    Memory(Refused),
+    /// In neither place.
+    Nowhere(Refused),
+}
+
+/// Work of a holder for one message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intake {
+    /// None: the message is held or done.
+    Known,
+    /// Answer that there is no room. Nothing is dropped for the message, and the replica fetches it later.
+    Miss(Refused),
+    /// Put the message in this place.
+    Keep(Admission),
+    /// Queue the message as a broker without a cluster does, by the overflow policy.
+    ByPolicy {
+        /// True if the parked messages go into the queue first.
+        unparks: bool,
+    },
+}
+
+/// Result of holding one message for several sessions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Holding {
+    /// Refusal by a session for which the local node is the first holder.
+    pub refused: Option<Refused>,
+    /// True if any other session does not have the message.
+    pub is_partial: bool,
+    /// True if the answer has to wait for the store.
+    pub awaits_store: bool,
+    /// Number of sessions that had the message already.
+    pub known: u64,
+}
+
+/// Work of the publisher's node after the answer of a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reaction {
+    /// Count the copy.
+    Confirm,
+    /// Refuse the publish, and end the message at the followers.
+    Withdraw(Refused),
+    /// Refuse the publish, because a copy is missing.
+    Reject,
+    /// Hold the message in place of the holder.
+    StandIn,
+}
+
+impl Replica {
+    /// Numbers a new message, and chooses the holder that decides about it.
+    ///
+    /// # Errors
+    /// Too few nodes answer for [`Short::Reject`].
+    pub fn address(&mut self, view: &View, short: Short) -> Result<Addressed, Refused> {
+        let holders = self.holders().to_vec();
+        let is_short = holders.len() < view.copies;
+        if is_short && short == Short::Reject {
+            return Err(Refused::TooFewCopies);
+        }
+        // A message that needs all its copies cannot do without the home's disk.
+        let first = if short == Short::Accept { view.first_holder(&holders) } else { holders.first().copied() };
+        Ok(Addressed { dot: self.next_dot(), holders, first, is_short, short })
+    }
+
+    /// Handles the refusal of a message by the publisher's own node. Returns true if the publish is refused: if that
+    /// node decides, or if every copy is required. Otherwise only a copy is missing.
+    ///
+    /// # Panics
+    /// Panics if the replica has numbered another message since.
+    pub fn handle_own_refusal(&mut self, own: NodeId, message: &mut Addressed) -> bool {
+        assert_eq!(message.dot, self.last, "no other node has seen the dot, and taking it back leaves no gap");
+        let is_refused = message.first == Some(own) || message.short != Short::Accept;
+        if is_refused {
+            self.revoke_dot();
+        }
+        message.is_short = true;
+        is_refused
+    }
+
+    /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
+    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>) -> Intake {
+        let Arrival { dot, supply, .. } = arrival;
+        if self.has_seen(dot) {
+            return Intake::Known;
+        }
+        // The copy is not admitted, so that later messages see the gap and wait behind it.
+        if let Some(why) = room.err().filter(|_| !arrival.decides()) {
+            if supply.is_new() {
+                self.miss(now_ms, dot);
+            }
+            return Intake::Miss(why);
+        }
+        let admission = self.admit(now_ms, dot, supply);
+        assert_ne!(admission, Admission::Known, "the message is neither held nor done");
+        // The policy has nothing to decide about a copy, or about a message that has room and has to be parked.
+        if room.is_ok() && (!arrival.decides() || admission != Admission::Append) {
+            return Intake::Keep(admission);
+        }
+        let unparks = match room {
+            Ok(()) => !self.is_suspended(),
+            // The policy needs the whole queue to make room, so the parking ends, at the cost of the order.
+            Err(Refused::QueueFull | Refused::MemoryFull) => true,
+            // No policy helps against the disk. The message is refused, and must not let others out of order.
+            Err(_) => false,
+        };
+        Intake::ByPolicy { unparks }
+    }
+}
+
+impl Addressed {
+    /// Returns true if the message is to be acknowledged although it lacks a copy.
+    #[must_use]
+    pub fn counts_as_short(&self) -> bool {
+        self.is_short && self.short == Short::Accept
+    }
+}
+
+impl Arrival {
+    /// Returns true if the local node applies the overflow policy, whose drops count at all nodes. A repaired message
+    /// was accepted before, and must not push out another one.
+    #[must_use]
+    pub const fn decides(self) -> bool {
+        self.is_first && self.supply.is_new()
+    }
+
+    /// Returns the place in which the message can be kept. `short` is asked only if the disk is not sound.
+    pub fn storage(self, disk: DiskHealth, is_connected: bool, short: impl Fn() -> Short) -> Storage {
+        let why = match disk {
+            DiskHealth::Refusing(why) => why,
+            // A hung disk counts as failed if another holder stores the message. Otherwise its publisher waits.
+            DiskHealth::Hung if !self.is_first && short() == Short::Accept => Refused::DiskFailed,
+            DiskHealth::Hung | DiskHealth::Sound => return Storage::Disk,
+        };
+        // Reports name a message in memory as held, which would end the wait of a publisher for all copies.
+        if is_connected && !self.decides() && short() == Short::Accept {
+            Storage::Memory(why)
+        } else {
+            Storage::Nowhere(why)
+        }
+    }
+}
+
+impl Storage {
+    /// Returns the reason why the message gets no durable copy here.
+    #[must_use]
+    pub const fn refusal(self) -> Option<Refused> {
+        match self {
+            Self::Disk => None,
+            Self::Memory(why) | Self::Nowhere(why) => Some(why),
+        }
+    }
+}
+
+impl Holding {
+    /// Returns the answer to the sender.
+    ///
+    /// # Errors
+    /// The refusal by a first holder, or else [`NOT_HELD`] if any copy is missing.
+    pub fn answer(&self) -> Result<(), Refused> {
+        self.refused.or(self.is_partial.then_some(NOT_HELD)).map_or(Ok(()), Err)
+    }
+
+    /// Returns the number of copies that are missing after a stand-in. A node that is a holder itself adds none.
+    #[must_use]
+    pub fn missing_copies(&self) -> u64 {
+        self.known + u64::from(self.is_partial)
+    }
+
+    /// Returns true if the publisher has to wait after a stand-in, until all holders have their messages.
+    #[must_use]
+    pub fn awaits_copies(&self, short: Short) -> bool {
+        short == Short::Wait && self.missing_copies() > 0 && self.refused.is_none()
+    }
+}
+
+impl Reaction {
+    /// Returns the reaction to the answer of a holder; `answer` is `None` if the holder has fallen silent.
+    /// `needs_copy` is false for a message that is only passed on to a connected client.
+    ///
+    /// Only the first holder can refuse a message. Silence and [`NOT_HELD`] leave a copy missing. If a silent holder
+    /// has the message after all, the dot makes both copies one message.
+    #[must_use]
+    pub fn to(answer: Option<Result<(), Refused>>, short: Short, needs_copy: bool) -> Self {
+        match answer {
+            Some(Ok(())) => Self::Confirm,
+            Some(Err(why)) if why != NOT_HELD => Self::Withdraw(why),
+            _ if short == Short::Reject && needs_copy => Self::Reject,
+            _ => Self::StandIn,
+        }
+    }
+}

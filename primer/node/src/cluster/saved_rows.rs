@@ -1,0 +1,118 @@
+//! The durable side of the replicated table: every deletion, and the values that have no other place in the store.
+//!
+//! The feed decides which rows there are, and when a deletion is forgotten. This module follows it, and decides
+//! nothing. The rows are the entries of one queue of the store, under their keys in the feed:
+//!
+//! ```text
+//! u64 cluster time in milliseconds, u64 node, u64 steady milliseconds at which the row was saved (little-endian);
+//! the value as it travels between nodes, or nothing for a deletion
+//! ```
+
+use primer_mesh::{feed::Unsaved, id::Stamp, wire::Content as _};
+
+use super::content::{Common, RETAINED, common_key};
+use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
+
+/// Name of the queue in the store.
+const NAME: &[u8] = b"X";
+
+/// Row as a start has found it.
+#[derive(Debug)]
+pub(super) struct SavedRow {
+    pub(super) key: Box<[u8]>,
+    pub(super) value: Option<Common>,
+    pub(super) stamp: Stamp,
+    pub(super) saved_steady_ms: u64,
+}
+
+impl SavedRow {
+    fn read(key: &[u8], entry: &[u8]) -> Option<Self> {
+        let (stamp, rest) = Stamp::read(entry)?;
+        let (saved, encoded) = rest.split_first_chunk()?;
+        let value = if encoded.is_empty() { None } else { Some(Common::decode(0, encoded)?) };
+        Some(Self { key: key.into(), value, stamp, saved_steady_ms: u64::from_le_bytes(*saved) })
+    }
+}
+
+/// Rows of the cluster in the store of a node.
+#[derive(Debug, Default)]
+pub(crate) struct SavedRows {
+    /// Queue in the store, from the first row on.
+    queue: Option<QueueId>,
+    /// Rows that the start has found, until the node joins its cluster.
+    found: Vec<SavedRow>,
+    /// Prefixes of the keys whose rows are not saved.
+    skipped: Vec<Vec<u8>>,
+    has_left: bool,
+}
+
+impl SavedRows {
+    pub(crate) fn find(state: &StoreState) -> Self {
+        let Some((queue, known)) = state.queues().find(|(_, one)| &*one.name == NAME) else { return Self::default() };
+        let found = known.entries.iter().filter_map(|(key, entry)| SavedRow::read(key, entry)).collect();
+        Self { queue: Some(queue), found, ..Self::default() }
+    }
+
+    pub(super) fn take_found(&mut self) -> Vec<SavedRow> {
+        std::mem::take(&mut self.found)
+    }
+
+    /// Saves no rows of a table whose keys begin with `prefix`.
+    pub(crate) fn skip(&mut self, table: &str, prefix: &str) {
+        self.skipped.push(common_key(table, prefix));
+    }
+
+    /// Changes a saved value while the node is in no cluster. The new row is just later than the one that it replaces,
+    /// and so loses against each change that the node has missed.
+    pub(crate) fn revise(&mut self, journal: &Journal, table: &str, key: &str, value: Option<&[u8]>) {
+        let key = common_key(table, key);
+        let value = value.map(|value| Common::Text(value.into()));
+        let Some(row) = self.found.iter_mut().find(|row| *row.key == *key && row.value != value) else { return };
+        row.value.clone_from(&value);
+        row.stamp = row.stamp.after(row.stamp);
+        let change = Unsaved::Row { key: key.into(), value, stamp: row.stamp };
+        let steady_ms = row.saved_steady_ms;
+        self.save(journal, steady_ms, vec![change]);
+    }
+
+    /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.
+    pub(super) fn save(&mut self, journal: &Journal, steady_ms: u64, mut changes: Vec<Unsaved<Common>>) {
+        changes.retain(|(Unsaved::Row { key, .. } | Unsaved::Gone(key))| {
+            !self.skipped.iter().any(|prefix| key.starts_with(prefix))
+        });
+        if changes.is_empty() || self.has_left {
+            return;
+        }
+        let store = journal.store();
+        let mut draft = Draft::default();
+        let queue = *self.queue.get_or_insert_with(|| {
+            let queue = store.new_queue();
+            draft.change(Change::Define { queue, name: NAME.into() });
+            queue
+        });
+        for change in changes {
+            match change {
+                Unsaved::Row { key, value, stamp } => {
+                    // Whether the deletion of a retained message gets a sync depends on the QoS of its publish.
+                    if key.first() != Some(&RETAINED) {
+                        draft.sync_soon();
+                    }
+                    let mut entry = [&stamp.to_bytes()[..], &steady_ms.to_le_bytes()].concat();
+                    value.iter().for_each(|value| value.encode(0, &mut entry));
+                    draft.change(Change::Put { queue, key: (*key).into(), value: entry.into() });
+                }
+                Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
+            }
+            // One draft for each row: the store groups drafts, and refuses one that no segment has room for.
+            store.note(std::mem::take(&mut draft));
+        }
+    }
+
+    /// Removes the rows of a cluster that the node has left.
+    pub(crate) fn clear(&mut self, journal: &Journal) {
+        self.has_left = true;
+        let mut draft = Draft::default();
+        self.queue.take().into_iter().for_each(|queue| draft.change(Change::Drop(queue)));
+        journal.store().note(draft);
+    }
+}
