@@ -21,7 +21,7 @@ use primer_core::message::NEVER_MS;
 use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 
 /// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
-const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+pub(crate) const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 
 /// Time after the start in which a step of the wall clock counts as its first setting, in milliseconds. A later step
 /// says nothing about the time without a process.
@@ -68,8 +68,8 @@ pub struct Stamp {
     pub wall_ms: u64,
     /// Cluster time.
     pub cluster_ms: u64,
-    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, and
-    /// has not been set since. Its correction must not count as time without a process.
+    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, or
+    /// has been set back since. Its correction must not count as time without a process.
     pub lag_ms: u64,
 }
 
@@ -197,7 +197,9 @@ impl Clock {
     pub fn stamp(&self) -> Stamp {
         let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
         let wall_ms = wall_ms();
-        let lag_ms = self.shared.boot.lock().map_or(0, |boot| boot.lag_ms(self.now_ms(), wall_ms));
+        // In the first process, steady time is what the wall clock would show if nobody had set it.
+        let expected_ms = self.shared.boot.lock().map_or(steady_ms, |boot| boot.expected_wall_ms(self.now_ms()));
+        let lag_ms = lag_ms(expected_ms, wall_ms);
         Stamp { steady_ms, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
     }
 
@@ -223,12 +225,15 @@ fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
     wall_ms.checked_sub(last.probable_wall_ms()).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
 }
 
+/// Returns the [lag](Stamp::lag_ms) of the wall clock. A lag beyond the longest pause that counts needs no note.
+fn lag_ms(expected_ms: u64, wall_ms: u64) -> u64 {
+    expected_ms.checked_sub(wall_ms).filter(|lag_ms| (DRIFT_MS_MAX..=OFF_MS_MAX).contains(lag_ms)).unwrap_or(0)
+}
+
 impl Boot {
-    /// Returns the [lag](Stamp::lag_ms) of the wall clock. A lag beyond the longest pause that counts needs no note.
-    fn lag_ms(self, now_ms: u64, wall_ms: u64) -> u64 {
-        let is_set = wall_ms.abs_diff(self.wall_ms.saturating_add(now_ms)) >= CLOCKS_APART_MS;
-        let lag_ms = self.last.probable_wall_ms().saturating_sub(self.wall_ms);
-        if is_set || lag_ms > OFF_MS_MAX { 0 } else { lag_ms }
+    /// Returns the earliest time that a right wall clock can show.
+    fn expected_wall_ms(self, now_ms: u64) -> u64 {
+        self.last.probable_wall_ms().max(self.wall_ms).saturating_add(now_ms)
     }
 }
 

@@ -68,3 +68,7 @@ pub(super) const FOLLOWER_STEPS: u64 = 2;
 pub(super) const PROVISIONAL_REQUESTS: usize = 8;
 /// Time for which the alarm about a history that has lost stays on.
 pub(super) const DIVERGENCE_ALARM_MS: u64 = 3_600_000;
+/// The year 2020. A clock that shows an earlier time has not been set.
+pub(super) const CLOCK_SET_FROM_UNIX_MS: u64 = 1_577_836_800_000;
+/// Time after which a clock that went far back is believed. NTP sets the clock of a box sooner after its start.
+pub(super) const CLOCK_SETTLED_MS: u64 = 3_600_000;

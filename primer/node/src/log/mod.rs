@@ -1,5 +1,6 @@
 //! Logs: records in one order, replicated by chains, which any number of readers can replay. Begin with [`Log`].
 
+mod aging;
 mod appender;
 mod commands;
 mod copies;

@@ -3,16 +3,14 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use primer_mesh::{
-    log::{
-        TRIM,
-        wire::{Bytes, Entry, Layout, LogId, Message},
-    },
-    wall_clock::WallTime,
+use primer_mesh::log::{
+    TRIM,
+    wire::{Bytes, Entry, Layout, LogId, Message},
 };
 use tokio::time::timeout;
 
 use super::{
+    aging::{Aging, ClockReading},
     definition::LogDefinition,
     error::LogError,
     limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
@@ -46,13 +44,15 @@ struct Chores {
 pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
+    let Some(mut aging) = logs.node().map(|node| Aging::new(&node)) else { return };
     while let Some(node) = logs.node() {
         let all = logs.all();
+        let reading = if all.is_empty() { None } else { aging.read_clocks(&node) };
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&node)) / 32 / all.len().max(1) as u64;
         for log in &all {
-            chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64)).await;
+            chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), reading).await;
         }
         make_room(&node, all.clone()).await;
         let is_full = is_full(&node);
@@ -149,7 +149,7 @@ pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64
 }
 
 impl Chores {
-    async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64) {
+    async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64, reading: Option<ClockReading>) {
         if log.state.lock().must_reconcile {
             if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
                 let logs = node.logs();
@@ -162,7 +162,7 @@ impl Chores {
         let done = self
             .move_records(node, log, move_bytes)
             .await
-            .and(self.retain(node, log).await)
+            .and(self.retain(log, reading).await)
             .and(self.label(log).await)
             .and(self.scrub(node, log).await);
         if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
@@ -213,7 +213,7 @@ impl Chores {
     ///
     /// The head comes first. Another replica steps in a little later, because a head with a small disk may not have the
     /// records that exceed the age or the size of the log.
-    async fn retain(&mut self, node: &Node, log: &Arc<SharedLog>) -> io::Result<()> {
+    async fn retain(&mut self, log: &Arc<SharedLog>, reading: Option<ClockReading>) -> io::Result<()> {
         let (status, definition, is_head) = {
             let state = log.state.lock();
             (state.status(), Arc::clone(&state.definition), state.is_head)
@@ -231,8 +231,8 @@ impl Chores {
                 .iter()
                 .fold(first, |first, gap| if (gap.first..gap.end).contains(&first) { gap.end } else { first });
         }
-        if let WallTime::Agreed(unix_ms) = node.inner.clock.wall_time()
-            && let Some(age_ms) = definition.age_max.map(millis)
+        if let Some(age_ms) = definition.age_max.map(millis)
+            && let Some(unix_ms) = reading.map(|reading| reading.unix_ms_for(age_ms))
             && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms, 1)
         {
             // A hole behind old records may have young ones.

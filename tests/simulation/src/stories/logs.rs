@@ -333,3 +333,19 @@ fn a_log_that_was_created_on_an_old_image_is_kept() {
     assert_eq!(take_all(world, &mut reader, 3).iter().map(Publish::text).collect::<Vec<_>>(), ["kept"]);
     assert_eq!(numbers(world, first), [1, 2, 3]);
 }
+
+/// Regression: a lone node deleted all records of a log when its clock showed the next month for a moment.
+#[test]
+fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {
+    const MONTH_MS: i64 = 30 * 24 * 3600 * 1000;
+    let world = &mut World::start_with(0, &[FEATURE_LEVEL], [Workload::Log].into(), Observers::default());
+    world.run(5 * SECOND);
+    append(world, 0, 1..=10);
+    world.machines[0].clock.set_ahead(MONTH_MS);
+    for _ in 0..2 {
+        world.run(10 * SECOND);
+        assert_eq!(numbers(world, 0), Vec::from_iter(1..=10));
+        world.cut_power(0);
+        world.boot(0);
+    }
+}

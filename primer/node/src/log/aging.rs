@@ -1,0 +1,204 @@
+//! The time by which records of logs become too old (docs/decisions/0064).
+//!
+//! That is the time of day, unless it has leapt forward by more than a week. A box may have been off for so long, or
+//! have a wrong date from a bad source, and cannot tell which. Records therefore age as if there had been no leap,
+//! until their maximum age has passed since the leap. By then, all records from before it are too old by any clock.
+//!
+//! An *offset* is the time of day minus the steady time, in milliseconds.
+//!
+//! ```text
+//! table "$logs", key "time"   u8 version 1, i64 offset; after a leap also i64 offset before it, u64 its steady time
+//! ```
+
+use primer_mesh::wall_clock::WallTime;
+
+use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS};
+use crate::{clock::OFF_MS_MAX, node::Node};
+
+const TABLE: &str = "$logs";
+const KEY: &str = "time";
+const VERSION: u8 = 1;
+
+/// Step of the time of day by more than [`OFF_MS_MAX`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Leap {
+    offset_before_ms: i64,
+    steady_ms: u64,
+}
+
+/// Stored knowledge about the time of day.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct History {
+    /// Offset from which leaps are measured.
+    offset_ms: i64,
+    leap: Option<Leap>,
+}
+
+/// Detector of leaps.
+#[derive(Debug, Default)]
+pub(super) struct Aging {
+    history: History,
+    /// Steady time since which the clock has been far behind the history.
+    behind_since_ms: Option<u64>,
+}
+
+/// One reading of the clocks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClockReading {
+    unix_ms: u64,
+    steady_ms: u64,
+    leap: Option<Leap>,
+}
+
+impl Aging {
+    /// Creates the detector from the stored history.
+    pub(super) fn new(node: &Node) -> Self {
+        let stored = node.inner.tables.value(TABLE, KEY).and_then(|bytes| History::from_bytes(&bytes));
+        Self { history: stored.unwrap_or_default(), behind_since_ms: None }
+    }
+
+    /// Reads the clocks, and stores a changed history. Returns `None` while the members disagree about the time of day.
+    pub(super) fn read_clocks(&mut self, node: &Node) -> Option<ClockReading> {
+        let clock = &node.inner.clock;
+        let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
+        let before = self.history;
+        let reading = self.handle_time(unix_ms, clock.stamp().steady_ms);
+        if reading.leap.is_some() && reading.leap != before.leap {
+            tracing::warn!(
+                "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box \
+                 was not off for so long, check its clock"
+            );
+        }
+        if self.history != before {
+            // If the entry is lost, the next process finds the same leap again.
+            let _ = node.table(TABLE).set(KEY, Some(&self.history.to_bytes()));
+        }
+        Some(reading)
+    }
+
+    fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
+        let offset_ms = unix_ms.cast_signed().saturating_sub_unsigned(steady_ms);
+        let step_ms = offset_ms.abs_diff(self.history.offset_ms);
+        let is_far = step_ms > OFF_MS_MAX;
+        let behind_since_ms = self.behind_since_ms.take().unwrap_or(steady_ms);
+        if unix_ms < CLOCK_SET_FROM_UNIX_MS {
+            // The clock has not been set, and says nothing.
+        } else if is_far && offset_ms > self.history.offset_ms {
+            self.history.add_leap(offset_ms, steady_ms);
+        } else if is_far && steady_ms < behind_since_ms + CLOCK_SETTLED_MS {
+            // A box without a clock battery boots with the date of its image. The return from there is no leap.
+            self.behind_since_ms = Some(behind_since_ms);
+        } else if is_far {
+            self.history = History { offset_ms, leap: None };
+        } else if step_ms > CLOCK_SETTLED_MS {
+            // Small steps must not add up to a leap.
+            self.history.offset_ms = offset_ms;
+        }
+        ClockReading { unix_ms, steady_ms, leap: self.history.leap }
+    }
+}
+
+impl ClockReading {
+    /// Returns the time of day for a log whose records have the maximum age `age_ms`.
+    pub(super) fn unix_ms_for(self, age_ms: u64) -> u64 {
+        match self.leap.filter(|leap| self.steady_ms < leap.steady_ms.saturating_add(age_ms)) {
+            Some(leap) => self.unix_ms.min(self.steady_ms.saturating_add_signed(leap.offset_before_ms)),
+            None => self.unix_ms,
+        }
+    }
+}
+
+impl History {
+    fn add_leap(&mut self, offset_ms: i64, steady_ms: u64) {
+        let offset_before_ms = std::mem::replace(&mut self.offset_ms, offset_ms);
+        let is_first_setting = steady_ms.saturating_add_signed(offset_before_ms) < CLOCK_SET_FROM_UNIX_MS;
+        // The leaps of one week count as one. Otherwise, a box that is off most of the time would never age a record.
+        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(OFF_MS_MAX));
+        if !is_first_setting && !has_recent_leap {
+            self.leap = Some(Leap { offset_before_ms, steady_ms });
+        }
+    }
+
+    fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = vec![VERSION];
+        bytes.extend(self.offset_ms.to_le_bytes());
+        if let Some(leap) = self.leap {
+            bytes.extend(leap.offset_before_ms.to_le_bytes());
+            bytes.extend(leap.steady_ms.to_le_bytes());
+        }
+        bytes
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (numbers, _) = bytes.strip_prefix(&[VERSION])?.as_chunks();
+        let (offset, rest) = numbers.split_first()?;
+        let leap = rest.first_chunk().map(|[offset_before, steady]| Leap {
+            offset_before_ms: i64::from_le_bytes(*offset_before),
+            steady_ms: u64::from_le_bytes(*steady),
+        });
+        Some(Self { offset_ms: i64::from_le_bytes(*offset), leap })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    const TODAY_MS: u64 = 1_790_000_000_000;
+    const AGE_MS: u64 = 10 * DAY_MS;
+
+    /// Returns the day by which records age, after a box has run for some days and its clock shows another day.
+    fn aging_day(aging: &mut Aging, days_run: u64, day_shown: u64) -> u64 {
+        let reading = aging.handle_time(TODAY_MS + day_shown * DAY_MS, TODAY_MS + days_run * DAY_MS);
+        (reading.unix_ms_for(AGE_MS) - TODAY_MS) / DAY_MS
+    }
+
+    #[test]
+    fn a_leap_counts_after_the_maximum_age() {
+        let mut aging = Aging::default();
+        assert_eq!([0, 9, 10].map(|days| aging_day(&mut aging, days, days + 30)), [0, 9, 40]);
+    }
+
+    #[test]
+    fn a_corrected_leap_does_not_hide_the_next_one() {
+        let mut aging = Aging::default();
+        for (days_run, day_shown) in [(0, 30), (1, 1), (2, 2), (20, 50)] {
+            assert_eq!(aging_day(&mut aging, days_run, day_shown), days_run);
+        }
+    }
+
+    #[test]
+    fn records_age_on_a_box_that_runs_one_day_in_a_fortnight() {
+        let mut aging = Aging::default();
+        for days_run in 0..100 {
+            let lag_days = 14 * days_run - aging_day(&mut aging, days_run, 14 * days_run);
+            assert!(lag_days <= 14 * 7, "{lag_days} days behind after {days_run} days of work");
+        }
+    }
+
+    #[test]
+    fn a_box_that_boots_in_1970_or_with_the_date_of_its_image_has_no_leap() {
+        for boot_ms in [5, TODAY_MS - 400 * DAY_MS] {
+            let mut aging = Aging::default();
+            for day in 1..30 {
+                let steady_ms = TODAY_MS + day * DAY_MS / 3;
+                aging.handle_time(boot_ms, steady_ms);
+                assert_eq!(aging.handle_time(TODAY_MS + day * DAY_MS, steady_ms).leap, None);
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_setting_of_a_clock_is_no_leap() {
+        assert_eq!(Aging::default().handle_time(TODAY_MS, 5).leap, None);
+    }
+
+    #[test]
+    fn a_history_is_read_as_written() {
+        for leap in [None, Some(Leap { offset_before_ms: -3, steady_ms: 4 })] {
+            let history = History { offset_ms: -5, leap };
+            assert_eq!(History::from_bytes(&history.to_bytes()), Some(history));
+        }
+    }
+}
