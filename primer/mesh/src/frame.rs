@@ -44,6 +44,8 @@ pub enum Frame<V, C> {
         misses: Vec<NodeId>,
         /// Times of the sender.
         times: Times,
+        /// True if messages for the receiver wait for seconds at the sender.
+        is_slow: bool,
     },
     /// Frame for a node that its sender does not reach directly.
     Relay {

@@ -37,7 +37,7 @@ struct Member {
     /// True if the disk has failed, hangs or has no free space.
     is_unwritable: bool,
     is_unsteady: bool,
-    /// True if messages for the node wait for seconds.
+    /// True if messages to or from the node wait for seconds.
     is_slow: bool,
     /// `ahead` or `behind`, if the clock is far off.
     clock: Option<String>,

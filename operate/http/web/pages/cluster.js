@@ -14,7 +14,7 @@ const notes = (node) => [
   node.is_draining && 'draining',
   node.is_unwritable ? 'its disk takes no writes' : node.is_full && 'full',
   node.is_unsteady && 'comes and goes',
-  node.is_slow && 'messages for it wait for seconds',
+  node.is_slow && 'messages to or from it wait for seconds',
 ].filter(Boolean).map((text) => trouble('warning', text));
 
 /** @param {import('../live.js').Schemas['Heal']} heal */

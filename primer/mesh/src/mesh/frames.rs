@@ -198,7 +198,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         peer.hear(now_ms);
         match frame {
             Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
-            Frame::Beat { heard, misses, times } => {
+            Frame::Beat { heard, misses, times, is_slow } => {
+                peer.life.is_slow_there = is_slow;
                 peer.life.misses = misses.into_iter().collect();
                 peer.life.recent_bytes = 0;
                 if heard != peer.life.heard_there {

@@ -12,7 +12,7 @@ pub struct PeerInfo {
     pub presence: Presence,
     /// See [`Mesh::unsteady`].
     pub is_unsteady: bool,
-    /// True if the node answers heartbeats, while messages wait for seconds.
+    /// True if the node answers heartbeats, while messages to or from it wait for seconds.
     pub is_slow: bool,
     /// True if the node answers, and its subscriptions and other rows have not all arrived yet.
     pub is_syncing: bool,
@@ -49,7 +49,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             node: *node,
             presence: peer.presence,
             is_unsteady: peer.life.is_unsteady,
-            is_slow: peer.life.is_slow,
+            is_slow: peer.life.is_slow || peer.life.is_slow_there && peer.presence == Presence::Steady,
             is_syncing: peer.presence == Presence::Steady && !peer.life.has_told,
             through: match peer.sending {
                 Some(Path::Relay(through)) => Some(through),

@@ -106,6 +106,8 @@ pub(super) struct Life {
     pub(super) late_since_ms: Option<u64>,
     /// True if answers have been late for [`SLOW_MS`].
     pub(super) is_slow: bool,
+    /// The same at the peer, by its last heartbeat. Replies to local requests wait there among the other messages.
+    pub(super) is_slow_there: bool,
 }
 
 /// Progress of the merge with which each new path to a peer begins.

@@ -38,8 +38,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
             peer.time_answers(now_ms);
             let heard = peer.life.heard;
+            let is_slow = peer.life.is_slow;
             let misses = misses.clone();
-            self.send(node, Frame::Beat { heard, misses, times });
+            self.send(node, Frame::Beat { heard, misses, times, is_slow });
             self.dial_if_silent(now_ms, node);
         }
         self.dial_seeds(now_ms);

@@ -47,10 +47,10 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
         }
         Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
-        Frame::Beat { heard, misses, times } => {
+        Frame::Beat { heard, misses, times, is_slow } => {
             let Times { cluster_ms, wall_ms } = *times;
             let misses = misses.iter().map(|node| node.0).collect();
-            put(BEAT, &BeatHead { heard: *heard, misses, cluster_ms, wall_ms }, out);
+            put(BEAT, &BeatHead { heard: *heard, misses, cluster_ms, wall_ms, is_slow: *is_slow }, out);
         }
         Frame::Relay { from, to, frame } => {
             let head = RelayHead { from: from.node.0, from_term: from.term, to: to.node.0, to_term: to.term };
@@ -97,9 +97,9 @@ pub(super) fn decode<V: Content, C: Content>(
         REMOVED => Frame::Removed,
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
-            let BeatHead { heard, misses, cluster_ms, wall_ms } = take(*kind, &mut rest)?;
+            let BeatHead { heard, misses, cluster_ms, wall_ms, is_slow } = take(*kind, &mut rest)?;
             let times = Times { cluster_ms, wall_ms };
-            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times }
+            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times, is_slow }
         }
         RELAY => {
             let head: RelayHead = take(*kind, &mut rest)?;

@@ -59,6 +59,8 @@ pub(super) struct BeatHead {
     pub(super) cluster_ms: u64,
     #[prost(uint64, tag = "4")]
     pub(super) wall_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub(super) is_slow: bool,
 }
 
 /// The inner frame follows as the content.

@@ -108,8 +108,8 @@ fn frames() -> impl Strategy<Value = Wire> {
             times
         }),
         any::<u64>().prop_map(Frame::Switch),
-        (any::<u64>(), prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4), times())
-            .prop_map(|(heard, misses, times)| Frame::Beat { heard, misses, times }),
+        (any::<u64>(), prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4), times(), any::<bool>())
+            .prop_map(|(heard, misses, times, is_slow)| Frame::Beat { heard, misses, times, is_slow }),
         batches().prop_map(Frame::Rows),
         differences().prop_map(Frame::Difference),
         knowns().prop_map(Frame::Compare),
@@ -195,7 +195,7 @@ proptest! {
 fn a_heartbeat_passes_a_large_message() {
     let text = Text { due_ms: NOW_MS, text: vec![7; 5 * CHUNK_BYTES_MAX] };
     let large = Wire::Live(Audience::subscribers(), text);
-    let beat = Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default() };
+    let beat = Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default(), is_slow: false };
     let mut encoder = Encoder::default();
     let mut decoder = Decoder::default();
     let mut arrived = Vec::new();
@@ -219,7 +219,7 @@ fn a_heartbeat_passes_a_large_message() {
 #[test]
 fn nothing_but_a_heartbeat_passes_a_switch() {
     let [beat, answer] = [
-        Wire::Beat { heard: 2, misses: vec![], times: Times::default() },
+        Wire::Beat { heard: 2, misses: vec![], times: Times::default(), is_slow: false },
         Wire::Answer { first: 1, last: 1, answer: Ok(()) },
     ];
     let mut encoder = Encoder::default();

@@ -439,10 +439,10 @@ impl State {
             if is_slow && self.slow.insert(node) {
                 let name = self.name_of(node);
                 tracing::warn!(
-                    "Messages for {name} wait for seconds: check the link's bandwidth and MTU, and that node"
+                    "Messages to or from {name} wait for seconds: check the link's bandwidth and MTU, and that node"
                 );
             } else if !is_slow && self.slow.remove(&node) && presence == Presence::Steady {
-                tracing::info!("Messages for {} pass in time again", self.name_of(node));
+                tracing::info!("Messages to and from {} pass in time again", self.name_of(node));
             }
             if presence != Presence::Steady || skew == self.skews.get(&node).copied() {
                 continue;

@@ -138,22 +138,24 @@ fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
 
 /// Regression: the status said `connected` while publishers waited for half a minute.
 #[test]
-fn a_link_on_which_messages_wait_is_shown_as_slow() {
+fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
     let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
-    let is_slow = |world: &mut World| {
-        let peers = world.with(0, |node| node.cluster().unwrap().peers());
-        peers[1].link.as_ref().unwrap().is_slow
+    let slow_ends = |world: &mut World| {
+        [0, 1].map(|at| {
+            let peers = world.with(at, |node| node.cluster().unwrap().peers());
+            peers.iter().flat_map(|peer| &peer.link).any(|link| link.is_slow)
+        })
     };
-    assert!(!is_slow(world));
+    assert_eq!(slow_ends(world), [false; 2]);
     world.slow_down();
     for pid in 1..=100 {
         publisher.send(&wire::publish(Version::V5, "pictures", &[7; 8 << 10]).qos(1, pid).build());
     }
-    assert!(world.within(10 * SECOND, |world| is_slow(world).then_some(())).is_some());
+    assert!(world.within(10 * SECOND, |world| (slow_ends(world) == [true; 2]).then_some(())).is_some());
     assert!(!world.objections(0).is_empty());
     world.heal();
     world.run(10 * SECOND);
-    assert!(!is_slow(world));
+    assert_eq!(slow_ends(world), [false; 2]);
 }

@@ -105,7 +105,7 @@ impl Objection {
                 "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
             }
             Self::OtherDiskFailed => "the disk of another node takes no writes: see `primer cluster status`",
-            Self::SlowLink => "messages for another node wait for seconds: see `primer cluster status`",
+            Self::SlowLink => "messages between nodes wait for seconds: see `primer cluster status`",
         }
     }
 }
