@@ -1,42 +1,101 @@
 //! `cargo xtask sim`: runs the simulator of whole brokers (`tests/simulation`).
 
-use anyhow::{Result, bail};
+use std::{ops::Range, process::Command};
+
+use anyhow::{Context, Result, bail};
 
 use crate::workspace::Workspace;
 
-/// Options that take a number, each with the variable that the simulator reads.
-const NUMBERS: [(&str, &str); 3] =
-    [("--seed", "PRIMER_SEED"), ("--seeds", "PRIMER_SEEDS"), ("--from", "PRIMER_FIRST_SEED")];
-
 /// Number of seeds without `--seeds`, as in CI.
-const SEEDS: &str = "500";
+const SEEDS: u64 = 500;
 
-pub(crate) fn run(workspace: &Workspace, mut options: &[&str]) -> Result<()> {
-    // With `--workspace` the dependencies have the features of the other tests, and are not built again.
-    let test = ["test", "--quiet", "--workspace", "--test", "simulation", "--", "--nocapture", "sweep::seeds_keep"];
-    let mut command = workspace.cargo(&test);
-    command.env("PRIMER_SEEDS", SEEDS);
-    loop {
-        options = match options {
-            [] => break,
-            ["--record", rest @ ..] => {
-                command.env("PRIMER_RECORD", "1");
-                rest
-            }
-            [option, rest @ ..] => {
-                let Some((_, variable)) = NUMBERS.iter().find(|(known, _)| known == option) else {
-                    bail!("sim has no option {option}: it takes --seed N, --seeds N, --from N and --record");
-                };
-                let Some(number) = rest.first().filter(|text| text.parse::<u64>().is_ok()) else {
-                    bail!("{option} takes a number");
-                };
-                command.env(variable, number);
-                &rest[1..]
-            }
-        };
+/// Maximum number of seeds in one process. Each seed leaves about 3 MB of memory behind.
+const BATCH_SEEDS_MAX: u64 = 500;
+
+#[derive(Debug)]
+struct Options {
+    /// The one seed to replay.
+    seed: Option<u64>,
+    from: u64,
+    seeds: u64,
+    rewrites_list: bool,
+}
+
+pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
+    let Options { seed, from, seeds, rewrites_list } = Options::parse(options)?;
+    if let Some(seed) = seed {
+        if !simulator(workspace).env("PRIMER_SEED", seed.to_string()).status()?.success() {
+            bail!("the simulator has failed; its output above says why");
+        }
+        return Ok(());
     }
-    if !command.status()?.success() {
-        bail!("the simulator has failed; its output above says why");
+    let mut failed = Vec::new();
+    for batch in batches(from..from.saturating_add(seeds)) {
+        let mut command = simulator(workspace);
+        command.env("PRIMER_FIRST_SEED", batch.start.to_string());
+        command.env("PRIMER_SEEDS", (batch.end - batch.start).to_string());
+        if rewrites_list {
+            command.env("PRIMER_RECORD", "1");
+        }
+        if !command.status()?.success() {
+            failed.push(batch);
+        }
+    }
+    if !failed.is_empty() {
+        bail!("the simulator has failed among the seeds {failed:?}; its output above says why");
     }
     Ok(())
+}
+
+fn simulator(workspace: &Workspace) -> Command {
+    // With `--workspace` the dependencies have the features of the other tests, and are not built again.
+    workspace.cargo(&[
+        "test",
+        "--quiet",
+        "--workspace",
+        "--test",
+        "simulation",
+        "--",
+        "--nocapture",
+        "sweep::seeds_keep",
+    ])
+}
+
+fn batches(mut seeds: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    std::iter::from_fn(move || {
+        let batch = seeds.start..seeds.end.min(seeds.start.saturating_add(BATCH_SEEDS_MAX));
+        seeds.start = batch.end;
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+impl Options {
+    fn parse(words: &[&str]) -> Result<Self> {
+        let mut options = Self { seed: None, from: 0, seeds: SEEDS, rewrites_list: false };
+        let mut words = words.iter();
+        while let Some(option) = words.next() {
+            let mut number = || {
+                let number = words.next().and_then(|text| text.parse::<u64>().ok());
+                number.with_context(|| format!("{option} takes a number"))
+            };
+            match *option {
+                "--seed" => options.seed = Some(number()?),
+                "--seeds" => options.seeds = number()?,
+                "--from" => options.from = number()?,
+                "--record" => options.rewrites_list = true,
+                _ => bail!("sim has no option {option}: it takes --seed N, --seeds N, --from N and --record"),
+            }
+        }
+        Ok(options)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_seed_is_in_one_batch() {
+        assert!(batches(7..1100).eq([7..507, 507..1007, 1007..1100]));
+    }
 }

@@ -124,8 +124,8 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
         schedule.spells.retain(|spell| !is_clock(spell.fault) && !spell.fault.loses_disk());
         let mut violations = run(&schedule, Observers::default());
-        // These lose no message, and have their entries in the list.
-        violations.retain(|checker, _| !matches!(*checker, "order" | "status"));
+        // This loses no message, and has its entries in the list.
+        violations.remove("order");
         (!violations.is_empty()).then(|| format!("{schedule}\n{violations:?}"))
     });
     let failures: Vec<String> = results.into_values().flatten().collect();
