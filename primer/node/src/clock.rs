@@ -27,6 +27,9 @@ pub(crate) const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// says nothing about the time without a process.
 const SETTING_MS_MAX: u64 = 3600 * 1000;
 
+/// Time of day below which a wall clock has not been set, in milliseconds since 1970: the beginning of 2020.
+const UNSET_BELOW_MS: u64 = 1_577_836_800_000;
+
 /// Ignored difference between steady time and the wall clock, in milliseconds, because the system adjusts the wall
 /// clock slightly all the time.
 const DRIFT_MS_MAX: u64 = 1000;
@@ -45,6 +48,8 @@ struct SharedTimes {
     steady_ms: AtomicU64,
     /// Cluster time at the start of the node.
     cluster_ms: AtomicU64,
+    /// Earliest time that a right wall clock can have shown at the start of the node.
+    earliest_wall_ms: AtomicU64,
     boot: Mutex<Option<Boot>>,
     /// Time of day in the cluster, with the time of this clock at which it was read; `None` without a cluster.
     wall_time: Mutex<Option<(WallTime, u64)>>,
@@ -68,8 +73,8 @@ pub struct Stamp {
     pub wall_ms: u64,
     /// Cluster time.
     pub cluster_ms: u64,
-    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, or
-    /// has been set back since. Its correction must not count as time without a process.
+    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, has
+    /// been set back since, or is behind the cluster. Its correction must not count as time without a process.
     pub lag_ms: u64,
 }
 
@@ -81,6 +86,7 @@ impl Clock {
         let shared = SharedTimes {
             steady_ms: wall_ms.into(),
             cluster_ms: wall_ms.into(),
+            earliest_wall_ms: wall_ms.into(),
             boot: Mutex::default(),
             wall_time: Mutex::default(),
         };
@@ -189,7 +195,9 @@ impl Clock {
         let at_start = |last_ms: u64| last_ms.saturating_add(off_ms).saturating_sub(self.now_ms());
         self.shared.steady_ms.store(at_start(last.steady_ms), Ordering::Relaxed);
         self.shared.cluster_ms.store(at_start(last.cluster_ms), Ordering::Relaxed);
-        *self.shared.boot.lock() = Some(Boot { last, wall_ms: wall_ms().saturating_sub(self.now_ms()) });
+        let wall_ms = wall_ms().saturating_sub(self.now_ms());
+        self.shared.earliest_wall_ms.store(wall_ms.max(last.probable_wall_ms()), Ordering::Relaxed);
+        *self.shared.boot.lock() = Some(Boot { last, wall_ms });
     }
 
     /// Returns the current moment by all clocks.
@@ -197,9 +205,18 @@ impl Clock {
     pub fn stamp(&self) -> Stamp {
         let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
         let wall_ms = wall_ms();
-        // In the first process, steady time is what the wall clock would show if nobody had set it.
-        let expected_ms = self.shared.boot.lock().map_or(steady_ms, |boot| boot.expected_wall_ms(self.now_ms()));
-        let lag_ms = lag_ms(expected_ms, wall_ms);
+        let now_ms = self.now_ms();
+        let earliest_ms = &self.shared.earliest_wall_ms;
+        let own_lag_ms = lag_ms(earliest_ms.load(Ordering::Relaxed).saturating_add(now_ms), wall_ms);
+        if own_lag_ms.is_none() {
+            // Later steps back are measured from the time that is now believed.
+            earliest_ms.store(wall_ms.saturating_sub(now_ms), Ordering::Relaxed);
+        }
+        let behind_cluster_ms = match self.wall_time() {
+            WallTime::Agreed(agreed_ms) => lag_ms(agreed_ms, wall_ms),
+            WallTime::InDoubt(_) => None,
+        };
+        let lag_ms = own_lag_ms.max(behind_cluster_ms).unwrap_or(0);
         Stamp { steady_ms, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
     }
 
@@ -222,19 +239,18 @@ fn wall_ms() -> u64 {
 
 /// Returns the pause between two processes. It counts only if the wall clock is plausible.
 fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
-    wall_ms.checked_sub(last.probable_wall_ms()).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
+    // A clock that nobody sets any more still measures a pause, if it has a battery.
+    let last_wall_ms = if wall_ms < UNSET_BELOW_MS { last.wall_ms } else { last.probable_wall_ms() };
+    wall_ms.checked_sub(last_wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
 }
 
-/// Returns the [lag](Stamp::lag_ms) of the wall clock. A lag beyond the longest pause that counts needs no note.
-fn lag_ms(expected_ms: u64, wall_ms: u64) -> u64 {
-    expected_ms.checked_sub(wall_ms).filter(|lag_ms| (DRIFT_MS_MAX..=OFF_MS_MAX).contains(lag_ms)).unwrap_or(0)
-}
-
-impl Boot {
-    /// Returns the earliest time that a right wall clock can show.
-    fn expected_wall_ms(self, now_ms: u64) -> u64 {
-        self.last.probable_wall_ms().max(self.wall_ms).saturating_add(now_ms)
-    }
+/// Returns the [lag](Stamp::lag_ms) of the wall clock; `None` if the expected time was probably the wrong one.
+///
+/// That is so after a step back by more than the longest pause that counts, unless the clock has fallen back to 1970.
+fn lag_ms(expected_ms: u64, wall_ms: u64) -> Option<u64> {
+    let lag_ms = expected_ms.saturating_sub(wall_ms);
+    let is_late = lag_ms <= OFF_MS_MAX || wall_ms < UNSET_BELOW_MS;
+    is_late.then_some(if lag_ms < DRIFT_MS_MAX { 0 } else { lag_ms })
 }
 
 impl Stamp {
@@ -313,6 +329,16 @@ mod tests {
         assert_eq!(off_ms(last, TODAY_MS - HOUR_MS), 0, "an hour late");
         assert_eq!(off_ms(last, 5), 0, "1970");
         assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "set since 1970");
+    }
+
+    /// Regression: a box forgot the date while its clock showed 1970. It then started an hour late, and took the
+    /// correction for an hour without a process.
+    #[test]
+    fn a_clock_in_1970_is_late_however_far_it_has_fallen_back() {
+        let in_1970 = Stamp { lag_ms: lag_ms(TODAY_MS, 5).unwrap(), ..stamp(1000, 5) };
+        assert_eq!(in_1970.probable_wall_ms(), TODAY_MS);
+        assert_eq!(off_ms(in_1970, 5 + HOUR_MS), HOUR_MS, "a clock that runs on from 1970");
+        assert_eq!(lag_ms(TODAY_MS + 2 * OFF_MS_MAX, TODAY_MS), None, "a clock that was two weeks ahead");
     }
 
     #[test]
