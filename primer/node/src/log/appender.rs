@@ -319,6 +319,8 @@ impl Appender {
         let answer = logs.ask_head(&log, &query).await?;
         let receipt = answer.receipt.ok_or(LogError::Blocked)?;
         let records = query.append.map(|request| request.records).unwrap_or_default();
+        let end = receipt.offset.saturating_add(records.len().saturating_sub(receipt.duplicates.len()) as u64);
+        log.state.lock().appended_end = end;
         if let Some(first) = receipt.duplicates.first() {
             self.count_duplicates(logs, receipt.duplicates.len(), records.get(first.place as usize));
         }
@@ -326,9 +328,8 @@ impl Appender {
             |node: &Node| answer.copies.is_some_and(|chain| copies::are_too_few(node, &self.log, chain as usize));
         let Some(node) = logs.node().filter(is_short) else { return Ok((receipt, Copies::Enough)) };
         if copies::policy(&node) == Short::Wait {
-            let new = records.len().saturating_sub(receipt.duplicates.len()) as u64;
             let first = receipt.duplicates.iter().map(|duplicate| duplicate.offset).fold(receipt.offset, u64::min);
-            self.waiters.add_offsets(first..receipt.offset.saturating_add(new));
+            self.waiters.add_offsets(first..end);
         }
         Ok((receipt, Copies::TooFew))
     }

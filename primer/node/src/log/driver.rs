@@ -71,8 +71,11 @@ impl Driver {
         }
         for (id, log) in &shared {
             if let Some(replica) = replicas.get(id) {
-                let is_committed = |batch: &&Batch| batch.end.index <= replica.checkpoint.committed.index;
-                log.state.lock().add(replica.batches.iter().filter(is_committed).cloned().collect());
+                let is_committed = |batch: &Batch| batch.end.index <= replica.checkpoint.committed.index;
+                let (committed, tail) = replica.batches.iter().cloned().partition(is_committed);
+                let mut state = log.state.lock();
+                state.add(committed);
+                state.provisional.restore_tail(replica.checkpoint.committed, tail);
             } else if !standing.voter.decided.voters.is_empty() {
                 tracing::warn!(
                     "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
@@ -429,6 +432,7 @@ impl Driver {
             if state.recent_bytes > state.move_bytes {
                 self.logs.has_records_to_move.notify_one();
             }
+            state.is_cut_off = layout.chain.iter().all(|life| reach.view.get(*life).is_none());
             let is_whole = layout.chain.iter().all(|life| reach.view.get(*life).is_some())
                 && replica.is_open() == replica.is_member()
                 && !state.must_reconcile;

@@ -105,7 +105,7 @@ pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mu
     queue.shared_queue().push_in_draft(&node.inner, now_ms, push, draft).map(|_| resume(node, log))
 }
 
-fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
+pub(super) fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
     Ok(Queue::new(
         node.clone(),
         node.inner.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)?,

@@ -3,21 +3,27 @@
 //!
 //! The log keeps its one order, and takes the records later. Each record then carries its place in the outbox, so that
 //! readers and groups pass over what they have had. That knowledge is in memory. If it is lost, records come twice.
+//!
+//! A replica stores its watermark late. After a restart, its last records can therefore be acknowledged, and still not
+//! known to be committed. They are provisional too, and come before those of the outbox.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{Arc, Weak},
 };
 
 use primer_core::queue::Position;
-use primer_mesh::log::wire::{Append, Bytes, Mark, Message, Progress};
+use primer_mesh::log::{
+    Replica,
+    wire::{Append, Batch, Bytes, Mark, Message, Progress},
+};
 
 use super::{
     limits::PROVISIONAL_REQUESTS,
     logs::Logs,
-    outbox,
-    shared_log::{DealerInbox, SharedLog},
+    outbox, record,
+    shared_log::{self, DealerInbox, SharedLog},
     wire::{ProvisionalOnly, ProvisionalPlace},
 };
 use crate::{
@@ -27,6 +33,9 @@ use crate::{
 
 /// Lowest provisional offset. No log gets that far.
 pub const PROVISIONAL_OFFSETS_FROM: u64 = 1 << 62;
+
+/// Lowest provisional offset of a record in the outbox. The lower ones are those of the restored tail.
+const OUTBOX_OFFSETS_FROM: u64 = PROVISIONAL_OFFSETS_FROM + (1 << 32);
 
 /// Bits of a provisional offset for the place of a record in its request. A request has fewer records.
 const PLACE_BITS: u32 = 16;
@@ -44,6 +53,19 @@ pub(super) struct Provisional {
     /// Outbox that has been read, with its random number. A later queue of the same name uses its positions again.
     outbox: Option<(Weak<SharedQueue>, u64)>,
     pub(super) groups: BTreeMap<String, ProvisionalGroup>,
+    tail: Option<RestoredTail>,
+    /// End of the records that were read behind a restored tail. The log brings that tail again, and these records must
+    /// follow it again, or a reader would end with an older one.
+    repeated_below: u64,
+}
+
+/// Uncommitted batches that the start has found, until the log decides about them.
+#[derive(Debug)]
+struct RestoredTail {
+    committed: Mark,
+    batches: Vec<Batch>,
+    /// The outbox, whose number also names these records. An empty one would otherwise be forgotten.
+    outbox: Option<Arc<SharedQueue>>,
 }
 
 /// Group that this node deals while the log is out of reach.
@@ -89,11 +111,33 @@ impl SeenRecords {
 }
 
 impl Provisional {
+    pub(super) fn restore_tail(&mut self, committed: Mark, batches: Vec<Batch>) {
+        let has_records = batches.iter().any(|batch| !batch.records.is_empty());
+        self.tail = has_records.then_some(RestoredTail { committed, batches, outbox: None });
+    }
+
+    /// Forgets the restored tail once the replica has committed or discarded it.
+    pub(super) fn follow(&mut self, replica: &Replica) {
+        self.tail.take_if(|tail| tail.committed != replica.committed() || tail.committed == replica.end());
+    }
+
+    /// Returns the records of the restored tail from a provisional offset on.
+    fn tail_from(&self, from: u64) -> Vec<(u64, u64, Bytes)> {
+        let rows = shared_log::rows(self.tail.iter().flat_map(|tail| &tail.batches));
+        let numbered =
+            rows.zip(PROVISIONAL_OFFSETS_FROM..).map(|((_, unix_ms, record), offset)| (offset, unix_ms, record));
+        numbered.filter(|(offset, ..)| *offset >= from).collect()
+    }
+
     /// Returns the number of an outbox. The progress of groups in an earlier outbox means nothing in this one.
     fn number_of(&mut self, queue: &Queue) -> u64 {
         if let Some(number) = self.known_number_of(queue) {
             return number;
         }
+        if let Some(tail) = &mut self.tail {
+            tail.outbox = Some(Arc::clone(queue.shared_queue()));
+        }
+        self.repeated_below = 0;
         let number = random();
         if self.outbox.replace((Arc::downgrade(queue.shared_queue()), number)).is_some() {
             self.groups.clear();
@@ -110,7 +154,8 @@ impl Provisional {
     /// Takes the bytes from `room`. Records without room get no place, and come twice.
     pub(super) fn mark(&self, queue: &Queue, position: Position, request: &mut Append, room: &mut usize) {
         let Some(outbox) = self.known_number_of(queue) else { return };
-        for (offset, one) in (offset_of(position)..).zip(&mut request.records) {
+        let records = (offset_of(position)..).zip(&mut request.records);
+        for (offset, one) in records.filter(|(offset, _)| *offset >= self.repeated_below) {
             let has_done =
                 |progress: &Progress| offset < progress.next && progress.pending.binary_search(&offset).is_err();
             let groups = self.groups.iter().filter(|(_, group)| has_done(&group.progress));
@@ -133,24 +178,22 @@ pub(super) fn place_of(encoded: &Bytes) -> Option<ProvisionalPlace> {
     ProvisionalOnly::decode(encoded.clone()).ok()?.provisional
 }
 
-/// Returns all records that are in the outbox now, for a reader that wants only later ones.
+/// Returns all provisional records so far, for a reader that wants only later ones.
 pub(super) fn all_so_far(logs: &Logs, log: &SharedLog) -> Option<SeenRecords> {
-    let queue = outbox::find(&logs.node()?, &log.name())?;
-    let newest = queue.newest_position()?;
-    let outbox = log.state.lock().provisional.number_of(&queue);
-    Some(SeenRecords { outbox, offsets: PROVISIONAL_OFFSETS_FROM..offset_of(Position(newest.0 + 1)) })
+    let (queue, outbox) = find_outbox(logs, log)?;
+    let end = queue.newest_position().map_or(0, |newest| newest.0 + 1);
+    Some(SeenRecords { outbox, offsets: PROVISIONAL_OFFSETS_FROM..offset_of(Position(end)) })
 }
 
 /// Returns the next records for a reader; `None` if there are none now.
 pub(super) async fn read_after(logs: &Logs, log: &SharedLog, seen: Option<&SeenRecords>) -> Option<OutboxPage> {
-    let queue = outbox::find(&logs.node()?, &log.name())?;
-    let outbox = log.state.lock().provisional.number_of(&queue);
+    let (queue, outbox) = find_outbox(logs, log)?;
     let seen = seen.filter(|seen| seen.outbox == outbox).map(|seen| &seen.offsets);
     let from = seen.map_or(PROVISIONAL_OFFSETS_FROM, |seen| seen.end);
-    let (oldest, rows) = read_queue(logs, &queue, from).await?;
+    let (oldest, rows) = read(logs, log, &queue, from).await?;
     // If the outbox has lost the last seen record, later ones may have left it unseen. They must not count as seen.
     let first = match seen {
-        Some(seen) if offset_of(oldest) < from => seen.start,
+        Some(seen) if oldest < from => seen.start,
         _ => rows.first()?.0,
     };
     let offsets = first..rows.last()?.0 + 1;
@@ -159,15 +202,23 @@ pub(super) async fn read_after(logs: &Logs, log: &SharedLog, seen: Option<&SeenR
 
 /// Returns the records from a provisional offset on, for a group; none if there are none now.
 pub(super) async fn read_from(logs: &Logs, log: &SharedLog, offset: u64) -> Vec<(u64, u64, Bytes)> {
-    let Some(queue) = logs.node().and_then(|node| outbox::find(&node, &log.name())) else { return Vec::new() };
-    log.state.lock().provisional.number_of(&queue);
-    read_queue(logs, &queue, offset).await.map(|(_, rows)| rows).unwrap_or_default()
+    let Some((queue, _)) = find_outbox(logs, log) else { return Vec::new() };
+    read(logs, log, &queue, offset).await.map(|(_, rows)| rows).unwrap_or_default()
 }
 
-/// Reads a few requests, beginning with that of the record before `from`. Returns the position of the first one found,
-/// and the records from `from` on.
-async fn read_queue(logs: &Logs, queue: &Queue, from: u64) -> Option<(Position, Vec<(u64, u64, Bytes)>)> {
-    let before = from.saturating_sub(PROVISIONAL_OFFSETS_FROM + 1);
+/// Returns the outbox and its number, which also names a restored tail.
+fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Queue, u64)> {
+    let node = logs.node()?;
+    let has_tail = log.state.lock().provisional.tail.is_some();
+    let queue = if has_tail { outbox::get_or_add(&node, &log.name()).ok() } else { outbox::find(&node, &log.name()) }?;
+    let number = log.state.lock().provisional.number_of(&queue);
+    Some((queue, number))
+}
+
+/// Reads the restored tail, or else a few requests, beginning with that of the record before `from`. Returns the first
+/// offset that it has found, and the records from `from` on.
+async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<(u64, Vec<(u64, u64, Bytes)>)> {
+    let before = from.saturating_sub(OUTBOX_OFFSETS_FROM + 1);
     let requests = queue.peek(Position(before >> PLACE_BITS), PROVISIONAL_REQUESTS).await?;
     let unix_ms = logs.clock.wall_time().unix_ms();
     let mut rows = Vec::new();
@@ -175,11 +226,24 @@ async fn read_queue(logs: &Logs, queue: &Queue, from: u64) -> Option<(Position, 
         let records = Append::decode(envelope.payload()).unwrap_or_default().records;
         rows.extend((offset_of(*position)..).zip(records).map(|(offset, one)| (offset, unix_ms, one.record)));
     }
+    let provisional = &mut log.state.lock().provisional;
+    let mut tail = provisional.tail_from(from);
+    if !tail.is_empty() {
+        // A request that has failed at the head is in its tail, and has then gone to the outbox.
+        let waiting: BTreeSet<Bytes> = rows.iter().map(|(.., record)| record::undated(record)).collect();
+        tail.retain(|(.., record)| !waiting.contains(&record::undated(record)));
+    }
+    if !tail.is_empty() {
+        return Some((PROVISIONAL_OFFSETS_FROM, tail));
+    }
     rows.retain(|(offset, ..)| *offset >= from);
-    Some((requests.first()?.0, rows))
+    if let Some((last, ..)) = rows.last().filter(|_| provisional.tail.is_some()) {
+        provisional.repeated_below = provisional.repeated_below.max(last + 1);
+    }
+    Some((offset_of(requests.first()?.0), rows))
 }
 
 /// Returns the provisional offset of the first record of a request.
 const fn offset_of(position: Position) -> u64 {
-    PROVISIONAL_OFFSETS_FROM + (position.0 << PLACE_BITS)
+    OUTBOX_OFFSETS_FROM + (position.0 << PLACE_BITS)
 }

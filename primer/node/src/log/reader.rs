@@ -446,7 +446,10 @@ impl Reading {
     /// Returns true if the reader has all records of the log that can be had now, and goes on with the outbox.
     fn is_at_outbox(&self, offset: u64) -> bool {
         let state = self.log.state.lock();
-        self.is_provisional && state.is_provisional(self.logs.clock.now_ms()) && offset == state.committed.offset
+        let has_all_of_replica = state.is_member && offset == state.committed.offset;
+        // The chain may have gone on without this node. The outbox must not overtake what it has appended there.
+        let has_all = has_all_of_replica || offset >= state.committed.offset.max(state.appended_end);
+        self.is_provisional && state.is_provisional(self.logs.clock.now_ms()) && has_all
     }
 
     /// Returns the next records of the outbox; `None` if there are none now.

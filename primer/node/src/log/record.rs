@@ -128,6 +128,12 @@ pub(super) fn dated(encoded: &Bytes, unix_ms: u64) -> Bytes {
     content.encode_to_vec().into()
 }
 
+/// Returns an encoded record without the time of its publish.
+pub(super) fn undated(encoded: &Bytes) -> Bytes {
+    let Ok(content) = Content::decode(encoded.clone()) else { return encoded.clone() };
+    Content { published_unix_ms: None, ..content }.encode_to_vec().into()
+}
+
 /// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.
 pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
     let header = |name| Properties::of(parts.properties).user(name);

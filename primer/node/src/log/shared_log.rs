@@ -45,6 +45,10 @@ pub(super) struct LogState {
     pub(super) has_caught_up: bool,
     /// Time from which requests fail, while a replica does not answer or the range is sealed.
     pub(super) blocked_from_ms: Option<u64>,
+    /// True while no node of the chain answers.
+    pub(super) is_cut_off: bool,
+    /// Offset behind the last record that the log has taken from this process.
+    pub(super) appended_end: u64,
     pub(super) committed: Mark,
     /// Index of the last batch, committed or not.
     pub(super) last_index: u64,
@@ -124,15 +128,19 @@ impl LogState {
         self.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms)
     }
 
-    /// Returns true if readers and groups may go on with the outbox. Only a replica knows that it has all the records
-    /// that were acknowledged before those of its outbox.
+    /// Returns true if readers and groups may go on with the outbox.
+    ///
+    /// A replica has all the records that were acknowledged before those of its outbox. A former one, which the chain
+    /// has left out for its disk or its link, goes on too: it may be the only box that is left.
     pub(super) fn is_provisional(&self, now_ms: u64) -> bool {
-        self.is_member && self.is_blocked(now_ms)
+        let was_replica = self.committed.index > 0;
+        (self.is_member || was_replica && self.is_cut_off) && self.is_blocked(now_ms)
     }
 
     /// Takes over the state of the replica. Returns true if anything has changed.
     pub(super) fn follow(&mut self, replica: &Replica, own: u64) -> bool {
         self.last_index = replica.end().index;
+        self.provisional.follow(replica);
         self.has_caught_up |= replica.end() == replica.committed();
         if (&self.layout, self.committed, self.is_member)
             == (replica.layout(), replica.committed(), replica.is_member())

@@ -14,6 +14,7 @@ use crate::{
         persistent,
     },
     schedule::Workload,
+    sim::{Error, Fault, What},
     survey::read_log,
     world::{Connection, Observers, SECOND, World, software::LOG},
 };
@@ -54,6 +55,58 @@ fn either_of_two_boxes_is_replaced_without_a_command() {
         for at in world.all() {
             assert_eq!(numbers(world, at), Vec::from_iter(1..=30), "node{at}, after the death of node{dead}");
         }
+    }
+}
+
+/// Regression: the head had not stored the watermark of its last record. After a power cut of both boxes it could not
+/// ask the other one, and its readers missed an acknowledged record.
+#[test]
+fn a_box_that_returns_alone_shows_its_last_record() {
+    for dead in [0, 1] {
+        let world = &mut two_nodes_with_a_log();
+        // The box that has stayed is the head afterwards.
+        world.kill(dead);
+        world.run(5 * SECOND);
+        world.boot(dead);
+        world.run(10 * SECOND);
+        append(world, 1 - dead, 1..=3);
+        world.all().for_each(|at| world.cut_power_losing_unsynced(at));
+        world.boot(1 - dead);
+        world.run(10 * SECOND);
+        append(world, 1 - dead, 4..=4);
+        assert_eq!(numbers(world, 1 - dead), [1, 2, 3, 4], "without node{dead}");
+
+        // Now the head's last record is one that it could not commit, and that has gone to the outbox as well.
+        world.boot(dead);
+        world.run(10 * SECOND);
+        world.cut_power(dead);
+        append(world, 1 - dead, 5..=5);
+        world.kill(1 - dead);
+        world.boot(1 - dead);
+        world.run(10 * SECOND);
+        assert_eq!(numbers(world, 1 - dead), [1, 2, 3, 4, 5], "without node{dead}, a second time");
+    }
+}
+
+/// Regression: the chain had gone on without a full disk. When the voter died, readers there got nothing new.
+#[test]
+fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
+    for sick in [0, 1] {
+        let world = &mut two_nodes_with_a_log();
+        let mut follower = world.connect(sick, persistent("follower"), &[("$log/history", 0)]);
+        append(world, sick, 1..=1);
+        let full = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
+        world.machines[sick].disk.set_fault(Some(full));
+        append(world, 1 - sick, 2..=2);
+        world.run(5 * SECOND);
+        world.cut_power(1 - sick);
+        world.machines[sick].disk.set_fault(None);
+        world.until("the store works", |world| world.process(sick).is_store_well().then_some(()));
+        append(world, sick, 3..=3);
+        world.until("the new record", |_| match follower.next()? {
+            Packet::Publish(record) => (number_in(&record.payload) == 3).then_some(()),
+            _ => None,
+        });
     }
 }
 
