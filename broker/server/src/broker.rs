@@ -29,7 +29,7 @@ use crate::{
     cluster::{
         self,
         commands::ClusterCommands,
-        sessions::{leaving, reconcile, rows::Rows},
+        sessions::{leaving, reconcile, rows::Rows, wills},
     },
     console::Console,
     front::{
@@ -368,6 +368,8 @@ impl Broker {
         if let Some(cluster) = self.hub.plane.node.cluster() {
             // Other nodes take over later what is not handed over in time.
             let _ = leaving::drain(&self.hub, HAND_OVER).await;
+            // A will that stays in its row is published once more.
+            let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
         self.hub.plane.node.begin_stop();

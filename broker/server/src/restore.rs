@@ -8,7 +8,7 @@ use std::{
 
 use primer::{
     cluster::replica::{
-        Dot, DotSet,
+        Dot, DotSet, in_sending_order,
         wire::{Exchanges, Message as _, Runs},
     },
     drops::Reason,
@@ -296,6 +296,9 @@ impl Found {
         let note = known.entries.get(schema::REPLICA).and_then(|value| ReplicaNote::read(value));
         state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
+        if let Some(missing) = known.entries.get(schema::GAPS).and_then(|value| Runs::decode(&**value).ok()) {
+            replica.messages.restore_gaps(DotSet::from(&missing));
+        }
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.machine.set_last_packet_id(primer::system::random() as u16);
         replica.restored_claim_ms = Some(replica.note.served_ms).filter(|claim_ms| *claim_ms > 0);
@@ -313,15 +316,20 @@ impl Found {
         known: &QueueState,
         stubs: &[Stub],
     ) {
+        let mut in_flight = Vec::new();
         for stub in stubs {
             if let Some(qos) = self.leased.get(&(queue, stub.position.0)) {
                 let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
                 let item =
                     Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
                 state.queue.restore_leased(stub.position, item);
-                if let Some(packet_id) = known.leases.get(&stub.position.0).and_then(|tag| packet_id(*tag)) {
-                    state.machine.restore_in_flight(packet_id, *qos, stub.position);
-                }
+                in_flight.push(stub.position.0);
+            }
+        }
+        for position in in_sending_order(&in_flight, |position| self.dots.get(&(queue, position)).copied()) {
+            let packet_id = known.leases.get(&position).and_then(|tag| packet_id(*tag));
+            if let (Some(packet_id), Some(qos)) = (packet_id, self.leased.get(&(queue, position))) {
+                state.machine.restore_in_flight(packet_id, *qos, Position(position));
             }
         }
         for stub in stubs.iter().filter(|stub| !self.leased.contains_key(&(queue, stub.position.0))) {

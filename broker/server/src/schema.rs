@@ -24,6 +24,7 @@
 //!   "o" u16          QoS 2 publish to the client that waits for a PUBCOMP with this packet identifier: u64 order
 //!   "R"              in a cluster: u64 epoch, u64 time of the claim of the last connection here, u64 first actor
 //!   "D" u64          in a cluster: messages of this actor that are done (`Runs` in `docs/protocol.md`)
+//!   "M"              in a cluster: missing messages that another node is known to hold (`Runs`)
 //!   "X"              in a cluster: exchanges of a connection at another node (`Exchanges` there)
 //!
 //! note of a message
@@ -82,6 +83,8 @@ pub const OUTBOUND: u8 = b'o';
 pub const REPLICA: &[u8] = b"R";
 /// Key of the exchanges of a connection at another node.
 pub const EXCHANGES: &[u8] = b"X";
+/// Key of the missing messages that another node is known to hold.
+pub const GAPS: &[u8] = b"M";
 /// First byte of the key of the done messages of an actor.
 pub const DONE: u8 = b'D';
 

@@ -39,9 +39,8 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
     let mut released: BTreeMap<u64, u16> = BTreeMap::new();
     for (key, value) in &queue.entries {
         let taken = match (&**key, key.first()) {
-            (schema::EXPIRY | schema::GONE_AT | schema::REPLICA | schema::EXCHANGES, _) | (_, Some(&schema::DONE)) => {
-                Some(())
-            }
+            (schema::EXPIRY | schema::GONE_AT | schema::REPLICA | schema::EXCHANGES | schema::GAPS, _)
+            | (_, Some(&schema::DONE)) => Some(()),
             (schema::USER, _) => schema::read_identity(value).map(|identity| session.by = Some(identity.into())),
             (schema::WILL, _) => will(value).map(|will| session.will = Some(will)),
             (_, Some(&schema::FILTER)) => subscription(&key[1..], value).map(|one| session.subscriptions.push(one)),

@@ -7,8 +7,9 @@
 
 mod cold;
 mod replicated;
+mod stubs;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use self::cold::Cold;
 pub use self::cold::{Left, Stub};
@@ -94,9 +95,11 @@ const GAPS_MAX: usize = 64;
 ///
 /// Leased messages keep their places: the first entries are the leased ones.
 ///
-/// Invariants: positions ascend; the first entry is not a gap; there are no gaps behind the leased entries; the counts
-/// and sums cover the present messages. Memory grows with the number of present messages, not with the distance between
-/// their positions.
+/// Invariants: positions ascend among the leased entries, and among the others; the first entry is not a gap; there are
+/// no gaps behind the leased entries; the counts and sums cover the present messages. Memory grows with the number of
+/// present messages, not with the distance between their positions.
+///
+/// Unless messages are [inserted](Self::insert) or [leased out of turn](Self::lease_at), positions ascend throughout.
 #[derive(Debug)]
 pub struct Backlog<T> {
     entries: VecDeque<Entry<T>>,
@@ -203,9 +206,8 @@ impl<T: Item> Backlog<T> {
     /// Leases the oldest message that is neither leased nor expired.
     pub fn lease(&mut self, now_ms: u64) -> Option<(Position, &T)> {
         loop {
-            let index = self.leased_entries;
+            let index = self.join_leased(self.leased_entries)?;
             let entry = self.entries.get_mut(index)?;
-            self.leased_entries += 1;
             let (cost, expires_at_ms) = entry.item.as_ref().map_or((0, u64::MAX), |i| (i.cost(), i.expires_at_ms()));
             self.ready_bytes -= cost;
             if now_ms > expires_at_ms {
@@ -240,20 +242,16 @@ impl<T: Item> Backlog<T> {
         Some(item)
     }
 
-    /// Undoes the newest lease, for a consumer that cannot take the message after all.
+    /// Undoes a lease, for a consumer that cannot take the message after all.
     pub fn unlease(&mut self, position: Position) {
-        let Some(index) = self.newest_leased() else { return };
-        let newest = self.entries.get(index).filter(|entry| entry.position == position.0);
-        if let Some(item) = newest.and_then(|entry| entry.item.as_ref()) {
-            let cost = item.cost();
-            let expires_at_ms = item.expires_at_ms();
-            self.entries.drain(index + 1..self.leased_entries); // gaps of messages that had expired before their lease
-            self.leased_entries = index;
-            self.leased_count -= 1;
-            self.leased_bytes -= cost;
-            self.ready_bytes += cost;
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
-        }
+        let Some(index) = self.find(position) else { return };
+        let Some(item) = self.entries.get_mut(index).and_then(|entry| entry.item.take()) else { return };
+        self.entries.remove(index);
+        self.leased_entries -= 1;
+        self.leased_count -= 1;
+        self.leased_bytes -= item.cost();
+        self.sweep();
+        self.insert(position, item);
     }
 
     /// Drops expired unleased messages. Scans the queue only if a message may have expired.
@@ -421,8 +419,20 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    fn newest_leased(&self) -> Option<usize> {
-        (0..self.leased_entries).rev().find(|index| self.entries.get(*index).is_some_and(|entry| entry.item.is_some()))
+    /// Moves the unleased entry at `index` to its place among the leased entries. Returns its new index.
+    #[inline]
+    fn join_leased(&mut self, index: usize) -> Option<usize> {
+        let position = Position(self.entries.get(index)?.position);
+        let end = self.leased_entries;
+        self.leased_entries += 1;
+        let last_leased = self.entries.get(end.wrapping_sub(1));
+        if index == end && last_leased.is_none_or(|last| last.position < position.0) {
+            return Some(index);
+        }
+        let entry = self.entries.remove(index)?;
+        let place = first_from(&self.entries, 0..end, position);
+        self.entries.insert(place, entry);
+        Some(place)
     }
 
     /// Returns the index of a leased message or of its gap.
@@ -430,12 +440,30 @@ impl<T: Item> Backlog<T> {
         let front = self.entries.front()?.position;
         // The index is the distance to the front, or less if positions are missing in between.
         let guess = usize::try_from(position.0.checked_sub(front)?).unwrap_or(usize::MAX);
-        let index = match self.entries.get(guess) {
-            Some(entry) if entry.position == position.0 => guess,
-            _ => self.entries.binary_search_by_key(&position.0, |entry| entry.position).ok()?,
-        };
-        (index < self.leased_entries).then_some(index)
+        match self.entries.get(guess) {
+            Some(entry) if entry.position == position.0 => (guess < self.leased_entries).then_some(guess),
+            _ => index_of(&self.entries, 0..self.leased_entries, position),
+        }
     }
+}
+
+/// Returns the first index in `within` whose entry has at least this position, or else the end of `within`.
+fn first_from<T>(entries: &VecDeque<Entry<T>>, mut within: Range<usize>, position: Position) -> usize {
+    while !within.is_empty() {
+        let middle = within.start.midpoint(within.end);
+        if entries.get(middle).is_some_and(|entry| entry.position < position.0) {
+            within.start = middle + 1;
+        } else {
+            within.end = middle;
+        }
+    }
+    within.start
+}
+
+/// Returns the index in `within` whose entry has this position.
+fn index_of<T>(entries: &VecDeque<Entry<T>>, within: Range<usize>, position: Position) -> Option<usize> {
+    let index = first_from(entries, within.clone(), position);
+    (within.contains(&index) && entries.get(index)?.position == position.0).then_some(index)
 }
 
 /// Capacity in entries that a queue keeps while busy, and while idle.

@@ -70,6 +70,19 @@ impl Stamp {
         }
     }
 
+    /// Returns the last stamp that the writer has in this millisecond. It marks the deletion of a retained message of
+    /// which subscribers are not told, because a deletion has no value that could say so.
+    #[must_use]
+    pub const fn quiet(self) -> Self {
+        Self { unix_ms: self.unix_ms, node: NodeId(self.node.0 | COUNTER) }
+    }
+
+    /// Returns true for a [quiet](Self::quiet) stamp.
+    #[must_use]
+    pub const fn is_quiet(self) -> bool {
+        self.node.0 & COUNTER == COUNTER
+    }
+
     /// Encodes the stamp: u64 milliseconds, u64 node (little-endian).
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {

@@ -127,22 +127,16 @@ pub const OFFER_PAUSE_MS_MAX: u64 = 8_000;
 /// Maximum number of runs of done messages that a replica remembers. Each restart of a publisher's node adds one run.
 pub const DONE_RUNS_MAX: usize = 256;
 
-/// Positions between the end of a queue and its first parked message. Older messages can take half of the positions.
+/// Positions that a catch-up keeps free for fetched messages, before the first new one.
 pub const PARKING_DISTANCE: u64 = 1 << 24;
 
-/// Places between the first parked message and the first deferred one: room for 500 interruptions of one merge.
-pub const DEFERRAL_DISTANCE: u64 = 1 << 34;
+/// Time for which messages wait for the older ones of a silent node, in milliseconds: 10 minutes. The node may be dead,
+/// and order is then not worth a longer delay.
+pub const SILENT_BACKLOG_MS: u64 = 600_000;
 
-/// Time for which deferred messages wait for the older ones of a silent node, in milliseconds: 10 minutes. The node may
-/// be dead, and order is then not worth a longer delay.
-pub const DEFERRAL_MS: u64 = 600_000;
-
-/// Number of pages without a new message that a replica with deferred messages accepts in a row. More mean that it has
+/// Number of pages without a new message that a replica accepts in a row while its client waits. More mean that it has
 /// no room.
 pub const EMPTY_PAGES_MAX: u32 = 3;
-
-/// Maximum number of places kept free before a parked message, for older messages of its actor.
-pub const PARKING_GAP_MAX: u64 = 1 << 16;
 
 /// Maximum number of runs of one actor in a report of progress, and in the store. Further runs are messages that have
 /// expired in the middle of a queue, as each node finds by itself.

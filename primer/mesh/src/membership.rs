@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use crate::{
     id::NodeId,
-    limits::{ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_MS, WAKING_MS},
+    limits::{ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, WAKING_MS},
     log::LogMember,
     replica::{Candidate, View},
 };
@@ -88,7 +88,7 @@ impl Membership {
     /// Creates the view of a node that has observed nothing yet. Each message of a session should have `copies` copies.
     #[must_use]
     pub fn new(own: NodeId, copies: usize) -> Self {
-        let empty = |copies| Arc::new(View { own, nodes: Vec::new(), copies });
+        let empty = |copies| Arc::new(View { own, copies, ..View::default() });
         Self { sessions: empty(copies.max(1)), queues: empty(1), ..Self::default() }
     }
 
@@ -128,9 +128,11 @@ impl Membership {
             self.healing_until_ms = now_ms + HEALING_MS;
         }
 
-        let sessions = select(&self.sessions, members, |member| member.is_steady);
+        let silent = members.iter().filter(|member| !member.is_steady).map(|member| member.candidate.node);
+        let awaited = silent.filter(|node| self.is_awaited(now_ms, *node)).collect();
+        let sessions = select(&self.sessions, members, awaited, |member| member.is_steady);
         let stores_queues = |member: &ObservedMember| member.is_steady && member.has_queues && !member.is_witness;
-        let queues = select(&self.queues, members, |member| {
+        let queues = select(&self.queues, members, Vec::new(), |member| {
             member.candidate.node == own || stores_queues(local) && stores_queues(member)
         });
         let has_changed = sessions.is_some() || queues.is_some();
@@ -192,8 +194,9 @@ impl Membership {
 
     /// Returns the time since which an absent node is silent. Silence counts only while the local node was running.
     #[must_use]
-    pub fn silent_since_ms(&self, node: NodeId) -> u64 {
-        self.absences.get(&node).map_or(0, |absence| absence.heard_ms).max(self.awake_since_ms)
+    pub fn silent_since_ms(&self, now_ms: u64, node: NodeId) -> u64 {
+        let awake_since_ms = if self.has_slept(now_ms) { now_ms } else { self.awake_since_ms };
+        self.absences.get(&node).map_or(0, |absence| absence.heard_ms).max(awake_since_ms)
     }
 
     /// Returns true for a short time after a pause of the process. Other nodes may have taken over meanwhile, so the
@@ -234,6 +237,12 @@ impl Membership {
         self.is_healing(now_ms) && self.partition.contains(&cluster_ms)
     }
 
+    /// Returns true while sessions wait for the backlog of a silent node: from the turn in which it leaves the view,
+    /// for [`SILENT_BACKLOG_MS`].
+    fn is_awaited(&self, now_ms: u64, node: NodeId) -> bool {
+        self.sessions.get(node).is_some() || now_ms < self.silent_since_ms(now_ms, node) + SILENT_BACKLOG_MS
+    }
+
     /// Counts the time since the last turn, because any task may be the first to run after a pause.
     fn has_slept(&self, now_ms: u64) -> bool {
         !self.has_ended && self.turn_ms.is_some_and(|turn_ms| now_ms >= turn_ms + ASLEEP_MS)
@@ -269,8 +278,13 @@ impl Membership {
 }
 
 /// Returns the view of the members that count; `None` if it equals `present`.
-fn select(present: &View, members: &[ObservedMember], counts: impl Fn(&ObservedMember) -> bool) -> Option<View> {
+fn select(
+    present: &View,
+    members: &[ObservedMember],
+    awaited: Vec<NodeId>,
+    counts: impl Fn(&ObservedMember) -> bool,
+) -> Option<View> {
     let nodes = || members.iter().filter(|member| counts(member)).map(|member| &member.candidate);
-    let is_equal = nodes().eq(&present.nodes);
-    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), copies: present.copies })
+    let is_equal = nodes().eq(&present.nodes) && awaited == present.awaited;
+    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), awaited, copies: present.copies })
 }

@@ -231,6 +231,12 @@ impl Journal {
         is_hung
     }
 
+    /// Returns a commit that makes all earlier drafts durable; `None` if the node is told never to wait for a sync.
+    #[must_use]
+    pub fn sync_unless_never(&self) -> Option<CommitId> {
+        (self.options.sync != Sync::Never).then(|| self.store().flush())
+    }
+
     /// Returns true while the disk of a node in a cluster hangs.
     #[must_use]
     pub fn is_hung(&self) -> bool {

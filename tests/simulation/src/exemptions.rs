@@ -12,8 +12,12 @@ const RECOVERY: u64 = 5 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// The node has lost its disk, which may have had the only copy of what the node acknowledged.
+    /// A disk is lost that may have had the only copy of what the node acknowledged: its own, or that of another node
+    /// while its own took no writes.
     OnlyCopy,
+    /// The disk of any node is lost while the cluster was short of copies. That disk may have been the whole chain of
+    /// the log, and its node may have published the wills of this one.
+    OnlyCopyElsewhere,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,
     /// The node has started with a wrong clock and could not ask another node, so it did not know the time.
@@ -43,7 +47,7 @@ impl Exemptions {
         for spell in &schedule.spells {
             let node = spell.node;
             match spell.fault {
-                Fault::NeverReturns | Fault::OldImage => all.add(Reason::OnlyCopy, node, only_copy(schedule, spell)),
+                Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, spell),
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
                     for steps in time_unknown(schedule, spell) {
                         all.add(Reason::TimeUnknown, node, steps);
@@ -64,6 +68,18 @@ impl Exemptions {
             }
         }
         all
+    }
+
+    fn add_loss(&mut self, schedule: &Schedule, loss: &Spell) {
+        let steps = only_copy(schedule, loss);
+        self.add(Reason::OnlyCopy, loss.node, steps.clone());
+        for node in 0..schedule.nodes {
+            self.add(Reason::OnlyCopyElsewhere, node, steps.clone());
+        }
+        for sick in schedule.spells.iter().filter(|spell| spell.fault.refuses_writes()) {
+            let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
+            self.add(Reason::OnlyCopy, sick.node, both);
+        }
     }
 
     pub(crate) fn add(&mut self, reason: Reason, node: usize, steps: Range<u64>) {
@@ -109,7 +125,11 @@ fn only_copy(schedule: &Schedule, loss: &Spell) -> Range<u64> {
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.
 fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Range<u64> {
-    let steps = failing.steps.start..failing.steps.end + RECOVERY;
+    // A node that sleeps when its disk fails has not seen yet that connections have ended.
+    let is_asleep = |spell: &&Spell| spell.fault == Fault::Sleep && spell.steps.contains(&failing.steps.start);
+    let sleeps = schedule.spells.iter().filter(|spell| spell.hits(failing.node)).filter(is_asleep);
+    let since = sleeps.map(|sleep| sleep.steps.start).fold(failing.steps.start, u64::min);
+    let steps = since..failing.steps.end + RECOVERY;
     if restarts(schedule, failing.node).any(|off| steps.contains(&off.start)) { steps } else { 0..0 }
 }
 

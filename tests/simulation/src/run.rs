@@ -19,6 +19,9 @@ use crate::{
     world::{Observers, PATIENCE, SECOND, World},
 };
 
+/// Longest pause of a bridge whose connection the other side of a split has taken, in steps (docs/guides/bridges.md).
+const BRIDGE_TURN: u64 = 60 * SECOND;
+
 /// Descriptions of what is wrong, by the name of the checker.
 pub(crate) type Violations = BTreeMap<&'static str, String>;
 
@@ -90,7 +93,8 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
 
 /// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
-    let end = world.steps + PATIENCE;
+    let patience = if world.has(Workload::Bridge) { BRIDGE_TURN + 10 * SECOND } else { PATIENCE };
+    let end = world.steps + patience;
     // The first look comes after all that the last fault can still cause, such as wills.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;
     loop {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{
     EnvFilter,
-    fmt::{format::Writer, time::FormatTime},
+    fmt::{MakeWriter, format::Writer, time::FormatTime},
 };
 
 use crate::{
@@ -49,18 +49,26 @@ pub(crate) fn of_failure(schedule: &Schedule, checker: &str) -> String {
 pub(crate) fn tell(schedule: &Schedule) -> String {
     let observers = Observers::default();
     let lines = Lines::default();
-    let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).with_env_var("PRIMER_LOG");
     let writer = lines.clone();
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(filter.from_env_lossy().add_directive("simulation=info".parse().unwrap()))
-        .with_timer(observers.time.clone())
-        .with_writer(move || writer.clone())
-        .with_target(false)
-        .with_ansi(false)
-        .finish();
+    let subscriber = subscriber(&observers.time, move || writer.clone());
     let violations = tracing::subscriber::with_default(subscriber, || run(schedule, observers));
     let verdict: Vec<String> = violations.iter().map(|(checker, what)| format!("VIOLATED {checker}: {what}")).collect();
     format!("{schedule}\n{}{}", String::from_utf8_lossy(&lines.0.lock()), verdict.join("\n"))
+}
+
+/// Returns a subscriber for the brokers' log lines, with the simulated time.
+pub(crate) fn subscriber<W>(time: &Time, writer: W) -> impl tracing::Subscriber + Send + Sync + use<W>
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).with_env_var("PRIMER_LOG");
+    tracing_subscriber::fmt()
+        .with_env_filter(filter.from_env_lossy().add_directive("simulation=info".parse().unwrap()))
+        .with_timer(time.clone())
+        .with_writer(writer)
+        .with_target(false)
+        .with_ansi(false)
+        .finish()
 }
 
 impl FormatTime for Time {

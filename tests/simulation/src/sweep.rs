@@ -6,10 +6,10 @@ use parking_lot::Mutex;
 
 use crate::{
     run::run,
-    schedule::{Fault, Schedule, Workload},
+    schedule::{Fault, Schedule},
     story,
     world::{
-        Observers,
+        Observers, USUAL_WORKLOADS,
         trace::{Place, Trace},
     },
 };
@@ -120,12 +120,10 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
     let results = for_seeds(0..number_from("PRIMER_SEEDS").unwrap_or(40), |seed| {
         let mut schedule = Schedule::of(seed);
-        schedule.workloads = [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry].into();
+        schedule.workloads = USUAL_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
         schedule.spells.retain(|spell| !is_clock(spell.fault) && !spell.fault.loses_disk());
-        let mut violations = run(&schedule, Observers::default());
-        // This loses no message, and has its entries in the list.
-        violations.remove("order");
+        let violations = run(&schedule, Observers::default());
         (!violations.is_empty()).then(|| format!("{schedule}\n{violations:?}"))
     });
     let failures: Vec<String> = results.into_values().flatten().collect();

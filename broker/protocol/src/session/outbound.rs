@@ -63,8 +63,8 @@ enum Phase {
     AtLeastOnce,
     /// QoS 2, waiting for PUBREC.
     ExactlyOnce,
-    /// QoS 2, waiting for PUBCOMP. PUBRELs are sent in the order of the PUBRECs [MQTT-4.6.0-4].
-    Released { order: u64 },
+    /// QoS 2, waiting for PUBCOMP.
+    Released,
 }
 
 impl Phase {
@@ -77,18 +77,19 @@ impl Phase {
 struct InFlight {
     phase: Phase,
     position: Position,
+    /// Rank among the exchanges of the same phase. Publishes are retransmitted in the order of their first transmission
+    /// [MQTT-4.6.0-1], and PUBRELs in the order of the PUBRECs [MQTT-4.6.0-4].
+    order: u64,
     /// True if the publish counts against the window of the current connection.
     counted: bool,
 }
 
 /// Exchanges in flight to the client, by packet identifier. They outlive the connection.
-///
-/// Messages are sent, and retransmitted, in the order of their positions in the queue.
 #[derive(Debug, Default)]
 pub(super) struct Outbound {
     in_flight: ByPacketId<InFlight>,
     last_packet_id: u16,
-    pubrecs: u64,
+    next_order: u64,
     /// Packet identifiers to retransmit on this connection, oldest first.
     resend: VecDeque<PacketId>,
 }
@@ -110,8 +111,8 @@ impl Outbound {
         for (packet_id, entry) in self.in_flight.iter_mut() {
             entry.counted = false;
             match entry.phase {
-                Phase::Released { order } => releases.push((order, packet_id)),
-                Phase::AtLeastOnce | Phase::ExactlyOnce => publishes.push((entry.position, packet_id)),
+                Phase::Released => releases.push((entry.order, packet_id)),
+                Phase::AtLeastOnce | Phase::ExactlyOnce => publishes.push((entry.order, packet_id)),
             }
         }
         releases.sort_unstable();
@@ -120,6 +121,12 @@ impl Outbound {
         for (_, packet_id) in releases {
             encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, version, out);
         }
+    }
+
+    /// Adds an exchange behind all others.
+    fn begin(&mut self, packet_id: PacketId, phase: Phase, position: Position, counted: bool) {
+        self.in_flight.insert(packet_id, InFlight { phase, position, order: self.next_order, counted });
+        self.next_order += 1;
     }
 
     fn find(&mut self, packet_id: PacketId) -> Option<&mut InFlight> {
@@ -223,8 +230,7 @@ impl Session {
         let sent = write_publish(link, delivery, false, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
-            let phase = Phase::first(delivery.qos);
-            self.outbound.in_flight.insert(packet_id, InFlight { phase, position, counted: true });
+            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
         } else {
             self.outbound.last_packet_id = before;
         }
@@ -249,9 +255,7 @@ impl Session {
         let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
-            self.outbound
-                .in_flight
-                .insert(packet_id, InFlight { phase: Phase::first(delivery.qos), position, counted: true });
+            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
         }
         sent
     }
@@ -267,7 +271,7 @@ impl Session {
         self.outbound.in_flight.iter_mut().filter_map(|(packet_id, entry)| match entry.phase {
             Phase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
             Phase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
-            Phase::Released { .. } => None,
+            Phase::Released => None,
         })
     }
 
@@ -275,8 +279,8 @@ impl Session {
     pub fn released(&mut self) -> Vec<PacketId> {
         let mut released = Vec::new();
         for (packet_id, entry) in self.outbound.in_flight.iter_mut() {
-            if let Phase::Released { order } = entry.phase {
-                released.push((order, packet_id));
+            if matches!(entry.phase, Phase::Released) {
+                released.push((entry.order, packet_id));
             }
         }
         released.sort_unstable();
@@ -341,27 +345,22 @@ impl Session {
         self.outbound.resend.push_front(resend.packet_id);
     }
 
-    /// Restores a publish that was in flight before the server restarted. Call this in the order of the positions.
+    /// Restores a publish that was in flight before the server restarted. Call this in the order of the transmissions.
     pub fn restore_in_flight(&mut self, packet_id: PacketId, qos: QoS, position: Position) {
-        let phase = Phase::first(qos);
-        self.restore(packet_id, InFlight { phase, position, counted: false });
+        let order = self.outbound.next_order;
+        self.restore(packet_id, InFlight { phase: Phase::first(qos), position, order, counted: false });
     }
 
     /// Restores a QoS 2 publish that was waiting for its PUBCOMP. `order` is the order of the PUBRECs.
     pub fn restore_released(&mut self, packet_id: PacketId, order: u64) {
-        self.outbound.pubrecs = self.outbound.pubrecs.max(order + 1);
-        self.restore(packet_id, InFlight { phase: Phase::Released { order }, position: Position(0), counted: false });
+        self.restore(packet_id, InFlight { phase: Phase::Released, position: Position(0), order, counted: false });
     }
 
     /// Continues an exchange at QoS 2 with its PUBREL, because another server may have received the PUBREC. The packet
     /// identifier must be free, or waiting for a PUBREC. Without a connection, the next connection writes the PUBREL.
     pub fn send_release(&mut self, packet_id: PacketId, out: &mut Vec<u8>) {
         self.end_exchange(packet_id);
-        let phase = Phase::Released { order: self.outbound.pubrecs };
-        self.outbound.pubrecs += 1;
-        self.outbound
-            .in_flight
-            .insert(packet_id, InFlight { phase, position: Position(0), counted: self.link.is_some() });
+        self.outbound.begin(packet_id, Phase::Released, Position(0), self.link.is_some());
         if let Some(link) = &mut self.link {
             link.unacked = link.unacked.saturating_add(1);
             encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, link.version, out);
@@ -369,16 +368,17 @@ impl Session {
     }
 
     fn restore(&mut self, packet_id: PacketId, entry: InFlight) {
+        self.outbound.next_order = self.outbound.next_order.max(entry.order + 1);
         if !self.outbound.in_flight.contains(packet_id) {
             self.outbound.in_flight.insert(packet_id, entry);
             self.outbound.last_packet_id = packet_id.get();
         }
     }
 
-    /// Returns the order of the latest PUBREC, for storage across restarts.
+    /// Returns the order of a PUBREC that has just been handled, for storage across restarts.
     #[must_use]
     pub const fn last_pubrec(&self) -> u64 {
-        self.outbound.pubrecs.saturating_sub(1)
+        self.outbound.next_order.saturating_sub(1)
     }
 
     /// Returns the latest assigned packet identifier.
@@ -405,7 +405,7 @@ impl Session {
 
     pub(super) fn handle_pubrec(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<Step<'static>, Violation> {
         let Some(version) = self.link.as_ref().map(|link| link.version) else { return Ok(Step::Nothing) };
-        let order = self.outbound.pubrecs;
+        let order = self.outbound.next_order;
         let mut reason = ReasonCode::SUCCESS;
         let step = match self.outbound.find(ack.packet_id) {
             Some(entry) => match entry.phase {
@@ -415,15 +415,16 @@ impl Session {
                     return Ok(Step::Delivered { position, reason: ack.reason });
                 }
                 Phase::ExactlyOnce => {
-                    entry.phase = Phase::Released { order };
+                    entry.phase = Phase::Released;
+                    entry.order = order;
                     let position = entry.position;
-                    self.outbound.pubrecs += 1;
+                    self.outbound.next_order += 1;
                     Step::Delivered { position, reason: ack.reason }
                 }
                 Phase::AtLeastOnce => {
                     return Err(Violation::protocol("MQTT-4.3.2-1", "PUBREC answers a QoS 1 publish"));
                 }
-                Phase::Released { .. } => Step::Nothing,
+                Phase::Released => Step::Nothing,
             },
             None if ack.reason.is_error() => return Ok(Step::Nothing),
             None => {
@@ -438,7 +439,7 @@ impl Session {
 
     pub(super) fn handle_pubcomp(&mut self, ack: &Ack<'_>) -> Result<Step<'static>, Violation> {
         match self.outbound.find(ack.packet_id).map(|entry| entry.phase) {
-            Some(Phase::Released { .. }) => {
+            Some(Phase::Released) => {
                 self.end_exchange(ack.packet_id);
                 Ok(Step::Credit)
             }

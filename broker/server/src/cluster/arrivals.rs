@@ -93,7 +93,7 @@ impl Taken {
 /// Holds a message for the sessions that its sender has named.
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
-    let holding = copies::receive(hub, batch, arrived.from, &arrived.forwarded.message, addressees);
+    let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
     let refused = holding.answer().err().map(|why| refusal::code_of(hub, why));
     Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::default() }
 }

@@ -9,6 +9,7 @@ pub(crate) mod commands;
 mod corrections;
 mod delayed;
 mod invitation;
+mod kept_wills;
 mod keys;
 pub(crate) mod older_rows;
 pub(crate) mod options;

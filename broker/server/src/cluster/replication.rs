@@ -18,13 +18,17 @@ use primer::{
         last_values::{LastValues, Recipient},
         replica::View,
     },
-    face::{Clock, RetainedMessage},
+    face::Clock,
 };
 use primer_core::message::Message;
+use primer_mqtt::codec::packet::QoS;
 use tokio::sync::{Notify, Semaphore};
 
-use super::options::ClusterOptions;
+use super::{kept_wills::KeptWills, options::ClusterOptions};
 use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
+
+/// Value for [`LastValues`] that is the hash of no payload, so that a correction follows.
+const UNKNOWN_PAYLOAD: u64 = 0;
 
 /// State of the replication at one node.
 #[derive(Debug)]
@@ -36,6 +40,7 @@ pub(crate) struct Replication {
     /// Permits for serving the requests of other nodes for messages.
     pub(super) fetches: Semaphore,
     pub(super) retained_wills: Mutex<RetainedWills>,
+    pub(super) kept_wills: Mutex<KeptWills>,
     pub(super) last_values: Mutex<LastValues>,
     /// Latest reports of healed partitions, oldest first.
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
@@ -71,7 +76,7 @@ pub(super) struct RetainedWills {
     /// Wills by topic, each with its client identifier.
     pub(super) by_topic: HashMap<Box<str>, (Arc<str>, Message)>,
     /// Retained messages that another node has replaced by such a will.
-    pub(super) replaced: BTreeMap<Box<str>, RetainedMessage>,
+    pub(super) replaced: BTreeMap<Box<str>, (Message, QoS)>,
 }
 
 impl Replication {
@@ -82,6 +87,7 @@ impl Replication {
             has_work: Notify::new(),
             fetches: Semaphore::new(FETCHES_MAX),
             retained_wills: Mutex::default(),
+            kept_wills: Mutex::default(),
             last_values: Mutex::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
@@ -147,11 +153,6 @@ impl Replication {
         })
     }
 
-    /// Returns an actor that no other replica has: the time in the upper 42 bits, and random bits.
-    pub(crate) fn new_actor(&self, cluster: &Cluster) -> u64 {
-        cluster.stamp().unix_ms << 22 | primer::system::random() >> 42
-    }
-
     /// Returns the confirmation that enough nodes answer, and that all holders have their messages.
     pub(crate) fn await_copies(&self) -> Arc<Confirmation> {
         let copied = Confirmation::of(1);
@@ -187,8 +188,8 @@ impl Replication {
     }
 
     /// Returns the time from which an absent node counts as lost.
-    pub(super) fn lost_at_ms(&self, node: NodeId) -> u64 {
-        self.membership().silent_since_ms(node).saturating_add(self.take_over_ms)
+    pub(super) fn lost_at_ms(&self, now_ms: u64, node: NodeId) -> u64 {
+        self.membership().silent_since_ms(now_ms, node).saturating_add(self.take_over_ms)
     }
 
     /// Records that a connection ends because its client has connected to another node.
@@ -229,13 +230,13 @@ impl Replication {
         let Some(cluster) = node.cluster().filter(|cluster| self.is_on() && !cluster.has_ended()) else { return };
         let Some((retained, _)) = cluster.retained(topic) else { return };
         if retained.as_ref().map_or(&[][..], |one| one.message.payload()) != payload {
-            self.note_stale(now_ms, recipients, topic, payload);
+            self.note_stale(now_ms, recipients, topic, Some(payload));
         }
     }
 
-    /// Records that subscribers are left with a payload that is not the retained one.
-    pub(super) fn note_stale(&self, now_ms: u64, recipients: &[Recipient], topic: &str, payload: &[u8]) {
-        let value = hash(payload);
+    /// Records that subscribers are left with a payload that is not the retained one; `None` if it is unknown.
+    pub(super) fn note_stale(&self, now_ms: u64, recipients: &[Recipient], topic: &str, payload: Option<&[u8]>) {
+        let value = payload.map_or(UNKNOWN_PAYLOAD, hash);
         for recipient in recipients {
             self.last_values.lock().add(now_ms, recipient.clone(), topic, value);
         }
@@ -255,10 +256,10 @@ impl Replication {
     }
 
     /// Remembers a retained message if a late row has replaced it by the will of a client that is connected here.
-    pub(super) fn note_replaced(&self, before: RetainedMessage, new: &Message) {
+    pub(super) fn note_replaced(&self, before: (Message, QoS), new: &Message) {
         let mut wills = self.retained_wills.lock();
         let is_will = wills.by_topic.get(new.topic()).is_some_and(|(_, will)| will.payload() == new.payload());
-        if is_will && before.message.payload() != new.payload() {
+        if is_will && before.0.payload() != new.payload() {
             wills.replaced.insert(new.topic().into(), before);
         }
     }

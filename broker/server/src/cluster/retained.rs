@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Cluster, Confirmation, Forwarded, LOST_MS, QUIET_MS, last_values::Recipient},
+    cluster::{Cluster, Confirmation, Forwarded, LOST_MS, QUIET_MS, Stamp, last_values::Recipient},
     face::RetainedMessage,
 };
 use primer_core::{
@@ -24,7 +24,7 @@ use crate::{
     limits::UNSTORED_GROWTH_BYTES_MAX,
     publish::{
         batch::{Batch, Burst, Publication, qos_of},
-        retaining::{self, Keeping},
+        retaining::{self, Keeping, RetainedChange},
     },
     schema,
     session::{Subscription, delivery::Delivered},
@@ -46,11 +46,20 @@ pub(crate) struct Retention {
 }
 
 /// Retains a message at all nodes.
-pub(crate) fn retain(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, publication: &Publication<'_>) -> Retention {
+pub(crate) fn retain(
+    hub: &Hub,
+    cluster: &Cluster,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    change: RetainedChange,
+) -> Retention {
     let mut notes = hub.retained_notes.lock();
     let topic = publication.topic;
     hub.replication.before_retained(Recipient::LIVE, topic);
-    let stamp = cluster.next_retained_stamp(topic);
+    let stamp = match change {
+        RetainedChange::Published => cluster.next_retained_stamp(topic),
+        RetainedChange::Quiet => cluster.next_retained_stamp(topic).quiet(),
+    };
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
         // Clients delete many topics that have no message. That counts only if a node that is away may have one.
@@ -66,7 +75,7 @@ pub(crate) fn retain(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, public
         if !counts_despite_refusal(hub, cluster, &message) {
             return Retention { kept, has_row: false, confirmation: None };
         }
-        notes.refused.insert(topic.into());
+        notes.refused.insert(topic.into(), (message.clone(), publication.qos));
     }
     let forwarded = Forwarded { message, qos: publication.qos as u8, retain: true };
     let confirmation = cluster.retain(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
@@ -102,12 +111,13 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     let mut notes = hub.retained_notes.lock();
     let Some((message, stamp)) = cluster.retained(topic) else { return };
     let present = hub.plane.retained.get(topic);
+    let refused = notes.refused.remove(topic);
     let is_known = match (&message, &present) {
         (None, None) => true,
         (Some(_), Some(present)) => present.stamp.as_deref() == Some(&stamp),
         _ => false,
     };
-    if is_known {
+    if is_known && refused.is_none() {
         return; // nothing to write
     }
     let (message, qos) = content_of(topic, message);
@@ -131,31 +141,30 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !stamp.is_by(one.node));
     let is_old = cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
     let is_late = is_from_absent_node || is_old || membership.is_healing(batch.now_ms);
-    if let Some(before) = present.as_ref().filter(|_| is_late) {
-        hub.replication.note_replaced(before.clone(), &message);
+    // Subscribers also get the messages that the store refuses, and may then have any value.
+    let was_refused = refused.is_some();
+    let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
+    if let Some(before) = before.filter(|_| is_late) {
+        hub.replication.note_replaced(before, &message);
     }
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
-        notes.refused.insert(topic.into());
-    } else if is_late || !message.payload().is_empty() {
-        // A deletion that comes in time may be an operator's, which has no message.
-        note_missed(hub, batch.now_ms, &recipients, present.as_ref(), &message);
+        notes.refused.insert(topic.into(), (message.clone(), qos));
+    } else if !is_quiet(batch.now_ms, present.as_ref(), &message, stamp) {
+        // The message of the row never arrives if a cut has dropped it at QoS 0, or if its node has died meanwhile.
+        let last = (!was_refused).then(|| present.as_ref().map_or(&[][..], |kept| kept.message.payload()));
+        hub.replication.note_stale(batch.now_ms, &recipients, topic, last);
     }
     batch.store(hub, Burst::one(&publication));
 }
 
-/// Notes that subscribers are left with the value before a row, unless the message of the row still arrives. The
-/// message never arrives if a cut has dropped it at QoS 0, or if its node has died after sending the row.
-fn note_missed(hub: &Hub, now_ms: u64, recipients: &[Recipient], before: Option<&RetainedMessage>, new: &Message) {
-    // Subscribers are not told of an expiry. The node of the publisher notices it a moment before the others.
-    let is_expiry = new.payload().is_empty() && before.is_some_and(|kept| kept.message.is_expired(now_ms + LOST_MS));
-    if is_expiry {
-        return;
-    }
-    let payload = before.map_or(&[][..], |kept| kept.message.payload());
-    hub.replication.note_stale(now_ms, recipients, new.topic(), payload);
+/// Returns true for a deletion of which subscribers are not told: an operator's, or an expiry.
+fn is_quiet(now_ms: u64, before: Option<&RetainedMessage>, new: &Message, stamp: Stamp) -> bool {
+    // The node of the publisher notices an expiry a moment before the others.
+    let is_expiry = before.is_some_and(|kept| kept.message.is_expired(now_ms + LOST_MS));
+    new.payload().is_empty() && (is_expiry || stamp.is_quiet())
 }
 
 /// Returns the subscribers at this node for which the message of a topic's row is on its way, and not in a queue.
@@ -190,7 +199,8 @@ pub(super) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: 
 pub(crate) fn tidy(hub: &Hub) {
     if hub.plane.journal().is_some_and(|journal| journal.admits().is_ok()) {
         let mut notes = hub.retained_notes.lock();
-        let again: Vec<Box<str>> = std::iter::from_fn(|| notes.refused.pop_first()).take(AGAIN_MAX).collect();
+        let again = std::iter::from_fn(|| notes.refused.pop_first()).map(|(topic, _)| topic);
+        let again: Vec<Box<str>> = again.take(AGAIN_MAX).collect();
         drop(notes);
         take_over(hub, &again);
     }
@@ -260,8 +270,8 @@ pub(super) fn announce(hub: &Hub) {
 /// The row stays at the other nodes. Writing the local message back would replace what they have acknowledged since
 /// this disk has failed.
 pub(crate) fn store_later(hub: &Hub, topic: &str) {
-    if hub.plane.node.cluster().is_some() {
-        hub.retained_notes.lock().refused.insert(topic.into());
+    if let Some(refused) = hub.plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
+        hub.retained_notes.lock().refused.insert(topic.into(), refused);
     }
 }
 

@@ -1,8 +1,10 @@
 //! Notes of a node about the retained messages of its cluster.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
+use primer_core::message::Message;
+use primer_mqtt::codec::packet::QoS;
 
 /// Notes of a node. Their lock also keeps the retained store and the cluster in the same order.
 #[derive(Debug, Default)]
@@ -10,8 +12,8 @@ pub(crate) struct RetainedNotes(Mutex<Notes>);
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// Topics whose message at the other nodes this node could not store. It tries again.
-    pub(super) refused: BTreeSet<Box<str>>,
+    /// Messages of the cluster that this node could not store, by their topics. It tries again.
+    pub(super) refused: BTreeMap<Box<str>, (Message, QoS)>,
 }
 
 impl RetainedNotes {

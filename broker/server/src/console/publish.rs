@@ -120,7 +120,8 @@ impl Console {
             Publication { payload: &[], ..Publication::of_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms) };
         let ack = acks.open(PublishToken::DETACHED);
         let mut collector = AckCollector::of(&mut acks, Some(ack));
-        retaining::give_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector);
+        let change = retaining::RetainedChange::Quiet;
+        retaining::give_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector, change);
         collector.close(&self.hub, &mut batch, Burst::one(&empty));
         outcome(Arc::clone(&self.hub), batch, acks).await.map(drop)
     }

@@ -350,13 +350,13 @@ impl Console {
 
 /// Returns the messages of a page in memory, the others as places in the store, and the position of the next page.
 fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<SessionMessage>, Vec<Want>, Option<u64>) {
-    let floor = state.queue.floor().0;
-    let unsent = state.queue.leased().last().map_or(floor, |(position, _)| position.0 + 1);
-    let mut positions = if is_sent { from.max(floor)..unsent } else { from.max(unsent)..state.queue.next_position().0 };
+    let sent = state.queue.leased().map(|(position, _)| position).filter(|position| position.0 >= from);
+    let mut positions: Box<dyn Iterator<Item = Position>> =
+        if is_sent { Box::new(sent) } else { Box::new(state.queue.ready_from(Position(from))) };
     let mut page = Vec::new();
     let mut wants = Vec::new();
     let mut bytes = 0;
-    for position in positions.by_ref().take(LOOKS_MAX) {
+    for Position(position) in positions.by_ref().take(LOOKS_MAX) {
         let (sequence, cost) = match state.queue.peek(Position(position)) {
             None => continue,
             Some(Left::Stub(stub)) => (Some(stub.reference), stub.cost),
@@ -375,5 +375,5 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
             break;
         }
     }
-    (page, wants, positions.next())
+    (page, wants, positions.next().map(|position| position.0))
 }

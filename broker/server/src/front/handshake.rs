@@ -38,7 +38,7 @@ use crate::{
     quotas::Permit,
     session::{
         SharedSession,
-        opening::{Entering, NotOpened},
+        opening::{self, Entering, NotOpened},
         will::Will,
     },
 };
@@ -188,6 +188,7 @@ async fn open(
     let session =
         Entering { hub, identity, terms, will, greeting, prefetch: request.prefetch, arrival, has_more }.open().await?;
     connecting::opened(hub, &session, identity, terms);
+    opening::await_stored_will(hub, &session);
     Ok(session)
 }
 

@@ -494,7 +494,12 @@ impl<'b> Batch<'b> {
 
     /// Returns the confirmation with a number from [`elsewhere`](Self::elsewhere).
     pub(crate) fn confirmation(&self, number: u32) -> Option<Arc<Confirmation>> {
-        self.elsewhere.as_ref()?.confirmations.get(number as usize).map(Arc::clone)
+        self.confirmations().get(number as usize).map(Arc::clone)
+    }
+
+    /// Returns all confirmations of the batch so far, by their numbers.
+    pub(crate) fn confirmations(&self) -> &[Arc<Confirmation>] {
+        self.elsewhere.as_ref().map_or(&[], |elsewhere| &elsewhere.confirmations)
     }
 
     /// Makes acknowledgements wait for other nodes.

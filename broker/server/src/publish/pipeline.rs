@@ -337,7 +337,9 @@ fn give_to_all(
 ) {
     let mut routed = burst;
     let unretained;
-    if burst.first().retain && retaining::give_to_retained(hub, batch, burst, collector) {
+    if burst.first().retain
+        && retaining::give_to_retained(hub, batch, burst, collector, retaining::RetainedChange::Published)
+    {
         // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
         unretained = Publication { retain: false, ..*burst.first() };
         routed = Burst::one(&unretained);

@@ -1,5 +1,7 @@
 //! Publication of due messages, and recovery after failed commits.
 
+use std::sync::Arc;
+
 use primer::{
     drops::{Reason, reason_of},
     journal::{Change, Journal, Move, Whereabouts},
@@ -7,7 +9,10 @@ use primer::{
 use primer_core::commit::Refused;
 
 use crate::{
-    cluster::{refused_wills, retained, sessions::rows::Rows},
+    cluster::{
+        refused_wills, retained,
+        sessions::{rows::Rows, wills},
+    },
     hub::{Hub, Later},
     publish::{
         batch::{Batch, Publication},
@@ -176,11 +181,13 @@ impl Replaced {
 }
 
 impl Due {
-    /// Publishes the will, and removes the stored will or session in the same commit.
+    /// Publishes the will, and removes the stored will or session in the same commit. In a cluster, the will also
+    /// [stays](crate::cluster::sessions::wills) until it is confirmed.
     pub(crate) fn publish(mut self, hub: &Hub, batch: &mut Batch<'_>) {
         let len = batch.draft.len();
         let was_admitting = may_publish(hub);
         let mut is_refused = false;
+        let earlier_confirmations = batch.confirmations().len();
         if let Some(will) = &self.will {
             // No Local applies to wills as well.
             let from = hub.registry.get(&self.client_id).map(|session| session.key);
@@ -189,10 +196,29 @@ impl Due {
         }
         if let Some(will) = self.will.take_if(|_| is_refused && !(was_admitting && may_publish(hub))) {
             hub.waiting_wills.add(&self.client_id, will);
+            hub.timers_changed.notify_one(); // another node may be able to publish the will
         }
+        let needs_confirmation = self.will.as_ref().is_some_and(|will| will.is_at_least_once());
+        let row = needs_confirmation.then(|| wills::row_with_will(hub, &self.client_id)).flatten();
         if batch.draft.len() == len {
             self.will = None; // nothing was stored, so nothing can be refused later
         }
+        let Some(stamp) = row else { return self.remove_with(hub, batch) };
+        let client_id = Arc::clone(&self.client_id);
+        let confirmations = batch.confirmations()[earlier_confirmations..].to_vec();
+        // After a restart, the stored session counts at its home, and not the row. Its will has to stay as well.
+        if confirmations.is_empty() || !matches!(self.store, StoredWill::Will(_)) {
+            self.remove_with(hub, batch);
+        } else if self.will.is_some() {
+            batch.moves(hub, Moved::Will(self));
+        }
+        // The wait is for a later commit.
+        let _ = batch.submit(hub);
+        wills::keep(hub, &client_id, stamp, confirmations);
+    }
+
+    /// Removes the stored will or session in the commit of the batch.
+    fn remove_with(self, hub: &Hub, batch: &mut Batch<'_>) {
         match self.store {
             StoredWill::Nothing => {}
             StoredWill::Will(queue) => batch.draft.when_durable(Move::Remove { queue, key: schema::WILL.into() }),

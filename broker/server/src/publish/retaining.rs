@@ -26,6 +26,15 @@ use crate::{
     session::delivery::Delivered,
 };
 
+/// Cause of a change of a retained message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetainedChange {
+    /// A publish, which subscribers get as well.
+    Published,
+    /// An operator's deletion, of which subscribers are not told.
+    Quiet,
+}
+
 /// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if a cluster does
 /// not retain it, and stays at an older value or deletion.
 pub(crate) fn give_to_retained(
@@ -33,6 +42,7 @@ pub(crate) fn give_to_retained(
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
+    change: RetainedChange,
 ) -> bool {
     let publication = burst.first();
     if publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
@@ -44,7 +54,7 @@ pub(crate) fn give_to_retained(
         collector.store(kept);
         return false;
     };
-    let Retention { kept, has_row, confirmation } = retained::retain(hub, cluster, batch, publication);
+    let Retention { kept, has_row, confirmation } = retained::retain(hub, cluster, batch, publication, change);
     let is_refused = !has_row && matches!(kept, Delivered::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
@@ -132,8 +142,10 @@ pub(crate) fn try_to_keep(
         let replaced = Replaced { topic, position, before, inherits: false };
         batch.moved.push(moving.add(Moved::Retained(replaced)));
     }
-    // The topic may have been cleared a moment ago at QoS 0, without a sync.
-    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && journal.takes_writes().is_ok();
+    // The topic may have been cleared a moment ago at QoS 0, without a sync. In a cluster, the deletion is a row that
+    // has to outlive a restart, because another node may have a message.
+    let may_be_unsaved = stamp.is_some() || journal.takes_writes().is_ok();
+    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && may_be_unsaved;
     batch.awaits_earlier |= awaits_earlier;
     Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
 }

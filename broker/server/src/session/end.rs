@@ -112,6 +112,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
     };
     let rest = stored.and_then(|stored| handover::end(hub, &mut batch.draft, stored));
     unregister(hub, session, is_replica, subscriptions);
+    handover::hand_on_from_memory(hub, &mut batch, left);
     if will.is_some() {
         // In one commit: if the process ends before it, the next process finds both the session and its will.
         let store = match (&rest, queue.or(will_queue)) {
@@ -125,10 +126,9 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         draft.change(Change::Drop(queue)); // the client has disconnected cleanly
         journal.store().note(draft);
     }
-    handover::hand_on_from_memory(hub, &mut batch, left);
     rows.into_iter().for_each(|rows| rows.end(session));
     // The end of a persistent session is synced, because a client may be told of it.
-    let commit = if queue.is_some() && !batch.draft.is_empty() { batch.submit_awaited(hub) } else { None };
+    let commit = if queue.is_some() { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if let Some(rest) = rest {
         rest.go_on(hub, false);

@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::MutexGuard;
 use primer::{
+    cluster::Confirmation,
     face::Journal,
     journal::{Change, CommitId, Draft, QueueId},
 };
@@ -363,7 +364,8 @@ fn store_opening(
     durable.put(schema::USER.into(), schema::identity(identity).into());
     match will {
         Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
-        None if has_will => durable.remove(schema::WILL.into()),
+        // In a cluster, the store may still have a will that is published.
+        None if has_will || state.replica.is_some() => durable.remove(schema::WILL.into()),
         None => {}
     }
     if has_changed {
@@ -374,7 +376,7 @@ fn store_opening(
 }
 
 /// Stores the will of a session that ends with its connection, in case the process ends before the client disconnects.
-/// No caller waits for the commit, because no publish of the client is durable before it.
+/// At QoS 0 nobody waits for the commit, because no publish of the client is durable before it.
 fn keep_will(journal: &Journal, identity: &Identity, will: &Will) -> QueueId {
     let queue = journal.store().new_queue();
     let mut draft = Draft::default();
@@ -383,6 +385,30 @@ fn keep_will(journal: &Journal, identity: &Identity, will: &Will) -> QueueId {
     draft.change(Change::Put { queue, key: schema::WILL.into(), value: will.to_stored() });
     journal.store().note(draft);
     queue
+}
+
+/// Makes the CONNACK wait until the will of a session that ends with its connection is durable, at QoS 1 and 2. A
+/// failed disk does not refuse the client. A hung disk does not delay the client while another node has the will.
+pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
+    let mut state = session.lock();
+    if state.will_queue.is_none() || !state.will.as_ref().is_some_and(|will| will.is_at_least_once()) {
+        return;
+    }
+    let Some(commit) = hub.plane.journal().and_then(Journal::sync_unless_never) else { return };
+    let stored = Confirmation::of(1);
+    state.add_gate([Arc::clone(&stored)]);
+    let hub = Arc::clone(hub);
+    tokio::spawn(async move {
+        if let Some(journal) = hub.plane.journal() {
+            let has_other_nodes = hub.replication.view().others().next().is_some();
+            tokio::select! {
+                biased;
+                _ = journal.store().ended(commit) => {}
+                () = journal.hung(), if has_other_nodes => {}
+            }
+        }
+        stored.confirm(Ok(()));
+    });
 }
 
 /// Returns the proof required for CONNACK: the session's queue exists and accepts messages.

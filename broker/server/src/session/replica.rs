@@ -1,21 +1,19 @@
 //! Data of a persistent session in a cluster. Every node has a replica of each such session.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use primer::cluster::{
-    NodeId, PARKING_DISTANCE,
+    NodeId,
     replica::{
         Dot, DotSet, Replica,
         ownership::Ownership,
         wire::{Exchanges, SentPublish},
     },
 };
-use primer_core::backlog::{Item, Position};
 
 use crate::{
     limits::{DOT_BYTES, REPLICA_BYTES},
     schema::ReplicaNote,
-    session::delivery::Queued,
 };
 
 /// Part of a session that exists only in a cluster.
@@ -26,7 +24,6 @@ pub(crate) struct SessionReplica {
     pub(crate) ownership: Ownership,
     /// Number of the view and home for which the holders were chosen.
     pub(crate) placed: Option<(u64, NodeId)>,
-    pub(crate) parked: Parked,
     /// True from a change of the view to the next message, which must not overtake messages that are not offered yet.
     pub(crate) may_lack: bool,
     /// True while the session is in the list for the next turn.
@@ -51,20 +48,6 @@ pub(crate) struct SessionReplica {
     pub(crate) settled: Vec<u32>,
 }
 
-/// New messages that wait while older messages are fetched. Their positions leave room for the older messages, so that
-/// the order is right after a restart as well.
-#[derive(Debug, Default)]
-pub(crate) struct Parked {
-    pub(crate) messages: VecDeque<(Position, Queued)>,
-    /// Positions given to parked messages.
-    pub(crate) used: Option<std::ops::Range<u64>>,
-    /// Position up to which the queue may grow before it meets a parked message.
-    limit: u64,
-    pub(crate) bytes: usize,
-    /// Bytes of the messages whose content is in memory.
-    memory: usize,
-}
-
 impl SessionReplica {
     /// Creates a replica whose home is the local node.
     pub(crate) fn new(own: NodeId, actor: u64, note: ReplicaNote, done: DotSet) -> Self {
@@ -73,7 +56,6 @@ impl SessionReplica {
             note,
             ownership: Ownership::new(own),
             placed: None,
-            parked: Parked::default(),
             is_scheduled: false,
             may_lack: false,
             announced: BTreeSet::new(),
@@ -93,65 +75,8 @@ impl SessionReplica {
         self.placed == Some((view_number, self.ownership.home()))
     }
 
-    /// Returns true while new messages have to wait for older messages.
-    pub(crate) fn is_parking(&self) -> bool {
-        self.awaits_older() && !self.messages.is_suspended()
-    }
-
-    /// Returns true until a catch-up has ended and its parked messages are in the queue.
-    pub(crate) const fn awaits_older(&self) -> bool {
-        self.parked.used.is_some() || self.messages.is_catching_up()
-    }
-
     /// Returns the bytes charged to the session.
     pub(crate) fn memory(&self) -> usize {
-        let parked = self.parked.memory + self.parked.messages.len() * size_of::<Queued>();
-        REPLICA_BYTES + self.messages.messages().len() * DOT_BYTES + parked
-    }
-}
-
-impl Parked {
-    /// Adds a message behind a queue whose next position is `next`. Returns the position of the message.
-    pub(crate) fn insert(&mut self, next: Position, place: u64, item: Queued) -> Position {
-        let used = self.used.get_or_insert(next.0 + PARKING_DISTANCE..next.0 + PARKING_DISTANCE);
-        self.limit = self.limit.max(used.start);
-        let position = Position(used.start + place);
-        used.end = used.end.max(position.0 + 1);
-        self.bytes += item.cost();
-        self.memory += item.message.as_ref().map_or(0, |message| message.len());
-        self.messages.insert(self.messages.partition_point(|(other, _)| *other < position), (position, item));
-        position
-    }
-
-    /// Gives `places` to the queue. Removes and returns the messages before them, which the caller appends.
-    pub(crate) fn release(&mut self, places: &std::ops::Range<u64>) -> Self {
-        let Some(first) = self.used.as_ref().map(|used| used.start) else { return Self::default() };
-        let end = first + places.start;
-        self.limit = first + places.end;
-        let mut released = Self { used: Some(first..end), ..Self::default() };
-        while let Some(&(position, _)) = self.messages.front().filter(|(position, _)| position.0 < end) {
-            released.messages.extend(self.remove(position).map(|item| (position, item)));
-        }
-        released
-    }
-
-    pub(crate) fn remove(&mut self, position: Position) -> Option<Queued> {
-        let (_, item) = self.messages.remove(self.index_of(position)?)?;
-        self.bytes -= item.cost();
-        self.memory -= item.message.as_ref().map_or(0, |message| message.len());
-        Some(item)
-    }
-
-    pub(crate) fn get(&self, position: Position) -> Option<&Queued> {
-        self.messages.get(self.index_of(position)?).map(|(_, item)| item)
-    }
-
-    /// Returns true if the queue has used half of the room before the parked messages.
-    pub(crate) fn is_near(&self, next: Position) -> bool {
-        self.used.is_some() && next.0 + PARKING_DISTANCE / 2 > self.limit
-    }
-
-    fn index_of(&self, position: Position) -> Option<usize> {
-        self.messages.binary_search_by_key(&position, |(position, _)| *position).ok()
+        REPLICA_BYTES + (self.messages.messages().len() + self.messages.held_back()) * DOT_BYTES
     }
 }

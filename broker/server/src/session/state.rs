@@ -223,7 +223,7 @@ impl SharedSession {
     /// Updates the numbers for [`Self::room`].
     pub(crate) fn note_room(&self, state: &SessionState) {
         let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
-        let credit = if state.queue.has_ready() { 0 } else { state.machine.credit() };
+        let credit = if state.has_next() { 0 } else { state.machine.credit() };
         for (room, now) in self.room.iter().zip([if is_open { usize::MAX } else { 0 }, credit]) {
             room.store(now, Ordering::Relaxed);
         }
@@ -420,8 +420,8 @@ impl SessionState {
     /// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
     pub(crate) fn has_room_for_retained(&self) -> bool {
         let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
-            || self.replica.as_ref().is_some_and(|replica| replica.is_parking());
-        self.is_connected() && !holds && !self.queue.has_ready() && self.backlog() < PUMP_BYTES_MAX
+            || self.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
+        self.is_connected() && !holds && !self.has_next() && self.backlog() < PUMP_BYTES_MAX
     }
 
     /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
@@ -429,7 +429,7 @@ impl SessionState {
     pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
         let drains = self.attachment.close_reason() == Some(ReasonCode::SERVER_SHUTTING_DOWN) && !hub.is_cutting();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
-        let waits = !self.queue.is_empty() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
+        let waits = self.has_next() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
         self.attachment.close_reason().filter(|_| !(drains && waits))
     }
 
@@ -493,7 +493,10 @@ impl SessionState {
         self.forget_retained_will(hub);
         self.leave_queues(hub, leaving);
         self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
-        self.replica.iter_mut().for_each(|replica| replica.ownership.handle_disconnect(now_ms));
+        if let Some(replica) = &mut self.replica {
+            replica.ownership.handle_disconnect(now_ms);
+            replica.messages.handle_disconnect();
+        }
         self.announce_all(hub);
         self.outbox = Vec::new();
         self.ends_at_ms = match self.session_expiry_s {

@@ -144,6 +144,11 @@ impl Will {
         hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 
+    /// Returns true for QoS 1 and 2.
+    pub(crate) fn is_at_least_once(&self) -> bool {
+        self.qos != QoS::AtMostOnce
+    }
+
     /// Returns the message of a will with the retain flag.
     pub(crate) fn retained(&self) -> Option<&Message> {
         self.retain.then_some(&self.message)

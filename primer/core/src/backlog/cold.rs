@@ -1,12 +1,12 @@
 //! The part of a backlog that is not in memory: messages in a store, each represented by a [`Stub`].
 //!
-//! Stored messages come after the entries in memory and before newer messages ([`Cold::fresh`]), which stay in memory
-//! until they are stored as well. The owner loads the first stored messages when the consumer can take some, and passes
-//! them back to the queue.
+//! Unless messages are [inserted](Backlog::insert), stored messages come after the entries in memory and before newer
+//! messages ([`Cold::fresh`]), which stay in memory until they are stored as well. The owner loads the first stored
+//! messages when the consumer can take some, and passes them back to the queue.
 
 use std::collections::VecDeque;
 
-use super::{Backlog, Entry, Item, Position};
+use super::{Backlog, Entry, Item, Position, stubs::Stubs};
 use crate::message::hastened;
 
 /// Reference to a message in a store.
@@ -33,19 +33,18 @@ pub enum Left<T> {
     Stub(Stub),
 }
 
-/// Stored messages and the newer ones behind them. Invariants: positions ascend through `stored` and then `fresh`;
-/// `fresh` is empty if `stored` is.
+/// Stored messages and the newer ones behind them. Invariants: positions ascend in `stored`, and in `fresh`; `fresh` is
+/// empty if `stored` is.
 #[derive(Debug)]
 pub(super) struct Cold<T> {
-    pub(super) stored: VecDeque<Stub>,
-    pub(super) stored_bytes: usize,
+    pub(super) stored: Stubs,
     pub(super) fresh: VecDeque<Entry<T>>,
     pub(super) left: Vec<(Position, Left<T>)>,
 }
 
 impl<T> Default for Cold<T> {
     fn default() -> Self {
-        Self { stored: VecDeque::new(), stored_bytes: 0, fresh: VecDeque::new(), left: Vec::new() }
+        Self { stored: Stubs::default(), fresh: VecDeque::new(), left: Vec::new() }
     }
 }
 
@@ -61,9 +60,7 @@ impl<T: Item> Backlog<T> {
     pub fn restore(&mut self, stub: Stub) {
         self.next = self.next.max(stub.position.0 + 1);
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
-        let cold = self.cold.get_or_insert_default();
-        cold.stored_bytes += stub.cost as usize;
-        cold.stored.push_back(stub);
+        self.cold.get_or_insert_default().stored.insert(stub);
     }
 
     /// Restores a leased message of a previous run. Leased messages are restored before all others.
@@ -77,7 +74,7 @@ impl<T: Item> Backlog<T> {
 
     /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
     pub fn hasten_expiry(&mut self, by_ms: u64, is_meant: impl Fn(u64) -> bool) {
-        let stubs = self.cold.iter_mut().flat_map(|cold| &mut cold.stored);
+        let stubs = self.cold.iter_mut().flat_map(|cold| cold.stored.iter_mut());
         for stub in stubs.filter(|stub| is_meant(stub.reference)) {
             stub.expires_at_ms = hastened(stub.expires_at_ms, by_ms);
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
@@ -89,12 +86,16 @@ impl<T: Item> Backlog<T> {
         self.next = self.next.max(position.0);
     }
 
-    /// Returns a position below which the queue has no message, now or later.
+    /// Returns a position below which the queue has no message, and no later push puts one.
     #[must_use]
     pub fn floor(&self) -> Position {
-        let first = self.entries.front().map(|entry| entry.position);
-        let stored = || self.cold.as_ref()?.stored.front().map(|stub| stub.position.0);
-        Position(first.or_else(stored).unwrap_or(self.next))
+        let position = |entry: Option<&Entry<T>>| entry.map_or(self.next, |entry| entry.position);
+        let mut floor = position(self.entries.front()).min(position(self.entries.get(self.leased_entries)));
+        if let Some(cold) = &self.cold {
+            floor = floor.min(position(cold.fresh.front()));
+            floor = floor.min(cold.stored.first().map_or(self.next, |stub| stub.position.0));
+        }
+        Position(floor)
     }
 
     /// Returns the position of the message that was pushed last.
@@ -121,38 +122,35 @@ impl<T: Item> Backlog<T> {
             return;
         }
         let cold = self.cold.get_or_insert_default();
-        // Ready messages in memory come before the stored ones, or nothing is stored.
         let ready = self.entries.drain(leased..);
         if cold.stored.is_empty() {
             assert!(cold.fresh.is_empty(), "newer messages are apart only while there are stored ones before them");
             cold.fresh = ready.collect();
         } else {
-            let ready: Vec<Entry<T>> = ready.collect();
-            if !ready.iter().all(is_stored) {
-                self.entries.extend(ready); // the owner has filled in a message that is not stored
-                return;
-            }
-            for entry in ready.into_iter().rev() {
+            // Backwards, because these usually come before the stored messages. An inserted message may have to stay.
+            let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.rev().partition(is_stored);
+            self.entries.extend(staying.into_iter().rev());
+            for entry in leaving {
                 self.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
-                if let Some((stub, cost)) = stub_of(&entry) {
-                    cold.stored_bytes += cost;
-                    cold.stored.push_front(stub);
-                }
+                stub_of(&entry).into_iter().for_each(|stub| cold.stored.insert(stub));
             }
         }
         while cold.fresh.front().is_some_and(is_stored)
             && let Some(entry) = cold.fresh.pop_front()
         {
             self.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
-            if let Some((stub, cost)) = stub_of(&entry) {
-                cold.stored_bytes += cost;
-                cold.stored.push_back(stub);
-            }
+            stub_of(&entry).into_iter().for_each(|stub| cold.stored.insert(stub));
         }
         self.warm_up();
         let Some(cold) = &mut self.cold else { return };
         super::give_back(&mut cold.fresh, super::BUSY_CAPACITY_MAX);
         super::give_back(&mut self.entries, super::BUSY_CAPACITY_MAX);
+    }
+
+    /// Returns the bytes of the messages that are in memory, and not leased.
+    #[must_use]
+    pub const fn ready_bytes(&self) -> usize {
+        self.ready_bytes
     }
 
     /// Returns the number of messages that can be leased without loading.
@@ -164,27 +162,23 @@ impl<T: Item> Backlog<T> {
     /// Returns the next stored messages if the next lease requires loading.
     pub fn to_load(&self) -> impl Iterator<Item = &Stub> {
         let is_next = self.ready_len() == 0;
-        self.cold.iter().filter(move |_| is_next).flat_map(|cold| &cold.stored)
+        self.cold.iter().filter(move |_| is_next).flat_map(|cold| cold.stored.iter())
     }
 
-    /// Takes the loaded content of the next stored message. Ignores all other positions.
+    /// Takes the loaded content of a message. Ignores a message that is leased or gone.
     pub fn fill(&mut self, position: Position, item: T) {
-        if self.pop_stored(position).is_some() {
-            self.ready_bytes += item.cost();
-            self.entries.push_back(Entry { position: position.0, item: Some(item) });
+        if self.remove_ready(position).is_some() {
+            self.insert(position, item);
             self.warm_up();
         }
     }
 
-    /// Drops the next stored message, which could not be loaded. Returns false if `position` is not the
-    /// next stored one.
+    /// Drops a message that could not be loaded. Returns false if the message is leased or gone.
     pub fn lose(&mut self, position: Position) -> bool {
-        let lost = self.pop_stored(position);
-        if let Some(stub) = lost {
-            self.leave(position, Left::Stub(stub));
-            self.warm_up();
-        }
-        lost.is_some()
+        let Some(lost) = self.remove_ready(position) else { return false };
+        self.leave(position, lost);
+        self.warm_up();
+        true
     }
 
     /// Returns a leased message, for a change that leaves its cost as it is.
@@ -200,7 +194,7 @@ impl<T: Item> Backlog<T> {
         for stub in ready.chain(fresh.into_iter().flatten()).filter_map(|entry| entry.item.as_ref()?.stub()) {
             show(stub.0, stub.1);
         }
-        stored.into_iter().flatten().for_each(|stub| show(stub.reference, stub.len));
+        stored.into_iter().flat_map(Stubs::iter).for_each(|stub| show(stub.reference, stub.len));
     }
 
     /// Drops the messages that are stored before `reference` and not leased.
@@ -227,7 +221,7 @@ impl<T: Item> Backlog<T> {
     /// [`Self::take_left`].
     pub fn drain_stored(&mut self) -> Vec<(Position, Left<T>)> {
         let Some(cold) = self.cold.take() else { return Vec::new() };
-        let stubs = cold.stored.into_iter().map(|stub| (stub.position, Left::Stub(stub)));
+        let stubs = cold.stored.iter().map(|stub| (stub.position, Left::Stub(*stub)));
         let fresh =
             cold.fresh.into_iter().filter_map(|entry| Some((Position(entry.position), Left::Item(entry.item?))));
         cold.left.into_iter().chain(stubs).chain(fresh).collect()
@@ -239,7 +233,7 @@ impl<T: Item> Backlog<T> {
     }
 
     pub(super) fn stored_bytes(&self) -> usize {
-        self.cold.as_ref().map_or(0, |cold| cold.stored_bytes)
+        self.cold.as_ref().map_or(0, |cold| cold.stored.bytes())
     }
 
     pub(super) fn leave(&mut self, position: Position, left: Left<T>) {
@@ -261,8 +255,7 @@ impl<T: Item> Backlog<T> {
         let leased = self.leased_entries;
         let mut keeps = |entry: &mut Entry<T>| {
             let Some(item) = &entry.item else { return true };
-            let stub = stub_of(entry).map(|(stub, _)| stub);
-            let stays = keep(item.expires_at_ms(), stub);
+            let stays = keep(item.expires_at_ms(), stub_of(entry));
             if !stays && let Some(item) = entry.item.take() {
                 bytes += item.cost();
                 left.push((Position(entry.position), Left::Item(item)));
@@ -279,7 +272,6 @@ impl<T: Item> Backlog<T> {
             cold.stored.retain(|stub| {
                 let stays = keep(stub.expires_at_ms, Some(*stub));
                 if !stays {
-                    cold.stored_bytes -= stub.cost as usize;
                     stored_left.push((stub.position, Left::Stub(*stub)));
                 }
                 stays
@@ -300,7 +292,7 @@ impl<T: Item> Backlog<T> {
             self.leave(Position(position), Left::Item(item));
             return true;
         }
-        let next = self.cold.as_ref().and_then(|cold| cold.stored.front()).map(|stub| stub.position);
+        let next = self.cold.as_ref().and_then(|cold| cold.stored.first()).map(|stub| stub.position);
         next.is_some_and(|position| self.lose(position))
     }
 
@@ -309,35 +301,25 @@ impl<T: Item> Backlog<T> {
         if let Some(cold) = &mut self.cold
             && cold.stored.is_empty()
         {
+            let ends = self.entries.back().zip(cold.fresh.front());
+            let overlaps = ends.is_some_and(|(last, first)| last.position > first.position);
             self.entries.append(&mut cold.fresh);
             if cold.is_empty() {
                 self.cold = None;
             }
+            if overlaps {
+                self.sort_ready();
+            }
         }
-    }
-
-    fn pop_stored(&mut self, position: Position) -> Option<Stub> {
-        let cold = self.cold.as_mut()?;
-        let stub = *cold.stored.front().filter(|stub| stub.position == position)?;
-        cold.stored.pop_front();
-        cold.stored_bytes -= stub.cost as usize;
-        Some(stub)
     }
 }
 
-/// Returns the stub and the cost of an entry, if its message is stored.
-fn stub_of<T: Item>(entry: &Entry<T>) -> Option<(Stub, usize)> {
+/// Returns the stub of an entry, if its message is stored.
+fn stub_of<T: Item>(entry: &Entry<T>) -> Option<Stub> {
     let item = entry.item.as_ref()?;
     let (reference, len) = item.stub()?;
-    let cost = item.cost();
-    let stub = Stub {
-        position: Position(entry.position),
-        reference,
-        len,
-        cost: u32::try_from(cost).ok()?,
-        expires_at_ms: item.expires_at_ms(),
-    };
-    Some((stub, cost))
+    let cost = u32::try_from(item.cost()).ok()?;
+    Some(Stub { position: Position(entry.position), reference, len, cost, expires_at_ms: item.expires_at_ms() })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
 use proptest::prelude::*;
 
@@ -113,7 +113,7 @@ fn what_is_lost_or_evicted_is_told() {
         let _ = queue.push(0, written(id)).unwrap();
     }
     queue.chill();
-    assert!(queue.lose(Position(0)) && !queue.lose(Position(3)), "only the next one can be found to be lost");
+    assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
     queue.evict_below(3);
     assert_eq!(queue.take_dropped().evicted, 2);
     let left: Vec<u64> = queue.take_left().iter().map(|(position, _)| position.0).collect();
@@ -223,5 +223,68 @@ proptest! {
         }
         let there: usize = queue.drain_stored().len() + queue.drain().count();
         prop_assert_eq!(there + acked + left, pushed.len());
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    Insert,
+    Write,
+    Chill,
+    Fill,
+    LeaseAt,
+    Lease,
+    Unlease,
+    Remove,
+    UnleaseAll,
+}
+
+fn change() -> impl Strategy<Value = Change> {
+    use Change::*;
+    prop_oneof![
+        15 => Just(Insert),
+        35 => proptest::sample::select(&[Write, Chill, Fill, LeaseAt, Lease, Unlease, Remove]),
+        1 => Just(UnleaseAll),
+    ]
+}
+
+proptest! {
+    /// Messages arrive and leave in any order, as in a cluster. The model says whether each position is leased.
+    #[test]
+    fn access_by_position_agrees_with_a_map(acts in proptest::collection::vec((change(), 0..40_u64), 0..200)) {
+        let mut queue = queue(100);
+        let mut letters = BTreeMap::<u64, Letter>::new();
+        let mut model = BTreeMap::<u64, bool>::new();
+        for (act, at) in acts {
+            let position = Position(at);
+            match act {
+                Change::Insert if !letters.contains_key(&at) => {
+                    letters.insert(at, letter(at, 1, u64::MAX));
+                    queue.insert(position, letters[&at].clone());
+                    model.insert(at, false);
+                }
+                Change::Write => letters.range(at / 2..=at).for_each(|(_, letter)| letter.is_written.set(true)),
+                Change::Chill => queue.chill(),
+                Change::Fill if letters.contains_key(&at) => queue.fill(position, letters[&at].clone()),
+                Change::LeaseAt => {
+                    let is_in_memory = matches!(queue.peek(position), Some(Left::Item(_)));
+                    let is_ready = is_in_memory && model.get(&at) == Some(&false);
+                    prop_assert_eq!(queue.lease_at(position).map(|(_, letter)| letter.id), is_ready.then_some(at));
+                    model.entry(at).and_modify(|is_leased| *is_leased |= is_ready);
+                }
+                Change::Lease => model.extend(queue.lease(0).map(|(position, _)| (position.0, true))),
+                Change::Unlease => {
+                    queue.unlease(position);
+                    model.entry(at).and_modify(|is_leased| *is_leased = false);
+                }
+                Change::Remove => prop_assert_eq!(queue.remove(position).is_some(), model.remove(&at).is_some()),
+                Change::UnleaseAll => model.extend(queue.unlease_all().into_iter().map(|at| (at.0, false))),
+                Change::Insert | Change::Fill => {}
+            }
+            let with = |is_leased| model.iter().filter(move |(_, is)| **is == is_leased).map(|(at, _)| Position(*at));
+            prop_assert!(queue.positions().eq(with(true).chain(with(false))));
+            prop_assert!(model.keys().all(|at| queue.peek(Position(*at)).is_some() && queue.floor().0 <= *at));
+            prop_assert_eq!((queue.len(), queue.bytes()), (model.len(), model.len()));
+        }
     }
 }

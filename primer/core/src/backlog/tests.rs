@@ -208,15 +208,9 @@ proptest! {
                 }
                 Act::Unlease => {
                     if let Some(position) = leased.pop() {
-                        let newest = queue.newest_leased().and_then(|index| queue.entries.get(index));
-                        let was_next = newest.is_some_and(|entry| entry.position == position.0);
                         queue.unlease(position);
-                        if was_next {
-                            let next = queue.entries.get(queue.leased_entries).and_then(|entry| entry.item.as_ref());
-                            last_leased = next.and_then(|job| job.id.checked_sub(1));
-                        } else {
-                            leased.push(position);
-                        }
+                        let next = queue.entries.get(queue.leased_entries).and_then(|entry| entry.item.as_ref());
+                        last_leased = next.and_then(|job| job.id.checked_sub(1));
                     }
                 }
                 Act::Ack(_) => {}

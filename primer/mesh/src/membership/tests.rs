@@ -24,7 +24,7 @@ fn after_a_cut() -> Membership {
     let mut membership = Membership::new(NodeId(1), 2);
     observe(&mut membership, 0, member(2, true), false);
     observe(&mut membership, 10_000 + QUIET_MS, member(2, false), false);
-    assert_eq!(membership.silent_since_ms(OTHER), 10_000);
+    assert_eq!(membership.silent_since_ms(11_000, OTHER), 10_000);
     assert!(membership.lacks_members() && membership.may_miss_clients(15_000));
     observe(&mut membership, 20_000, member(2, true), true);
     membership
@@ -80,11 +80,26 @@ fn a_pause_shows_before_the_next_turn_and_is_no_silence_of_others() {
     let queues = Arc::clone(membership.queues());
 
     assert!(membership.is_waking(90_000));
+    assert_eq!(membership.silent_since_ms(90_000, OTHER), 90_000, "any task may be the first to run");
     assert!(membership.handle_turn(90_000));
     assert!(membership.is_waking(90_000 + WAKING_MS - 1) && !membership.is_waking(90_000 + WAKING_MS));
-    assert_eq!(membership.silent_since_ms(OTHER), 90_000);
+    assert_eq!(membership.silent_since_ms(90_000, OTHER), 90_000);
     assert!(!Arc::ptr_eq(&queues, membership.queues()), "another node may be the home of a queue");
 
     membership.end();
     assert!(!membership.is_waking(200_000));
+}
+
+#[test]
+fn the_backlog_of_a_silent_node_is_awaited_for_ten_minutes() {
+    let mut membership = Membership::new(NodeId(1), 2);
+    observe(&mut membership, 0, member(2, true), false);
+    let mut awaited_at = |now_ms| {
+        observe(&mut membership, now_ms, member(2, false), false);
+        membership.sessions().awaited.clone()
+    };
+    let silent_since_ms = 2 * SILENT_BACKLOG_MS;
+    assert_eq!(awaited_at(silent_since_ms + QUIET_MS), [OTHER]);
+    assert_eq!(awaited_at(silent_since_ms + SILENT_BACKLOG_MS - 1), [OTHER]);
+    assert_eq!(awaited_at(silent_since_ms + SILENT_BACKLOG_MS), []);
 }

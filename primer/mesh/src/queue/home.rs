@@ -21,7 +21,8 @@ impl<W> QueueReplica<W> {
         // A node whose replica does not answer counts as absent. As the home or the successor it would block the queue.
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
         let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
-        let view = if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..*view } } else { view };
+        let view =
+            if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
         let home = self.summary.home;
         let successor = view.successor(name).and_then(|node| view.get(node));
         let present = home.holder().and_then(|node| view.get(node));

@@ -4,6 +4,27 @@
 
 use std::collections::BTreeMap;
 
+use crate::id::NodeId;
+
+/// Bits of an actor that tell its node.
+const NODE_BITS: u64 = 0x3FF << 22;
+
+/// Returns the actor for a new replica at `node`: 32 bits of the cluster time, in units of about a second, 10 bits of
+/// the node, and 22 of the `random` bits.
+///
+/// The node's bits serve only the order of messages. In rare cases they fit a second node, or an actor of an older
+/// version, and a message then waits longer than necessary.
+#[must_use]
+pub const fn new_actor(cluster_ms: u64, node: NodeId, random: u64) -> u64 {
+    let seconds = cluster_ms >> 10;
+    let random_bits = random >> 42;
+    (seconds << 32) | node_bits(node) | random_bits
+}
+
+const fn node_bits(node: NodeId) -> u64 {
+    (node.0 << NODE_BITS.trailing_zeros()) & NODE_BITS
+}
+
 /// Identifier of a message in one session, equal at all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
@@ -27,6 +48,16 @@ impl Dot {
         Self { actor: both as u64, number: (both >> 64) as u64 }
     }
 
+    /// Returns true if the message was published at `node`.
+    pub(super) const fn is_of(self, node: NodeId) -> bool {
+        self.actor & NODE_BITS == node_bits(node)
+    }
+
+    /// Returns true if both messages were published at one node, in any of its processes.
+    pub(super) const fn is_of_same_node(self, other: Self) -> bool {
+        (self.actor ^ other.actor) & NODE_BITS == 0
+    }
+
     pub(super) const fn with(self, number: u64) -> Self {
         Self { actor: self.actor, number }
     }
@@ -37,6 +68,12 @@ impl Dot {
 pub struct DotSet {
     /// First dot and last number of each run. Runs neither overlap nor touch.
     runs: BTreeMap<Dot, u64>,
+}
+
+impl From<Dot> for DotSet {
+    fn from(dot: Dot) -> Self {
+        Self { runs: BTreeMap::from([(dot, dot.number)]) }
+    }
 }
 
 impl DotSet {
@@ -76,6 +113,13 @@ impl DotSet {
             if start < first {
                 self.runs.insert(start, first.number - 1);
             }
+        }
+    }
+
+    /// Removes the lowest runs until at most `runs_max` are left.
+    pub(super) fn keep_last(&mut self, runs_max: usize) {
+        while self.runs.len() > runs_max {
+            self.runs.pop_first();
         }
     }
 

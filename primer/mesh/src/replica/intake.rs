@@ -12,7 +12,7 @@ mod tests;
 use primer_core::commit::Refused;
 use serde::{Deserialize, Serialize};
 
-use super::{Admission, Dot, Replica, Supply, View};
+use super::{Dot, Replica, Supply, View};
 use crate::id::NodeId;
 
 /// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
@@ -85,13 +85,10 @@ pub enum Intake {
     Known,
     /// Answer that there is no room. Nothing is dropped for the message, and the replica fetches it later.
     Miss(Refused),
-    /// Put the message in this place.
-    Keep(Admission),
-    /// Queue the message as a broker without a cluster does, by the overflow policy.
-    ByPolicy {
-        /// True if the parked messages go into the queue first.
-        unparks: bool,
-    },
+    /// Put the message at this position.
+    Keep(u64),
+    /// Queue the message at this position as a broker without a cluster does, by the overflow policy.
+    ByPolicy(u64),
 }
 
 /// Result of holding one message for several sessions.
@@ -152,7 +149,8 @@ impl Replica {
     }
 
     /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
-    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>) -> Intake {
+    /// `end` is the position behind the host's queue.
+    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> Intake {
         let Arrival { dot, supply, .. } = arrival;
         if self.has_seen(dot) {
             return Intake::Known;
@@ -164,20 +162,13 @@ impl Replica {
             }
             return Intake::Miss(why);
         }
-        let admission = self.admit(now_ms, dot, supply);
-        assert_ne!(admission, Admission::Known, "the message is neither held nor done");
-        // The policy has nothing to decide about a copy, or about a message that has room and has to be parked.
-        if room.is_ok() && (!arrival.decides() || admission != Admission::Append) {
-            return Intake::Keep(admission);
+        // The overflow policy must not drop or refuse messages for a client that is waiting for them.
+        let overflows = matches!(room, Err(Refused::QueueFull | Refused::MemoryFull));
+        if overflows && self.held_back() > 0 {
+            self.stop_waiting();
         }
-        let unparks = match room {
-            Ok(()) => !self.is_suspended(),
-            // The policy needs the whole queue to make room, so the parking ends, at the cost of the order.
-            Err(Refused::QueueFull | Refused::MemoryFull) => true,
-            // No policy helps against the disk. The message is refused, and must not let others out of order.
-            Err(_) => false,
-        };
-        Intake::ByPolicy { unparks }
+        let position = self.admit(now_ms, dot, supply, end).expect("the message is neither held nor done");
+        if arrival.decides() { Intake::ByPolicy(position) } else { Intake::Keep(position) }
     }
 }
 

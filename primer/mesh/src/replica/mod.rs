@@ -6,37 +6,38 @@
 //! therefore safe at any time and in any order. A move, a take-over, a restart, an empty disk and the end of a network
 //! partition are all the same merge.
 //!
-//! The host keeps the messages in a queue, and passes only their positions. While a replica fetches older messages, the
-//! host *parks* new messages behind the queue, so that the order stays.
+//! The host keeps the messages in a queue, and passes only their positions. The replica says where each message goes,
+//! and which one the client gets next (docs/decisions/0065).
 
 mod catch_up;
 pub mod claim;
 mod dots;
+mod gaps;
 mod held;
 pub mod intake;
 pub mod ownership;
-mod parking;
 mod report;
+mod send_order;
+mod sending;
 pub mod take_over;
 #[cfg(test)]
 mod tests;
 mod view;
 pub mod wire;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::{
-    catch_up::Sender,
-    dots::{Dot, DotSet},
-    report::{Purpose, Report},
-    view::{Candidate, View},
-};
 use self::{
     catch_up::{CatchUp, Step},
+    gaps::Gaps,
     held::HeldMessages,
+    send_order::SendOrder,
+};
+pub use self::{
+    dots::{Dot, DotSet, new_actor},
+    report::{Purpose, Report},
+    send_order::in_sending_order,
+    view::{Candidate, View},
 };
 use crate::{
     id::NodeId,
@@ -47,34 +48,20 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Supply {
     /// From the publisher's node, at the time of the publish.
-    Published(Sender),
+    Published {
+        /// True shortly after a start or a reunion, when a gap stands for a backlog that may not be offered yet.
+        is_merging: bool,
+    },
     /// Later, from a node that holds the message.
     Repaired,
 }
 
 impl Supply {
-    /// Returns the sender of a new message; `None` for a repaired one.
-    #[must_use]
-    pub const fn sender(self) -> Option<Sender> {
-        if let Self::Published(sender) = self { Some(sender) } else { None }
-    }
-
     /// Returns true for a message that comes at the time of its publish.
     #[must_use]
     pub const fn is_new(self) -> bool {
-        self.sender().is_some()
+        matches!(self, Self::Published { .. })
     }
-}
-
-/// Place of an arriving message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
-    /// Nowhere: the message is held or done.
-    Known,
-    /// At the end of the queue.
-    Append,
-    /// At this place behind the queue, while the replica [is catching up](Replica::is_catching_up).
-    Park(u64),
 }
 
 /// Knowledge of one node about the messages of one session.
@@ -103,8 +90,8 @@ pub struct Replica {
     /// Last message that was lost here. The next offer then comes with a catch-up.
     lost: Option<Dot>,
     catch_up: Option<Box<CatchUp>>,
-    /// See [`Replica::take_released`].
-    released: Option<Range<u64>>,
+    order: SendOrder,
+    gaps: Gaps,
     rounds: u64,
     replies: Vec<(NodeId, Purpose)>,
 }
@@ -130,7 +117,8 @@ impl Replica {
             offer_pause_ms: OFFER_PAUSE_MS_MIN,
             lost: None,
             catch_up: None,
-            released: None,
+            order: SendOrder::default(),
+            gaps: Gaps::default(),
             rounds: actor,
             replies: Vec::new(),
         }
@@ -141,6 +129,8 @@ impl Replica {
         self.holders = view.holders(name, home);
         self.placement = view.checksum(&self.holders);
         self.owed.clear();
+        self.gaps.handle_new_view();
+        self.order.handle_change();
         if !self.leftovers.is_empty() {
             self.untold.extend(self.done.runs().map(|(first, _)| first.actor));
         }
@@ -180,19 +170,32 @@ impl Replica {
         self.last.number -= 1;
     }
 
-    /// Decides the place of a message. The host calls [`insert`](Self::insert) unless it refuses the message.
-    pub fn admit(&mut self, now_ms: u64, dot: Dot, supply: Supply) -> Admission {
+    /// Returns the position for a message; `None` if the message is held or done. `end` is the position behind the
+    /// host's queue. The host calls [`insert`](Self::insert) unless it refuses the message.
+    pub fn admit(&mut self, now_ms: u64, dot: Dot, supply: Supply, end: u64) -> Option<u64> {
         if self.seen.contains(dot) {
-            return Admission::Known;
+            return None;
         }
         let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
-        let sender = supply.sender();
-        let expected = seen.max(if sender.is_some() { self.note_arrival(dot) } else { 0 }).saturating_add(1);
-        if expected < dot.number {
-            self.catch_up.get_or_insert_default().add_gap(now_ms, dot.with(expected), dot.number - 1);
+        let arrived = if supply.is_new() { self.note_arrival(dot) } else { 0 };
+        let mut gap = DotSet::default();
+        gap.insert_run(dot.with(seen.max(arrived).saturating_add(1)), dot.number.saturating_sub(1));
+        if !gap.is_empty() {
+            self.catch_up.get_or_insert_default().add_gaps(now_ms, &gap);
+            if supply == (Supply::Published { is_merging: true }) {
+                self.gaps.add_elsewhere(&gap);
+            }
         }
-        let place = self.catch_up.as_mut().and_then(|one| one.park(now_ms, dot, seen, sender));
-        place.map_or(Admission::Append, Admission::Park)
+        let Some(catch_up) = &mut self.catch_up else { return Some(end) };
+        if !supply.is_new() {
+            catch_up.handle_fetched(now_ms);
+            return Some(self.order.place_fetched(end));
+        }
+        if self.order.first_reserved().is_none() {
+            // The search so far may have failed for lack of room, and has delayed no new message.
+            catch_up.search_anew(now_ms);
+        }
+        Some(self.order.park(end))
     }
 
     /// Records that the host holds a message. Returns false, and records nothing, if the message is held or done.
@@ -202,17 +205,23 @@ impl Replica {
         }
         self.seen.insert(dot);
         self.held.insert(position, dot);
+        self.order.insert(position, dot);
         true
     }
 
-    /// Undoes an [`insert`](Self::insert). Returns the dot of the message.
-    pub fn remove(&mut self, position: u64) -> Option<Dot> {
-        self.held.remove(position).inspect(|dot| self.seen.remove(*dot))
+    /// Undoes an [`insert`](Self::insert), for a message that is refused or expired. Later messages do not wait for it.
+    pub fn remove(&mut self, position: u64) {
+        if let Some(dot) = self.held.remove(position) {
+            self.seen.remove(dot);
+            self.order.remove(dot);
+            self.gaps.give_up(dot, dot.number);
+        }
     }
 
     /// Records that a message is done: acknowledged by the client, or dropped by policy. All nodes drop the message.
     pub fn finish(&mut self, position: u64) {
         if let Some(dot) = self.held.remove(position) {
+            self.order.remove(dot);
             self.done.insert(dot);
             self.untold.insert(dot.actor);
             self.unstored.insert(dot.actor);
@@ -221,13 +230,18 @@ impl Replica {
 
     /// Records that this node alone has lost a message, for lack of room or by a fault. Other nodes keep the message.
     pub fn lose(&mut self, now_ms: u64, position: u64) {
-        if let Some(dot) = self.remove(position) {
-            self.miss(now_ms, dot);
+        let Some(dot) = self.held.remove(position) else { return };
+        self.seen.remove(dot);
+        self.miss(now_ms, dot);
+        let was_unsent = self.order.remove(dot);
+        if !was_unsent {
+            self.gaps.give_up(dot, dot.number);
         }
     }
 
     /// Records that the local node had no room for a message. Schedules a catch-up.
     fn miss(&mut self, now_ms: u64, dot: Dot) {
+        self.gaps.add_elsewhere(&dot.into());
         if self.lost.replace(dot).is_none() {
             self.replies.extend(self.holders.iter().map(|node| (*node, Purpose::Lost)));
         }
@@ -256,10 +270,13 @@ impl Replica {
             Purpose::Ask(round) => self.replies.push((from, Purpose::Answer(*round))),
             Purpose::Offer => {
                 self.replies.push((from, Purpose::Receipt));
-                if (self.catch_up.is_none() || self.is_suspended()) && !held.without(&self.seen).is_empty() {
+                let missing = held.without(&self.seen);
+                self.gaps.add_elsewhere(&missing);
+                if self.catch_up.is_none() && !missing.is_empty() {
                     self.catch_up();
                 }
             }
+            Purpose::Answer(_) => self.gaps.add_elsewhere(&held.without(&self.seen)),
             Purpose::Receipt => self.on_receipt(from, held),
             Purpose::Lost => self.offer(0),
             _ => {}
@@ -268,22 +285,6 @@ impl Replica {
             catch_up.handle(from, report, &self.seen);
         }
         removed
-    }
-
-    /// Gives up messages that stand before older, missing messages, so that both are fetched in order. Applies only to
-    /// messages with all their copies elsewhere. Returns the positions, which the host removes. The host calls the
-    /// function after a report, unless messages are in flight to the client.
-    pub fn take_misplaced(&mut self, view: &View) -> Vec<u64> {
-        let Some(catch_up) = &mut self.catch_up else { return Vec::new() };
-        let misplaced = catch_up.misplaced(self.held.dots(), &self.seen, view.copies);
-        let positions: Vec<u64> = self.find(&misplaced).map(|(position, _)| position).collect();
-        for position in &positions {
-            self.remove(*position);
-        }
-        if let Some((first, _)) = misplaced.runs().next() {
-            self.miss(0, first); // in case the catch-up ends early
-        }
-        positions
     }
 
     /// Returns the reports to send now. The host calls this after each report, and every few milliseconds until the
@@ -298,6 +299,7 @@ impl Replica {
             out.extend(self.progress(view));
         }
         self.forget_oldest();
+        self.gaps.tidy(&self.seen);
         out
     }
 
@@ -321,12 +323,6 @@ impl Replica {
             .collect()
     }
 
-    /// Returns places that the queue may use, after a [`poll`](Self::poll) that has [suspended](Self::is_suspended) the
-    /// catch-up. The host appends the parked messages below these places to its queue, and keeps the others parked.
-    pub const fn take_released(&mut self) -> Option<Range<u64>> {
-        self.released.take()
-    }
-
     /// Returns the whole state as a report.
     #[must_use]
     pub fn report(&self, purpose: Purpose) -> Report {
@@ -347,12 +343,6 @@ impl Replica {
     #[must_use]
     pub fn dot_at(&self, position: u64) -> Option<Dot> {
         self.held.get(position)
-    }
-
-    /// Returns true if this replica has assigned the dot.
-    #[must_use]
-    pub const fn is_own(&self, dot: Dot) -> bool {
-        dot.actor == self.last.actor
     }
 
     /// Returns true if a message is held or done.
@@ -379,17 +369,10 @@ impl Replica {
         self.placement
     }
 
-    /// Returns true while older messages may still arrive. Afterwards the host appends its parked messages.
+    /// Returns true while older messages may still arrive, and new messages are parked.
     #[must_use]
     pub const fn is_catching_up(&self) -> bool {
         self.catch_up.is_some()
-    }
-
-    /// Returns true while a cut has interrupted the catch-up. The messages from the silent node stay parked, and those
-    /// of other nodes join the queue.
-    #[must_use]
-    pub fn is_suspended(&self) -> bool {
-        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.is_suspended())
     }
 
     /// Returns true until all nodes have said which messages are done. A client that is served earlier gets duplicates.
@@ -400,15 +383,14 @@ impl Replica {
 
     /// Returns true if no message is known to be missing, here or at a holder, that a reachable node has.
     #[must_use]
-    pub fn is_in_step(&self) -> bool {
-        (self.catch_up.is_none() || self.is_suspended()) && self.offer_at_ms.is_none()
+    pub const fn is_in_step(&self) -> bool {
+        self.catch_up.is_none() && self.offer_at_ms.is_none()
     }
 
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let has_timer = self.catch_up.is_some() || self.offer_at_ms.is_some();
-        !has_timer && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+        self.is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
     }
 
     /// Returns the highest number of the actor that had arrived before.
@@ -434,7 +416,8 @@ impl Replica {
         }
         let removed: Vec<u64> = self.find(&new).map(|(position, _)| position).collect();
         for position in &removed {
-            self.held.remove(*position);
+            let dot = self.held.remove(*position).expect("the message has just been found");
+            self.order.remove(dot);
         }
         self.done.add(&new);
         self.seen.add(&new);
@@ -461,7 +444,7 @@ impl Replica {
         }
         if let Some(dot) = self.lost.take().filter(|_| self.holders.contains(&view.own)) {
             // The other copy may still be on its way.
-            self.catch_up.get_or_insert_default().add_gap(now_ms, dot, dot.number);
+            self.catch_up.get_or_insert_default().add_gaps(now_ms, &dot.into());
             self.catch_up();
         }
         if self.owed.is_empty() {
@@ -478,16 +461,19 @@ impl Replica {
     fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
         let Some(catch_up) = &mut self.catch_up else { return };
         self.rounds = self.rounds.wrapping_add(1);
-        match catch_up.step(now_ms, view, &self.seen, self.rounds) {
+        // On a thin link an answer takes long, and a message that is known to exist is worth the wait.
+        let is_patient = self.gaps.is_any_elsewhere(&catch_up.gaps().without(&self.seen));
+        match catch_up.step(now_ms, view, &self.seen, self.rounds, is_patient) {
             Step::Wait => {}
             Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
             Step::Fetch(node, held) => {
                 out.push((node, Report { purpose: Purpose::Fetch, done: DotSet::default(), held }));
             }
-            Step::Release(places) => self.released = Some(places),
-            Step::End => {
+            Step::End(unfound) => {
                 self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));
+                self.gaps.handle_unfound(&unfound, view, catch_up.has_client_waited);
                 self.catch_up = None;
+                self.order.end_parking();
             }
         }
     }
@@ -505,6 +491,10 @@ impl Replica {
             self.done.remove_run(first, last);
             self.seen.remove_run(first, last);
             self.unstored.insert(first.actor);
+            // A search would bring the run back, only to have it forgotten again.
+            if self.held.dots().run_up_to(first.with(u64::MAX)).is_some() {
+                self.gaps.give_up(first, last);
+            }
         }
     }
 }

@@ -106,7 +106,7 @@ mod tests {
 
     fn view(own: u64, nodes: &[u64]) -> View {
         let candidate = |node: &u64| Candidate { node: NodeId(*node), ..Candidate::default() };
-        View { own: NodeId(own), nodes: nodes.iter().map(candidate).collect(), copies: 2 }
+        View { own: NodeId(own), nodes: nodes.iter().map(candidate).collect(), copies: 2, ..View::default() }
     }
 
     fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeOver {

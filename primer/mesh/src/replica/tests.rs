@@ -4,12 +4,10 @@ use super::{
     wire::{Message as _, Runs, SessionReport},
     *,
 };
-use crate::limits::{
-    ASK_PATIENCE_MS, DEFERRAL_DISTANCE, DEFERRAL_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, PARKING_DISTANCE,
-};
+use crate::limits::{ASK_PATIENCE_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_PATIENCE_MS, PARKING_DISTANCE};
 
 const OTHER: NodeId = NodeId(2);
-const PUBLISHED: Supply = Supply::Published(Sender { node: OTHER, is_merging: false });
+const PUBLISHED: Supply = Supply::Published { is_merging: false };
 
 /// Returns the home of a session with this many messages, at the positions from 0.
 fn home(messages: u64) -> (Replica, View) {
@@ -23,7 +21,8 @@ fn home(messages: u64) -> (Replica, View) {
         is_unwritable: false,
         is_unsteady: false,
     };
-    let view = View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2 };
+    let view =
+        View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], awaited: Vec::new(), copies: 2 };
     let mut replica = Replica::new(7, DotSet::default());
     replica.place(&view, "a", view.own);
     for position in 0..messages {
@@ -49,7 +48,7 @@ fn restarts_of_other_nodes_take_bounded_memory_and_spare_an_active_actor() {
     let (mut replica, view) = home(0);
     let active = Dot { actor: 1, number: 1 };
     let mut report = replica.report(Purpose::Progress);
-    replica.admit(0, active, PUBLISHED);
+    replica.admit(0, active, PUBLISHED, 0);
     (1..1_000).for_each(|actor| report.done.insert(Dot { actor, number: 1 }));
     replica.handle_report(&view, OTHER, &report);
     replica.poll(0, &view);
@@ -89,50 +88,164 @@ fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
     let missed = Dot { actor: 1, number: 1 };
     replica.miss(0, missed);
     replica.poll(OFFER_PAUSE_MS_MIN, &view);
-    let end_ms = OFFER_PAUSE_MS_MIN + crate::limits::GAP_PATIENCE_MS;
-    assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED), Admission::Park(2));
-    replica.insert(2, missed.with(3));
+    let end_ms = OFFER_PAUSE_MS_MIN + GAP_PATIENCE_MS;
+    assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED, 0), Some(PARKING_DISTANCE));
+    replica.insert(PARKING_DISTANCE, missed.with(3));
     replica.poll(end_ms, &view);
     assert!(replica.is_catching_up());
-    replica.poll(end_ms + crate::limits::GAP_PATIENCE_MS, &view);
+    replica.poll(end_ms + GAP_PATIENCE_MS, &view);
     assert!(!replica.is_catching_up(), "the wait is bounded");
 }
 
+/// Returns a message that was published at `OTHER`.
+fn of_other(number: u64) -> Dot {
+    Dot { actor: new_actor(5_000, OTHER, 0), number }
+}
+
+/// Returns the view while `OTHER` is silent.
+fn cut_off(whole: &View) -> View {
+    View { nodes: whole.nodes[..1].to_vec(), awaited: vec![OTHER], ..whole.clone() }
+}
+
+fn hold(replica: &mut Replica, now_ms: u64, dot: Dot, supply: Supply) {
+    let end = replica.messages().last().map_or(0, |(position, _)| position + 1);
+    let position = replica.admit(now_ms, dot, supply, end).unwrap();
+    replica.insert(position, dot);
+}
+
+/// Returns the numbers of the messages that the client gets now, and acknowledges.
+fn deliver(replica: &mut Replica, now_ms: u64) -> Vec<u64> {
+    let mut queue: BTreeMap<u64, Dot> = replica.messages().collect();
+    let next = || {
+        let position = replica.next_to_send(now_ms, |from| queue.range(from..).next().map(|(at, _)| *at))?;
+        replica.finish(position);
+        queue.remove(&position).map(|dot| dot.number)
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// Lets a client wait through one search that no node answers. Returns what it gets afterwards.
+fn search(replica: &mut Replica, now_ms: u64, view: &View) -> Vec<u64> {
+    replica.place(view, "a", view.own);
+    assert_eq!(deliver(replica, now_ms), []);
+    for waited_ms in [GAP_PATIENCE_MS / 2, FETCH_PATIENCE_MS + GAP_PATIENCE_MS] {
+        replica.poll(now_ms + waited_ms, view);
+    }
+    deliver(replica, now_ms + FETCH_PATIENCE_MS + GAP_PATIENCE_MS)
+}
+
 /// Returns a replica that has got the sixth message of `OTHER` just after a reunion, and no offer yet.
-fn with_a_deferred_message() -> (Replica, View) {
+fn behind_a_backlog() -> (Replica, View) {
     let (mut replica, view) = home(0);
-    let sixth = Dot { actor: 1, number: 6 };
-    let supply = Supply::Published(Sender { node: OTHER, is_merging: true });
-    assert_eq!(replica.admit(0, sixth, supply), Admission::Park(DEFERRAL_DISTANCE + 5));
-    replica.insert(DEFERRAL_DISTANCE + 5, sixth);
+    hold(&mut replica, 0, of_other(6), Supply::Published { is_merging: true });
     (replica, view)
 }
 
+/// Regression: a node without room had taken later messages before older ones, and its client got them that way.
 #[test]
-fn a_deferred_message_waits_over_cuts_and_late_answers_but_not_for_ever() {
-    let (mut replica, whole) = with_a_deferred_message();
-    let alone = View { nodes: whole.nodes[..1].to_vec(), ..whole.clone() };
-    replica.poll(10_000, &alone);
-    assert_eq!(replica.take_released(), Some(0..PARKING_DISTANCE));
-    let own = replica.next_dot();
-    let local = Supply::Published(Sender { node: whole.own, is_merging: false });
-    assert_eq!(replica.admit(10_000, own, local), Admission::Append);
-
-    // The node returns, does not answer the question in time, and falls silent again.
-    replica.poll(20_000, &whole);
-    let reports = replica.poll(20_000 + ASK_PATIENCE_MS, &whole);
-    assert!(matches!(&*reports, [(OTHER, Report { purpose: Purpose::Fetch, held, .. })] if held.len() == 5));
-    replica.poll(10_000 + DEFERRAL_MS - 1, &alone);
-    assert!(replica.is_suspended());
-    replica.poll(10_000 + DEFERRAL_MS, &alone);
-    assert!(!replica.is_catching_up());
+fn messages_go_in_the_order_of_their_numbers_wherever_they_are_in_the_queue() {
+    let (mut replica, _) = home(0);
+    for (position, number) in (0..).zip([4, 5, 2, 1, 3]) {
+        replica.insert(position, of_other(number));
+    }
+    assert_eq!(deliver(&mut replica, 0), [1, 2, 3, 4, 5]);
+    assert_eq!(in_sending_order(&[0, 1, 2, 3], |at| (at != 1).then(|| of_other(9 - at))), [3, 1, 2, 0]);
 }
 
-/// Returns a replica that has asked `OTHER` for the five messages before a deferred one, and the report of `OTHER`.
+#[test]
+fn fetched_messages_go_before_the_new_ones_of_other_actors() {
+    let (mut replica, view) = home(0);
+    let alone = cut_off(&view);
+    replica.catch_up();
+    hold(&mut replica, 0, Dot { actor: 1, number: 1 }, PUBLISHED);
+    (1..=2).for_each(|number| hold(&mut replica, 0, of_other(number), Supply::Repaired));
+    assert_eq!(deliver(&mut replica, 0), [1, 2]);
+    replica.poll(0, &alone);
+    assert_eq!(deliver(&mut replica, 0), [1]);
+}
+
+#[test]
+fn a_message_waits_for_the_backlog_of_a_silent_node_while_the_view_awaits_it() {
+    let (mut replica, whole) = behind_a_backlog();
+    let alone = cut_off(&whole);
+    assert_eq!(search(&mut replica, 0, &alone), []);
+    let own = replica.next_dot();
+    hold(&mut replica, 50_000, own, PUBLISHED);
+    assert_eq!(deliver(&mut replica, 50_000), [1], "this side of the cut goes on");
+    assert_eq!(search(&mut replica, 60_000, &View { awaited: Vec::new(), ..alone }), [6]);
+}
+
+#[test]
+fn the_wait_for_a_backlog_outlives_a_restart() {
+    let (mut before, whole) = behind_a_backlog();
+    let (mut replica, _) = home(0);
+    replica.insert(0, of_other(6));
+    replica.restore_gaps(before.take_unstored_gaps().unwrap().clone());
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), []);
+}
+
+/// One thread has sent its message, and the node has died before the other thread could send an earlier one.
+#[test]
+fn a_gap_that_no_node_has_named_costs_one_search() {
+    let (mut replica, whole) = home(0);
+    hold(&mut replica, 0, of_other(2), PUBLISHED);
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [2]);
+}
+
+#[test]
+fn one_search_settles_all_gaps_of_an_actor() {
+    let (mut replica, whole) = home(0);
+    for position in 1..=1_000 {
+        replica.insert(position, of_other(2 * position));
+    }
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)).len(), 1_000);
+}
+
+/// Regression: each search brought the run back, which the replica then forgot again.
+#[test]
+fn a_message_does_not_wait_for_done_ones_that_the_replica_has_forgotten() {
+    let (mut replica, view) = home(0);
+    let mut report = replica.report(Purpose::Progress);
+    (1..1_000).for_each(|actor| report.done.insert(Dot { actor, number: 1 }));
+    replica.insert(0, Dot { actor: 1, number: 2 });
+    replica.handle_report(&view, OTHER, &report);
+    replica.poll(0, &view);
+    assert_eq!(deliver(&mut replica, 0), [2]);
+}
+
+#[test]
+fn a_full_queue_ends_the_wait_of_its_client() {
+    let (mut replica, _) = behind_a_backlog();
+    assert_eq!(deliver(&mut replica, 0), []);
+    let arrival = intake::Arrival { dot: of_other(7), supply: PUBLISHED, is_first: true };
+    replica.take_in(0, arrival, Err(primer_core::commit::Refused::QueueFull), PARKING_DISTANCE + 1);
+    assert_eq!(deliver(&mut replica, 0), [6]);
+}
+
+/// The older messages may be at a silent third node.
+#[test]
+fn a_publisher_on_this_side_of_a_cut_does_not_wait_for_its_backlog() {
+    let (mut replica, view) = behind_a_backlog();
+    assert_eq!(search(&mut replica, 0, &View { awaited: vec![NodeId(3)], ..view }), [6]);
+}
+
+/// Regression: only a client that stayed for a whole search ever got the messages behind a lost one.
+#[test]
+fn a_client_that_leaves_during_the_search_gets_its_messages_the_next_time() {
+    let (mut replica, view) = behind_a_backlog();
+    assert_eq!(deliver(&mut replica, 0), []);
+    replica.handle_disconnect();
+    replica.poll(GAP_PATIENCE_MS, &view);
+    replica.poll(GAP_PATIENCE_MS + FETCH_PATIENCE_MS, &view);
+    assert_eq!(deliver(&mut replica, 60_000), [6]);
+}
+
+/// Returns a replica whose client waits, and that has asked `OTHER` for the backlog, with the report of `OTHER`.
 fn fetching() -> (Replica, View, Report) {
-    let (mut replica, view) = with_a_deferred_message();
+    let (mut replica, view) = behind_a_backlog();
+    assert_eq!(deliver(&mut replica, 0), []);
     let mut offer = replica.report(Purpose::Offer);
-    offer.held.insert_run(Dot { actor: 1, number: 1 }, 5);
+    offer.held.insert_run(of_other(1), 5);
     replica.handle_report(&view, OTHER, &offer);
     assert!(replica.poll(0, &view).iter().any(|(_, report)| report.purpose == Purpose::Fetch));
     (replica, view, Report { purpose: Purpose::Fetched, ..offer })
@@ -144,12 +257,10 @@ fn a_slow_page_is_waited_for_as_long_as_its_messages_arrive() {
     let (mut replica, view, _) = fetching();
     for number in 1..5 {
         let now_ms = number * (FETCH_PATIENCE_MS - 1);
-        let dot = Dot { actor: 1, number };
-        assert_eq!(replica.admit(now_ms, dot, Supply::Repaired), Admission::Append);
-        replica.insert(number, dot);
+        hold(&mut replica, now_ms, of_other(number), Supply::Repaired);
         replica.poll(now_ms + 1, &view);
         replica.poll(now_ms + 1 + ASK_PATIENCE_MS, &view);
-        assert!(replica.is_catching_up(), "after {number} messages");
+        assert_eq!(deliver(&mut replica, now_ms + 1 + ASK_PATIENCE_MS), [number]);
     }
 }
 
@@ -161,15 +272,6 @@ fn an_empty_page_is_requested_again_a_few_times() {
         replica.poll(0, &view).iter().any(|(_, report)| report.purpose == Purpose::Fetch)
     };
     assert_eq!((0..100).take_while(is_requested).count(), EMPTY_PAGES_MAX as usize);
-}
-
-/// The older messages may be at a silent third node.
-#[test]
-fn a_publisher_on_this_side_of_a_cut_does_not_wait_for_its_backlog() {
-    let (mut replica, view) = with_a_deferred_message();
-    replica.poll(10_000, &view);
-    replica.poll(10_000 + ASK_PATIENCE_MS, &view);
-    assert!(!replica.is_catching_up());
 }
 
 fn number() -> impl Strategy<Value = u64> {
@@ -194,9 +296,12 @@ proptest! {
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);
             replica.handle_report(&view, OTHER, &report);
-            let is_new = replica.admit(0, dot, [PUBLISHED, Supply::Repaired][kind % 2]) != Admission::Known;
+            let is_new = replica.admit(0, dot, [PUBLISHED, Supply::Repaired][kind % 2], position).is_some();
             prop_assert_eq!(replica.insert(position, dot), is_new);
             replica.poll(position * 400, &view);
+            if kind % 3 == 0 {
+                deliver(&mut replica, position * 400);
+            }
             prop_assert!(replica.messages().all(|(_, dot)| !replica.is_done(dot)));
         }
     }

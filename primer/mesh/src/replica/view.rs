@@ -30,6 +30,8 @@ pub struct View {
     pub own: NodeId,
     /// Reachable nodes, `own` included.
     pub nodes: Vec<Candidate>,
+    /// Silent nodes whose older messages are still waited for.
+    pub awaited: Vec<NodeId>,
     /// Number of copies that each message should have, at least 1.
     pub copies: usize,
 }
@@ -120,7 +122,7 @@ mod tests {
             zone: (*zone).to_owned(),
             is_draining: false,
         };
-        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), copies: 2 }
+        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), awaited: Vec::new(), copies: 2 }
     }
 
     fn times_follower(view: &View, node: u64) -> usize {

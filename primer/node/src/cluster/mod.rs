@@ -43,7 +43,7 @@ use crate::{clock::Clock, watched::Watched};
 pub use primer_mesh::{
     id::Stamp,
     last_values,
-    limits::{HEAL_PATIENCE_MS, LOST_MS, PARKING_DISTANCE, QUIET_MS, SILENT_MS, TURN_MS},
+    limits::{HEAL_PATIENCE_MS, LOST_MS, QUIET_MS, SILENT_MS, TURN_MS},
     log::LogMember,
     membership::Membership,
     mesh::{PeerInfo, Presence},

@@ -47,7 +47,12 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let subscribers = &evidence.load.subscribers.all;
     let is_with_group =
         |sent: &Sent| subscribers.iter().any(|one| one.role.filter == GROUP && one.got.contains(&sent.number));
+    let had_one_replica = |sent: &&Sent| {
+        sent.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(Reason::OnlyCopyElsewhere, sent.node, step))
+    };
+    let owed_to_log: &[&Sent] = &owed.iter().copied().filter(|sent| !had_one_replica(sent)).collect::<Vec<_>>();
     for subscriber in subscribers {
+        let owed = if subscriber.role.workload == Workload::Log { owed_to_log } else { owed };
         let was_ended = |step| evidence.exemptions.covers(Reason::ConnectionsEnded, subscriber.client.node, step);
         // A brief session expires once its connection has ended.
         if subscriber.role.habit == Habit::Brief && subscriber.closed_at.is_some_and(was_ended) {
@@ -67,7 +72,7 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     for (at, state) in &evidence.survey.nodes {
         let logged: BTreeSet<Number> = state.records.iter().map(|(_, number)| *number).collect();
         let error = state.log_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
-        has_all(&format!("the log at node{at}{error}"), owed, |sent| logged.contains(&sent.number))?;
+        has_all(&format!("the log at node{at}{error}"), owed_to_log, |sent| logged.contains(&sent.number))?;
     }
     Ok(())
 }

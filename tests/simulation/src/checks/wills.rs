@@ -4,9 +4,11 @@ use super::{Evidence, Verdict, acknowledged};
 use crate::{exemptions::Reason, load::numbers::Sent};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
-    let was_in_memory = |will: &Sent| {
-        will.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(Reason::WillInMemory, will.node, step))
+    let is_exempt = |will: &Sent| {
+        let covers =
+            |reason| will.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(reason, will.node, step));
+        covers(Reason::WillInMemory) || covers(Reason::OnlyCopyElsewhere)
     };
-    let wills = acknowledged::owed(evidence).filter(|sent| sent.publisher.is_none() && !was_in_memory(sent));
+    let wills = acknowledged::owed(evidence).filter(|sent| sent.publisher.is_none() && !is_exempt(sent));
     acknowledged::has_arrived_everywhere(evidence, &wills.collect::<Vec<_>>())
 }

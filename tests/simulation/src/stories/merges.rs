@@ -85,10 +85,7 @@ fn each_kind_of_subscriber_ends_with_the_retained_value() {
 fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
     let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
-    world.run(SECOND);
-    world.machines[0].disk.set_fault(Some(FULL));
-    retain(world, 0, "other", "x", 1);
-    world.until("the store has failed", |world| (!world.process(0).is_store_well()).then_some(()));
+    fill_disk(world, 0);
     world.cut_off(0);
     world.run(4 * SECOND);
     retain(world, 0, "valve", "open", 1);
@@ -116,6 +113,60 @@ fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies()
         last_values.insert(last.unwrap());
     }
     assert_eq!(last_values.len(), 2, "the node dies before and after the row");
+}
+
+/// Regression: a deletion whose row came in time passed for an operator's, although its message had died with its node.
+#[test]
+fn a_subscriber_hears_of_a_deletion_whose_node_has_restarted_before_the_message_left() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    retain(world, 0, "valve", "open", 1);
+    let mut publisher = world.connect(0, clean(""), &[]);
+    world.run(5 * SECOND);
+    world.cut_off(0);
+    publisher.send(&wire::publish(Version::V5, "valve", b"").retain().qos(1, 1).build());
+    world.run(SECOND / 5);
+    world.cut_power(0);
+    world.heal();
+    world.boot(0);
+    assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
+}
+
+/// Lets the disk of a node fill up, and lets the node notice.
+fn fill_disk(world: &mut World, at: usize) {
+    world.run(SECOND);
+    world.machines[at].disk.set_fault(Some(FULL));
+    retain(world, at, "other", "x", 1);
+    world.until("the store has failed", |world| (!world.process(at).is_store_well()).then_some(()));
+}
+
+/// Regression: the store had refused the value, so its deletion changed nothing there, and nobody told the subscriber.
+#[test]
+fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    fill_disk(world, 1);
+    retain(world, 0, "valve", "open", 1);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    retain(world, 0, "valve", "", 0);
+    world.heal();
+    world.run(10 * SECOND);
+    assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
+}
+
+/// Regression: a node without a message for the topic acknowledged from memory, and its restart brought the value back.
+#[test]
+fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    fill_disk(world, 1);
+    retain(world, 0, "valve", "open", 1);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    let mut publisher = world.connect(1, clean(""), &[]);
+    publisher.send(&wire::publish(Version::V5, "valve", b"").retain().qos(1, 1).build());
+    let reason = world.until("a PUBACK", |_| publisher.next()).reason();
+    assert!(reason >= Some(0x80), "{reason:?}");
 }
 
 #[test]
@@ -189,6 +240,28 @@ fn a_connected_device_is_online_after_a_slow_merge() {
         let mut newcomer = world.connect(0, clean(""), &[("state", 1)]);
         assert_eq!(payloads(world, &mut newcomer), ["online"], "{fault:?}");
     }
+}
+
+/// Regression: the full disk still had the will of the first cut, so that the second one seemed to replace nothing.
+#[test]
+fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut device = world.connect(0, clean("pump").will(Will::new("status", b"offline").retain()), &[]);
+    device.send(&wire::publish(Version::V5, "status", b"online").retain().build());
+    for is_first in [true, false] {
+        world.run(SECOND);
+        world.cut_off(0);
+        world.run(5 * SECOND);
+        world.heal();
+        world.await_whole();
+        if is_first {
+            // The store has taken the will, and refuses its withdrawal.
+            fill_disk(world, 0);
+        }
+        world.run(10 * SECOND);
+    }
+    let mut reader = world.connect(1, clean(""), &[("status", 1)]);
+    assert_eq!(payloads(world, &mut reader), ["online"]);
 }
 
 /// Regression: the far side ended the session after its 5 s, and dropped the messages that it had acknowledged.
@@ -288,6 +361,43 @@ fn a_publisher_stays_in_order_over_an_interrupted_merge() {
         got.extend(payloads(world, &mut subscriber));
         assert_eq!(numbers_of(&got), Vec::from_iter(0..210), "with a restart: {does_restart}");
     }
+}
+
+/// Regression: the restarted node restored the waiting messages as part of its queue, and sent them at once.
+#[test]
+fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge() {
+    let (mut world, _, mut got) = interrupted_merge();
+    let world = &mut world;
+    world.cut_power(1);
+    world.boot(1);
+    let mut subscriber = world.connect(1, persistent("historian"), &[]);
+    got.extend(payloads(world, &mut subscriber));
+    world.heal();
+    world.await_whole();
+    got.extend(payloads(world, &mut subscriber));
+    let mut seen = BTreeSet::new();
+    let first_arrivals: Vec<u16> = numbers_of(&got).into_iter().filter(|number| seen.insert(*number)).collect();
+    assert_eq!(first_arrivals, Vec::from_iter(0..203));
+}
+
+/// Regression: the home had taken later messages first, and could sort them only with two more copies elsewhere.
+#[test]
+fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    drop(world.connect(1, persistent("historian"), &[("meter", 1)]));
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    (0..200).step_by(10).for_each(|first| publish_numbers(world, first..first + 10));
+    world.heal();
+    world.slow_down();
+    world.await_whole();
+    publish_numbers(world, 200..203);
+    world.cut_off(0);
+    world.run(11 * 60 * SECOND);
+    world.heal();
+    world.run(20 * SECOND);
+    let mut subscriber = world.connect(1, persistent("historian"), &[]);
+    assert_eq!(numbers_of(&payloads(world, &mut subscriber)), Vec::from_iter(0..203));
 }
 
 #[test]

@@ -11,24 +11,29 @@ mod merges;
 mod sickness;
 mod take_overs;
 mod upgrade;
+mod wills;
 mod workers;
 
 use primer_harness::wire::{Publish, prop};
+use tracing_subscriber::fmt::TestWriter;
 
 use crate::{
     exemptions::{Exemptions, Reason},
     load::Load,
-    run,
+    run, story,
     sweep::number_from,
-    world::World,
+    world::{Observers, USUAL_WORKLOADS, World},
 };
 
 /// Runs a script for each seed, with two and three nodes in turn. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N`
-/// one.
+/// one. With `PRIMER_LOG`, the log lines of the brokers are printed.
 fn simulate(usual_seeds: u64, level: u32, script: fn(&mut World)) {
     let all = 0..number_from("PRIMER_SEEDS").unwrap_or(usual_seeds);
     for seed in number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
-        script(&mut World::start(seed, &vec![level; 2 + seed as usize % 2]));
+        let observers = Observers::default();
+        let subscriber = story::subscriber(&observers.time, TestWriter::new);
+        let _logging = std::env::var_os("PRIMER_LOG").map(|_| tracing::subscriber::set_default(subscriber));
+        script(&mut World::start_with(seed, &vec![level; 2 + seed as usize % 2], USUAL_WORKLOADS.into(), observers));
     }
 }
 

@@ -62,6 +62,10 @@ pub(crate) fn seconds(step: u64) -> String {
     format!("{}.{:02} s", step / SECOND, step % SECOND)
 }
 
+/// Workloads of a script.
+pub(crate) const USUAL_WORKLOADS: [Workload; 4] =
+    [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry];
+
 /// Observers of a run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observers {
@@ -86,8 +90,7 @@ pub(crate) struct World {
 impl World {
     /// Starts a machine for each feature level, with the workloads of scripts, and waits until the cluster is whole.
     pub(crate) fn start(seed: u64, levels: &[u32]) -> Self {
-        let workloads = [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry].into();
-        Self::start_with(seed, levels, workloads, Observers::default())
+        Self::start_with(seed, levels, USUAL_WORKLOADS.into(), Observers::default())
     }
 
     pub(crate) fn start_with(seed: u64, levels: &[u32], workloads: Workloads, observers: Observers) -> Self {

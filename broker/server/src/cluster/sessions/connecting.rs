@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use primer::cluster::{
-    Confirmation,
+    Confirmation, NodeId,
     replica::{
         DotSet, ownership,
         wire::{Message as _, Notice, SessionRow},
@@ -51,7 +51,8 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
     session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
     if terms.clean_start && session.lock().subscriptions.any(|filter| filter.starts_with(SHARE)) {
         // The session is about to end, and hands its messages to other members.
-        let has_all = session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.is_parking()));
+        let has_all =
+            session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
         // Messages that are still missing end with the session.
         let _ = timeout(MOVE_PATIENCE, has_all).await;
     }
@@ -73,9 +74,14 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
         replica.messages.catch_up();
         // A will without a delay is the business of the former home. If that node is dead, the client is back in time.
-        let is_pending =
-            |will: &Vec<u8>| row.expiry_s > 0 && Will::from_stored(will).is_some_and(|one| one.delay_s > 0);
-        let will = row.will.clone().filter(is_pending);
+        // A delay that has passed at a living home means that the will is published, even if the row still keeps it.
+        let is_home_alive = hub.replication.view().get(NodeId(row.home)).is_some();
+        let gone_at_ms = replica.ownership.gone_at_ms().filter(|_| is_home_alive);
+        let is_pending = |will: &Will| {
+            let due_ms = gone_at_ms.map(|gone_at_ms| gone_at_ms + u64::from(will.delay_s) * 1000);
+            row.expiry_s > 0 && will.delay_s > 0 && due_ms.is_none_or(|due_ms| hub.plane.clock.now_ms() < due_ms)
+        };
+        let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
         let claim = rows.cluster.next_claim(client_id);
         client_ids::tell(rows.cluster, claim, identity);
         rows.write(

@@ -13,7 +13,7 @@ use primer::{
         Confirmation, NodeId, Receivers, Short,
         last_values::Recipient,
         replica::{
-            Dot, DotSet, Purpose, Report, Sender, Supply,
+            Dot, DotSet, Purpose, Report, Supply,
             intake::{Holding, Reaction},
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
         },
@@ -75,8 +75,8 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
 /// Lets the first holder end a refused message at the followers, which have accepted it.
 fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
     let report = |one: &Addressee| {
-        let mut report = Report { purpose: Purpose::Withdraw, done: DotSet::default(), held: DotSet::default() };
-        report.held.insert(Dot { actor: one.actor, number: one.number });
+        let held = Dot { actor: one.actor, number: one.number }.into();
+        let report = Report { purpose: Purpose::Withdraw, done: DotSet::default(), held };
         SessionReport::new(&one.client_id, one.epoch, &report, None)
     };
     let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
@@ -136,12 +136,12 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
 }
 
 /// Holds a message of another node for the sessions that the node has named.
-pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, from: NodeId, message: &Message, addressees: &[u8]) -> Holding {
+pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
     let Ok(Addressees { all, is_repair }) = Addressees::decode(addressees) else {
         return Holding { is_partial: true, ..Holding::default() };
     };
-    let sender = Sender { node: from, is_merging: hub.replication.membership().is_merging(batch.now_ms) };
-    let supply = if is_repair { Supply::Repaired } else { Supply::Published(sender) };
+    let is_merging = hub.replication.membership().is_merging(batch.now_ms);
+    let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
     let mut holding = hold_all(hub, batch, message, &all, supply, false);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding

@@ -80,7 +80,7 @@ fn next_page(state: &SessionState, wanted: &DotSet) -> Option<Vec<(Dot, Source)>
         let stored = |sequence, expires_at_ms| {
             Some(Source::Store(Want { sequence, queue: state.durable.as_ref()?.queue, position }, expires_at_ms))
         };
-        let (source, cost) = match state.peek(Position(position)) {
+        let (source, cost) = match state.queue.peek(Position(position)) {
             Some(Left::Item(Queued {
                 message: Some(message), qos, retain, was_retained, ids, share, cost, ..
             })) => {
@@ -126,7 +126,11 @@ async fn read(hub: &Hub, session: &SharedSession, page: Vec<(Dot, Source)>) -> V
                     Some(message) => messages.push(message),
                     None => {
                         let mut state = session.lock();
-                        state.count_drops(hub, Reason::Damaged, u64::from(state.peek(Position(position)).is_some()));
+                        state.count_drops(
+                            hub,
+                            Reason::Damaged,
+                            u64::from(state.queue.peek(Position(position)).is_some()),
+                        );
                         state.lose(hub, Position(position));
                         state.remove_all(&[position]);
                     }

@@ -10,7 +10,7 @@ use crate::{
     hub::Hub,
     limits::HEALS_KEPT_MAX,
     publish::{
-        batch::{Batch, Publication, qos_of},
+        batch::{Batch, Publication},
         pipeline::{self, Via},
     },
 };
@@ -73,20 +73,20 @@ impl Heals {
 /// Publishes the retained messages again that the wills of connected clients have replaced.
 fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     let replaced = std::mem::take(&mut hub.replication.retained_wills.lock().replaced);
-    for (topic, before) in replaced {
+    for (topic, (before, qos)) in replaced {
         let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
         // Any other payload is a later publish, and stays.
         if retained::of_cluster(cluster, &topic).is_none_or(|(present, _)| present.payload() != will.payload()) {
             continue;
         }
         let mut batch = Batch::of_task(hub);
-        let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
+        let publication = Publication::of_message(&before, qos, true, batch.now_ms);
         let stamp = cluster.next_retained_stamp(&topic);
         let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
         batch.finish(hub);
         if is_refused {
             // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
-            let _ = cluster.retain(&Forwarded { message: before.message, qos: before.qos, retain: true }, stamp);
+            let _ = cluster.retain(&Forwarded { message: before, qos: qos as u8, retain: true }, stamp);
             retained::store_later(hub, &topic);
         }
         hub.counters.wills_withdrawn.add(1);

@@ -44,8 +44,7 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
         for session in hub.registry.all() {
             let mut state = session.lock();
             let Some(replica) = &state.replica else { continue };
-            let is_at_rest =
-                replica.messages.is_idle() || replica.messages.is_suspended() && replica.messages.is_in_step();
+            let is_at_rest = replica.messages.is_idle();
             is_drained &=
                 !replica.ownership.is_home() && is_at_rest && replica.is_placed(hub.replication.view_number());
             if state.is_connected() && state.attachment.close_reason().is_none() {

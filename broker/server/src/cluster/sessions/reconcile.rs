@@ -52,7 +52,7 @@ pub(super) fn begin(rows: &Rows<'_>) {
         }
         if state.will.is_some() && !state.is_connected() {
             // After a quick restart, the client has as much time to return as after the loss of the node.
-            state.will_due_ms = state.will_due_ms.max(hub.replication.lost_at_ms(rows.own));
+            state.will_due_ms = state.will_due_ms.max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
             hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&one.client_id)));
         }
         state.announce_all(hub);
@@ -71,9 +71,11 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
     let row = row.flatten();
     if let Some(row) = row.as_ref().filter(|row| row.home != rows.own.0) {
         match hub.replication.view().get(NodeId(row.home)) {
-            None => hub
-                .replication
-                .sweep_at(hub.replication.lost_at_ms(NodeId(row.home)).max(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS)),
+            None => {
+                let now_ms = hub.plane.clock.now_ms();
+                let lost_at_ms = hub.replication.lost_at_ms(now_ms, NodeId(row.home));
+                hub.replication.sweep_at(lost_at_ms.max(now_ms + SWEEP_PAUSE_MS));
+            }
             Some(home) if home.is_draining => hub.replication.sweep_at(0),
             Some(_) => {}
         }

@@ -52,7 +52,13 @@ impl<'h> Rows<'h> {
 
     /// Returns true if a client with a row is connected to another node.
     pub(crate) fn is_connected_elsewhere(&self, client_id: &str) -> bool {
-        matches!(self.session(client_id), Some((Some(row), _)) if row.is_connected && row.home != self.own.0)
+        let Some((Some(row), stamp)) = self.session(client_id) else { return false };
+        row.is_connected && row.home != self.own.0 && !self.keeps_will(client_id, stamp)
+    }
+
+    /// Returns true if the local node has published the will of a row, and revises the row once that is confirmed.
+    pub(super) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
+        self.hub.replication.kept_wills.lock().contains(client_id, stamp)
     }
 
     pub(super) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
@@ -96,7 +102,7 @@ impl<'h> Rows<'h> {
     /// Tells all nodes that the connection has ended, or that the will is gone.
     pub(crate) fn update(&self, session: &SharedSession) {
         self.share_positions(session);
-        if let Some(stamp) = self.own_stamp(session) {
+        if let Some(stamp) = self.own_stamp(session).filter(|stamp| !self.keeps_will(&session.client_id, *stamp)) {
             let state = session.lock();
             if !state.has_ended() {
                 self.revise(&session.client_id, self.row_of(&state).as_deref(), stamp);
@@ -137,11 +143,19 @@ impl<'h> Rows<'h> {
     /// The deletions are revisions. A concurrent CONNECT or SUBSCRIBE with a later claim beats them, and `reconcile`
     /// can tell them from an UNSUBSCRIBE, which is a claim.
     pub(crate) fn end(&self, session: &SharedSession) {
-        if let Some(stamp) = self.own_stamp(session) {
-            self.revise(&session.client_id, None, stamp);
-            for key in self.cluster.session_keys(&key_of(&session.client_id, "")) {
-                self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
-            }
+        let client_id = &*session.client_id;
+        let Some(stamp) = self.own_stamp(session) else { return };
+        if !self.keeps_will(client_id, stamp) {
+            self.revise(client_id, None, stamp);
+        } else if let Some((Some(row), _)) = self.session(client_id)
+            && row.is_persistent
+        {
+            // Only the will is left, as of a session that ends with its connection.
+            let will_only = SessionRow { is_persistent: false, is_connected: true, ..row };
+            self.revise(client_id, Some(&will_only.encode_to_vec()), stamp);
+        }
+        for key in self.cluster.session_keys(&key_of(client_id, "")) {
+            self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
         }
     }
 

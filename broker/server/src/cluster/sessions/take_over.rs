@@ -26,9 +26,13 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         let gone_at_ms = state.replica.as_ref().and_then(|replica| replica.ownership.gone_at_ms());
         LocalSession { is_free: state.is_free(), gone_at_ms }
     });
-    let lost_at_ms = hub.replication.lost_at_ms(NodeId(row.home));
+    if rows.keeps_will(client_id, stamp) {
+        return;
+    }
+    let now_ms = hub.plane.clock.now_ms();
+    let lost_at_ms = hub.replication.lost_at_ms(now_ms, NodeId(row.home));
     let situation = Situation { client_id, row: &row, local, lost_at_ms };
-    match situation.decide(hub.plane.clock.now_ms(), &hub.replication.view()) {
+    match situation.decide(now_ms, &hub.replication.view()) {
         TakeOver::Nothing => {}
         TakeOver::WaitUntil(at_ms) => hub.replication.sweep_at(at_ms),
         TakeOver::ReportEnd => session.iter().for_each(|session| rows.update(session)),
@@ -61,5 +65,7 @@ fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp
             will.give_up(hub, client_id);
         }
     }
-    rows.revise(client_id, None, stamp);
+    if !rows.keeps_will(client_id, stamp) {
+        rows.revise(client_id, None, stamp);
+    }
 }

@@ -6,11 +6,11 @@ use primer::cluster::Cluster;
 use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{heals::Heals, reconcile, reports, rows::Rows, take_over};
+use super::{heals::Heals, reconcile, reports, rows::Rows, take_over, wills};
 use crate::{
     cluster::{corrections, packet_ids},
     hub::Hub,
-    limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
+    limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SHORT_ALARM_MS_MIN, SWEEP_SLICE},
 };
 
 /// Makes the node's sessions known to its cluster, if there is one, and starts the task.
@@ -45,6 +45,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         if std::mem::replace(&mut last_failed, failed) != failed {
             hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));
         }
+        wills::release_confirmed(&hub);
         let deferred = std::mem::take(&mut replication.work.lock().deferred);
         reconcile::changed(&hub, &Vec::from_iter(deferred));
         let awaiting = replication.work.lock().awaiting_copies.len();
@@ -60,11 +61,12 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         if awaiting > 0 && has_all_copies(&hub) {
             answer_awaiting(&hub, awaiting, Ok(()));
         }
-        alarm.look(&hub);
+        alarm.look(&hub, now_ms);
         heals.turn(&hub, &cluster, now_ms);
         corrections::send_due(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
-        if replication.work.lock().busy.is_empty() {
+        let has_busy_replicas = !replication.work.lock().busy.is_empty();
+        if !has_busy_replicas && replication.kept_wills.lock().is_empty() {
             // New work and the end of the pause both lead to the next turn.
             let _ = timeout(IDLE_TURN, replication.has_work.notified()).await;
         }
@@ -108,18 +110,23 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
     }
 }
 
-/// Alarm in the log from the first short message until all copies are complete.
+/// Alarm in the log from the first short message until all copies are complete, and no new message has lacked one for
+/// a while. A node with a bad disk would otherwise raise and clear it for each message.
 #[derive(Debug, Default)]
 struct ShortAlarm {
     short: u64,
+    raised_until_ms: u64,
     is_raised: bool,
 }
 
 impl ShortAlarm {
-    fn look(&mut self, hub: &Hub) {
+    fn look(&mut self, hub: &Hub, now_ms: u64) {
         let short = hub.counters.short.get() + hub.plane.node.queue_copies().short;
+        if std::mem::replace(&mut self.short, short) != short {
+            self.raised_until_ms = now_ms + SHORT_ALARM_MS_MIN;
+        }
         let is_whole = has_all_copies(hub) && hub.plane.node.are_queues_in_step();
-        let is_raised = std::mem::replace(&mut self.short, short) != short || self.is_raised && !is_whole;
+        let is_raised = now_ms < self.raised_until_ms || self.is_raised && !is_whole;
         match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
             (false, true) => {
                 tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks");

@@ -335,7 +335,8 @@ impl SessionState {
         self.is_connected()
             && !holds
             && self.attachment.close_reason().is_none()
-            && !self.may_pump()
+            && !self.has_next()
+            && !self.machine.has_resends()
             && self.machine.credit() > 0
             && self.backlog() < PUMP_BYTES_MAX
             && !self.queue.is_full() // a refused message would come again at once, over and over

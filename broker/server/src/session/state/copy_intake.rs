@@ -7,7 +7,7 @@ use primer::{
     cluster::{
         Receivers, Short,
         replica::{
-            Admission, Dot, Sender, Supply,
+            Dot, Supply,
             intake::{Arrival, DiskHealth, Intake, Storage},
             wire::Addressee,
         },
@@ -16,7 +16,7 @@ use primer::{
     journal::Whereabouts,
     limits::COPIES_DISK_PERCENT,
 };
-use primer_core::commit::Refused;
+use primer_core::{backlog::Position, commit::Refused};
 use primer_mqtt::codec::packet::QoS;
 
 use super::SessionState;
@@ -130,7 +130,7 @@ impl SessionState {
         let mut delivered = Delivered::Live;
         if message.holders.contains(&own) {
             // The own messages of a node have no backlog.
-            let supply = Supply::Published(Sender { node: own, is_merging: false });
+            let supply = Supply::Published { is_merging: false };
             let is_first = message.first == Some(own);
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply, is_first });
         }
@@ -165,7 +165,7 @@ impl SessionState {
         if std::mem::take(&mut replica.may_lack) && hub.replication.membership().is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
-        let intake = replica.messages.take_in(batch.now_ms, arrival, room);
+        let intake = replica.messages.take_in(batch.now_ms, arrival, room, self.queue.next_position().0);
         let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
         batch.dot = Some(held.dot);
         let delivered = match intake {
@@ -175,17 +175,12 @@ impl SessionState {
                 refusal.unwrap_or(if self.durable.is_some() { Delivered::Stored } else { Delivered::Live })
             }
             Intake::Miss(why) => Delivered::Queued(Err(why)),
-            Intake::Keep(admission) => {
+            Intake::Keep(position) => {
                 let is_stored = self.durable.is_some() && storage == Storage::Disk;
-                let delivered = self.hold_copy(hub, batch, held, admission, is_stored);
+                let delivered = self.hold_copy(hub, batch, held, Position(position), is_stored);
                 refusal.unwrap_or(delivered)
             }
-            Intake::ByPolicy { unparks } => {
-                if unparks {
-                    self.unpark();
-                }
-                self.hold_by_policy(hub, batch, held)
-            }
+            Intake::ByPolicy(position) => self.hold_by_policy(hub, batch, held, Position(position)),
         };
         batch.dot = None;
         if !arrival.decides() && self.is_connected() {
@@ -211,9 +206,8 @@ impl SessionState {
         let is_follower = !replica.ownership.is_home() && !held.is_first;
         let bounds = hub.options.queue;
         let share = if is_follower { 2 } else { 1 };
-        let messages = self.queue.len() + replica.parked.messages.len();
-        let bytes = self.queue.bytes() + replica.parked.bytes + held.burst.get(held.index).len();
-        if messages / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
+        let bytes = self.queue.bytes() + held.burst.get(held.index).len();
+        if self.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
             return Err(Refused::QueueFull);
         }
         if self.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
@@ -223,7 +217,7 @@ impl SessionState {
     /// known to be missing.
     fn check_disk(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(journal) = hub.plane.journal() else { return Ok(()) };
-        let is_awaited = held.is_first || self.is_connected() && !self.queue.has_ready();
+        let is_awaited = held.is_first || self.is_connected() && !self.has_next();
         if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
             return Err(Refused::DiskLimit);
         }
@@ -231,8 +225,8 @@ impl SessionState {
     }
 
     /// Queues a message as a broker without a cluster does.
-    fn hold_by_policy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
-        let position = self.queue.next_position();
+    fn hold_by_policy(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>, position: Position) -> Delivered {
+        self.queue.skip_to(position);
         let mut delivered = Delivered::Gone;
         // Recorded first, because the message may be sent, and be done, at once.
         if let Some(replica) = &mut self.replica {
@@ -243,20 +237,20 @@ impl SessionState {
         self.enqueue(hub, batch, wish, held.burst, which, &mut |_, answer| delivered = answer);
         if let Some(replica) = self.replica.as_mut().filter(|_| self.queue.next_position() == position) {
             match delivered {
-                Delivered::Queued(Err(_)) => drop(replica.messages.remove(position.0)),
+                Delivered::Queued(Err(_)) => replica.messages.remove(position.0),
                 _ => replica.messages.finish(position.0), // a dead letter
             }
         }
         delivered
     }
 
-    /// Appends or parks a message for which there is room.
+    /// Queues a message for which there is room.
     fn hold_copy(
         &mut self,
         hub: &Hub,
         batch: &mut Batch<'_>,
         held: &Held<'_>,
-        admission: Admission,
+        position: Position,
         is_stored: bool,
     ) -> Delivered {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
@@ -277,11 +271,7 @@ impl SessionState {
         } else {
             item.message = Some(batch.own_message(burst, index));
         }
-        let mut position = self.queue.next_position();
-        match admission {
-            Admission::Park(place) => position = replica.parked.insert(position, place, item),
-            _ => drop(self.queue.append(item)),
-        }
+        self.queue.insert(position, item);
         assert!(replica.messages.insert(position.0, dot), "an admitted message is new");
         hub.counters.repaired.add(u64::from(held.supply == Supply::Repaired));
         if self.queue.ready_len() > READY_KEPT_MAX || self.attachment.connected().is_none() {

@@ -8,7 +8,7 @@ use primer::{
     journal::{Change, CommitId, Draft, Loaded, Promptness, QueueId, Store, Want, Whereabouts},
 };
 use primer_core::{
-    backlog::{Left, Position, Stub},
+    backlog::{Item as _, Left, Position, Stub},
     commit::Refused,
     pending::{Decided, Pending},
 };
@@ -323,11 +323,30 @@ impl SessionState {
         }
     }
 
+    /// Returns the messages to load, if the next one for the client has no content in memory.
+    fn next_stubs(&mut self, hub: &Hub, messages_max: usize) -> Vec<Stub> {
+        if self.replica.is_none() {
+            return self.queue.to_load().take(messages_max).copied().collect();
+        }
+        let Some(next) = self.next_to_send(hub.plane.clock.now_ms()) else { return Vec::new() };
+        // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
+        if self.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
+            self.queue.chill();
+        }
+        let stub = |position| match self.queue.peek(position)? {
+            Left::Stub(stub) => Some(stub),
+            Left::Item(item) => {
+                let (reference, len) = item.stub().filter(|_| item.message.is_none())?;
+                Some(Stub { position, reference, len, cost: item.cost, expires_at_ms: item.expires_at_ms })
+            }
+        };
+        self.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
+    }
+
     /// Loads messages that are only in the store and can be sent next: up to `messages_max` new ones, or those in
     /// flight that have to be retransmitted. Does nothing while an earlier request is running.
     pub(crate) fn load(&mut self, hub: &Hub, messages_max: usize) {
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        if durable.is_loading {
+        if self.durable.as_ref().is_none_or(|durable| durable.is_loading) {
             return;
         }
         let messages_max = messages_max.clamp(1, LOAD_MESSAGES_MAX);
@@ -342,16 +361,17 @@ impl SessionState {
         }
         if wanted.is_empty() {
             let mut bytes = 0;
-            let fitting = self.queue.to_load().take(messages_max).take_while(|stub| {
+            let fitting = self.next_stubs(hub, messages_max).into_iter().take_while(|stub| {
                 let fits = bytes < LOAD_BYTES_MAX;
                 bytes += stub.len as usize;
                 fits
             });
-            wanted.extend(fitting.copied().map(Wanted::Ready));
+            wanted.extend(fitting.map(Wanted::Ready));
         }
         if wanted.is_empty() {
             return;
         }
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
         durable.is_loading = true;
         let queue = durable.queue;
         let want = |wanted: &Wanted| {

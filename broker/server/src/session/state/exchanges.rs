@@ -134,6 +134,7 @@ impl SessionState {
 
     pub(super) fn clear_exchanges(&mut self) {
         let leased = self.queue.unlease_all();
+        self.replica.iter_mut().for_each(|replica| replica.messages.handle_all_unsent());
         if let Some(durable) = &mut self.durable {
             let queue = durable.queue;
             leased

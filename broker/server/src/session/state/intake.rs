@@ -102,7 +102,7 @@ impl SessionState {
         which: impl ExactSizeIterator<Item = usize>,
         answer: &mut impl FnMut(usize, Delivered),
     ) {
-        let mut credit = if self.queue.has_ready() { 0 } else { self.machine.credit() };
+        let mut credit = if self.has_next() { 0 } else { self.machine.credit() };
         let mut room = PUMP_BYTES_MAX.saturating_sub(self.backlog());
         let goes_at_all = credit > 0 && room > 0;
         // Messages that are sent immediately take no memory for long.

@@ -4,7 +4,7 @@
 use primer::{
     cluster::last_values::Recipient,
     drops::Reason,
-    journal::{Change, CommitId},
+    journal::{Change, CommitId, Whereabouts},
 };
 use primer_core::backlog::{Item, Position};
 use primer_mqtt::{
@@ -47,6 +47,11 @@ impl SessionState {
     /// Returns true if there may be messages to send.
     pub(crate) fn may_pump(&self) -> bool {
         self.queue.has_ready() || self.machine.has_resends()
+    }
+
+    /// Returns true if a queued message waits only for the client, or for the store.
+    pub(crate) fn has_next(&self) -> bool {
+        self.queue.has_ready() && !self.is_waiting_for_older()
     }
 
     /// Moves messages from the queue to the buffer, as far as the client's window and the buffer allow.
@@ -109,7 +114,12 @@ impl SessionState {
         let mut held = Vec::new();
         let mut holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
         while self.backlog() + held.len() < PUMP_BYTES_MAX && self.machine.credit() > 0 {
-            let Some((position, item)) = self.queue.lease(now_ms) else {
+            let leased = if self.replica.is_some() {
+                self.next_in_memory(hub, now_ms).and_then(|position| self.queue.lease_at(position))
+            } else {
+                self.queue.lease(now_ms)
+            };
+            let Some((position, item)) = leased else {
                 if self.durable.is_some() {
                     self.load(hub, self.machine.credit());
                 }
@@ -126,8 +136,7 @@ impl SessionState {
             }
             // A QoS 2 message is sent only after the store has recorded its packet identifier. Otherwise a restarted
             // broker might send the message again under another identifier. Later messages above QoS 0 do not overtake
-            // it, stored or not: retransmissions follow the order of the queue, which has to be the order of the first
-            // transmission [MQTT-4.6.0-1].
+            // it, stored or not: the session machine has to see the order of the first transmission [MQTT-4.6.0-1].
             let is_durable = item.is_durable();
             let must_be_settled = is_durable && item.qos == QoS::ExactlyOnce;
             let is_held = must_be_settled || (holds && item.qos != QoS::AtMostOnce);
@@ -162,6 +171,8 @@ impl SessionState {
                     }
                     if item.lease.is_some() {
                         self.on_lease_sent(position);
+                    } else if let Some(replica) = &mut self.replica {
+                        replica.messages.handle_sent(position.0);
                     }
                 }
                 Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
@@ -220,8 +231,8 @@ impl SessionState {
         if let Some(replica) = &mut self.replica {
             replica.messages.finish(position.0);
         }
-        if let Some(durable) = self.durable.as_mut().filter(|_| item.lease.is_none()) {
-            durable.gone(position, self.queue.floor(), item.at.clone());
+        if self.durable.is_some() && item.lease.is_none() {
+            self.store_gone(position, item.at.clone());
         }
         Some(item)
     }
@@ -268,7 +279,17 @@ impl SessionState {
         });
     }
 
+    /// Accounts for the messages that the queue has dropped, and passes all changes to the store.
     pub(crate) fn count_dropped(&mut self, hub: &Hub) {
+        self.note_dropped(hub);
+        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
+            durable.note(journal);
+        }
+    }
+
+    /// Accounts for the messages that the queue has dropped, and leaves the changes for the next draft.
+    #[inline]
+    pub(super) fn note_dropped(&mut self, hub: &Hub) {
         let dropped = self.queue.take_dropped();
         self.count_drops(hub, Reason::Expired, dropped.expired);
         self.count_drops(hub, Reason::QueueOverflow, dropped.overflow);
@@ -279,12 +300,21 @@ impl SessionState {
         if self.replica.is_some() {
             self.note_left(hub, dropped.evicted > 0);
         }
-        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
-            let floor = self.queue.floor();
+        if self.durable.is_some() {
             for (position, left) in self.queue.take_left() {
-                durable.gone(position, floor, durable::whereabouts(left));
+                self.store_gone(position, durable::whereabouts(left));
             }
-            durable.note(journal);
+        }
+    }
+
+    /// Records for the store that a message has left the queue.
+    #[inline]
+    pub(super) fn store_gone(&mut self, position: Position, at: Whereabouts) {
+        // A fetched message may still get a position before the first one of the queue.
+        let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
+        let floor = self.queue.floor().min(Position(reserved.unwrap_or(u64::MAX)));
+        if let Some(durable) = &mut self.durable {
+            durable.gone(position, floor, at);
         }
     }
 }

@@ -6,7 +6,7 @@ use primer::{
     cluster::{
         Interest, NodeId,
         replica::{
-            Dot, DotSet, Purpose, Report,
+            Dot, DotSet, Purpose, Report, new_actor,
             ownership::Moving,
             wire::{Message as _, Runs, SessionReport},
         },
@@ -16,7 +16,7 @@ use primer::{
 };
 use primer_core::{
     address::SHARE,
-    backlog::{Item as _, Left, OverflowPolicy, Position},
+    backlog::{Left, OverflowPolicy, Position},
 };
 use primer_mqtt::ReasonCode;
 
@@ -27,7 +27,7 @@ use crate::{
     schema::{self, ReplicaNote},
     session::{
         delivery::Queued,
-        replica::{Parked, SessionReplica},
+        replica::SessionReplica,
         subscription_rights::{is_routed, split},
     },
 };
@@ -42,7 +42,7 @@ impl SessionState {
         dot_of: impl Fn(u64) -> Option<Dot>,
     ) {
         let Some(cluster) = hub.plane.node.cluster() else { return };
-        let actor = || hub.replication.new_actor(cluster);
+        let actor = || new_actor(cluster.stamp().unix_ms, cluster.node(), primer::system::random());
         let is_new = note.is_none();
         let note = note.unwrap_or_else(|| ReplicaNote {
             epoch: 0,
@@ -62,6 +62,7 @@ impl SessionState {
             |position: &Position| matches!(self.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })));
         let own = self.queue.positions().filter(|position| !is_leased(position)).map(|position| position.0);
         let known: Vec<u64> = own.filter(|position| !replica.messages.insert(*position, dot(*position))).collect();
+        self.queue.leased().for_each(|(position, _)| replica.messages.handle_sent(position.0));
         self.replica = Some(Box::new(replica));
         self.queue.report_all(true);
         self.remove_all(&known);
@@ -70,7 +71,6 @@ impl SessionState {
 
     /// Makes the session an ordinary session again.
     pub(crate) fn stop_replicating(&mut self) {
-        self.unpark();
         self.replica = None;
         self.queue.report_all(false);
     }
@@ -101,7 +101,8 @@ impl SessionState {
 
     /// Lists the session for the next turn if the replica has anything to do.
     pub(crate) fn schedule(&mut self, hub: &Hub) {
-        if let Some(replica) = self.replica.as_mut().filter(|one| !one.is_scheduled && !one.messages.is_idle()) {
+        let Some(replica) = self.replica.as_mut().filter(|one| !one.is_scheduled) else { return };
+        if !replica.messages.is_idle() || replica.messages.may_unblock() {
             replica.is_scheduled = true;
             hub.replication.schedule(&self.client_id);
         }
@@ -129,9 +130,6 @@ impl SessionState {
         let view = hub.replication.view();
         replica.resumed.retain(|dot, _| !replica.messages.is_done(*dot)); // these have had their PUBREL
         let mut removed = replica.messages.handle_report(&view, from, report);
-        if self.attachment.connected().is_none() && self.machine.in_flight() == 0 {
-            removed.extend(replica.messages.take_misplaced(&view));
-        }
         if let Some(durable) = &mut self.durable {
             removed.iter().for_each(|position| durable.promptness.on_finished(*position, || hub.plane.clock.now_ms()));
         }
@@ -146,20 +144,20 @@ impl SessionState {
         let Some(replica) = self.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
             return Vec::new();
         };
-        let was_parking = replica.awaits_older();
+        let was_catching_up = replica.messages.is_catching_up();
         let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
         // Messages that came and went without a write do not justify one now.
         let must_write = self.durable.as_mut().is_some_and(|durable| std::mem::take(&mut durable.has_stored_gone));
         for (actor, done) in replica.messages.take_unstored() {
             store_done(&mut self.durable, actor, &done, must_write);
         }
-        let must_end = !replica.messages.is_catching_up() || replica.parked.is_near(self.queue.next_position());
-        let released = match replica.messages.take_released() {
-            _ if was_parking && must_end => Some(std::mem::take(&mut replica.parked)),
-            places => places.map(|places| replica.parked.release(&places)),
-        };
-        if let Some(released) = released {
-            self.append_parked(released);
+        if let (Some(durable), Some(missing)) = (&mut self.durable, replica.messages.take_unstored_gaps()) {
+            // Not worth a write of its own, because it matters only beside a later message that is written.
+            let value = Runs::from(missing).encode_to_vec().into();
+            durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
+        }
+        let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
+        if has_caught_up || replica.messages.held_back() > 0 {
             // A connection that is about to sleep looks at its output, and not at the queue.
             self.pump(hub, hub.plane.clock.now_ms());
             self.wake();
@@ -175,61 +173,48 @@ impl SessionState {
         SessionReport::new(&self.client_id, self.replica.as_ref().map_or(0, |one| one.note.epoch), report, exchanges)
     }
 
-    /// Appends the parked messages to the queue.
-    pub(super) fn unpark(&mut self) {
-        let Some(replica) = &mut self.replica else { return };
-        let parked = std::mem::take(&mut replica.parked);
-        self.append_parked(parked);
-    }
-
-    fn append_parked(&mut self, parked: Parked) {
-        for (position, item) in parked.messages {
-            assert!(self.queue.next_position() <= position, "parked messages come after all others");
-            self.queue.skip_to(position);
-            // The message was accepted when it was parked.
-            let _ = self.queue.append(item);
+    /// Returns the next message for the client if that message is in memory. Drops expired messages on the way.
+    #[inline(never)]
+    pub(super) fn next_in_memory(&mut self, hub: &Hub, now_ms: u64) -> Option<Position> {
+        loop {
+            self.note_dropped(hub); // later messages must not wait for these
+            let position = self.next_to_send(now_ms)?;
+            match self.queue.peek(position) {
+                Some(Left::Item(item)) if now_ms > item.expires_at_ms => self.queue.expire_at(position),
+                Some(Left::Item(_)) => return Some(position),
+                Some(Left::Stub(_)) => return None,
+                None => self.lose(hub, position), // the store has refused the message
+            }
         }
-        self.queue.skip_to(Position(parked.used.map_or(0, |used| used.end)));
     }
 
-    /// Returns a message of the queue, or a parked message.
-    pub(crate) fn peek(&self, position: Position) -> Option<Left<&Queued>> {
-        self.queue.peek(position).or_else(|| self.replica.as_ref()?.parked.get(position).map(Left::Item))
+    /// Returns the next message that the replica lets the client have.
+    pub(super) fn next_to_send(&mut self, now_ms: u64) -> Option<Position> {
+        let first_from = |from| self.queue.ready_from(Position(from)).next().map(|position| position.0);
+        self.replica.as_mut()?.messages.next_to_send(now_ms, first_from).map(Position)
+    }
+
+    /// Returns true if all queued messages wait for older ones.
+    pub(super) fn is_waiting_for_older(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.messages.is_blocked())
     }
 
     /// Forgets the messages of failed commits, so that other nodes send them again.
-    ///
-    /// Later messages that are only in memory would overtake them. If these are from other nodes, which never count on
-    /// such a copy, they are fetched again as well.
     #[cold]
     pub(crate) fn lose_withdrawn(&mut self, hub: &Hub) {
         let Some(replica) = &self.replica else { return };
-        let in_flight: BTreeSet<Position> = self.queue.leased().map(|(position, _)| position).collect();
-        let mut lost = Vec::new();
-        let mut has_gap = false;
-        for (position, dot) in replica.messages.messages() {
-            let position = Position(position);
-            let waits = !in_flight.contains(&position);
-            let would_overtake = has_gap && waits && !replica.messages.is_own(dot);
-            let is_lost = match self.peek(position) {
-                Some(Left::Item(item)) => item.is_withdrawn() || (would_overtake && !item.is_durable()),
-                Some(Left::Stub(_)) => false,
-                None => true,
-            };
-            if is_lost {
-                has_gap |= waits;
-                lost.push(position);
-            }
-        }
+        let is_lost = |position: &Position| match self.queue.peek(*position) {
+            Some(Left::Item(item)) => item.is_withdrawn(),
+            Some(Left::Stub(_)) => false,
+            None => true,
+        };
+        let lost: Vec<Position> = replica.messages.messages().map(|(at, _)| Position(at)).filter(is_lost).collect();
         for position in lost {
             self.lose(hub, position);
-            if !in_flight.contains(&position) {
+            let is_in_flight = self.queue.get(position).is_some();
+            if !is_in_flight {
                 self.remove_all(&[position.0]);
             }
-        }
-        let is_served = self.is_connected();
-        if let Some(replica) = self.replica.as_mut().filter(|_| has_gap && is_served) {
-            replica.messages.catch_up(); // new messages wait from now on
         }
     }
 
@@ -243,8 +228,8 @@ impl SessionState {
     /// nodes; a full disk does not.
     #[cold]
     pub(super) fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
-        let Some(replica) = &mut self.replica else { return };
         for (position, left) in self.queue.take_left() {
+            let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
             let expires_at_ms = match &left {
                 Left::Item(item) => item.expires_at_ms,
@@ -255,15 +240,13 @@ impl SessionState {
             match is_first && !is_evicted {
                 true => replica.messages.finish(position.0),
                 // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].
-                false if now_ms > expires_at_ms => drop(replica.messages.remove(position.0)),
+                false if now_ms > expires_at_ms => replica.messages.remove(position.0),
                 false => {
                     replica.messages.lose(now_ms, position.0);
                     hub.counters.short.add(1);
                 }
             }
-            if let Some(durable) = &mut self.durable {
-                durable.gone(position, self.queue.floor(), durable::whereabouts(left));
-            }
+            self.store_gone(position, durable::whereabouts(left));
         }
         self.schedule(hub);
     }
@@ -271,9 +254,8 @@ impl SessionState {
     /// Removes messages that the replica does not hold any more.
     pub(crate) fn remove_all(&mut self, positions: &[u64]) {
         for position in positions.iter().copied().map(Position) {
-            let parked = || self.replica.as_mut()?.parked.remove(position).map(Left::Item);
-            if let (Some(left), Some(durable)) = (self.queue.remove(position).or_else(parked), &mut self.durable) {
-                durable.gone(position, self.queue.floor(), durable::whereabouts(left));
+            if let Some(left) = self.queue.remove(position) {
+                self.store_gone(position, durable::whereabouts(left));
             }
         }
     }

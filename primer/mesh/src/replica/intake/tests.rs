@@ -1,21 +1,22 @@
 //! Tests of the decisions about one message.
 
 use super::*;
-use crate::replica::{Candidate, DotSet, Sender};
+use crate::limits::PARKING_DISTANCE;
+use crate::replica::{Candidate, DotSet};
 
 const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 const FAILED: Refused = Refused::DiskFailed;
 
 fn arrival(number: u64, is_first: bool) -> Arrival {
-    let supply = Supply::Published(Sender { node: OTHER, is_merging: false });
+    let supply = Supply::Published { is_merging: false };
     Arrival { dot: Dot { actor: 9, number }, supply, is_first }
 }
 
 /// Returns the replica at the home of a session. The disk of the home has failed.
 fn at_failed_home() -> (Replica, View) {
     let candidate = |node| Candidate { node, is_unwritable: node == OWN, ..Candidate::default() };
-    let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2 };
+    let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], awaited: Vec::new(), copies: 2 };
     let mut replica = Replica::new(1, DotSet::default());
     replica.place(&view, "pump", OWN);
     (replica, view)
@@ -48,10 +49,9 @@ fn memory_serves_a_connected_client_if_another_holder_decides() {
 fn a_follower_without_room_drops_nothing_and_keeps_the_order() {
     let (mut replica, _) = at_failed_home();
     let full = Refused::QueueFull;
-    assert_eq!(replica.take_in(0, arrival(1, false), Err(full)), Intake::Miss(full));
-    assert!(matches!(replica.take_in(0, arrival(2, false), Ok(())), Intake::Keep(Admission::Park(_))));
-    assert_eq!(replica.take_in(0, arrival(3, true), Err(FAILED)), Intake::ByPolicy { unparks: false });
-    assert_eq!(replica.take_in(0, arrival(3, true), Err(full)), Intake::ByPolicy { unparks: true });
+    assert_eq!(replica.take_in(0, arrival(1, false), Err(full), 0), Intake::Miss(full));
+    assert_eq!(replica.take_in(0, arrival(2, false), Ok(()), 0), Intake::Keep(PARKING_DISTANCE));
+    assert_eq!(replica.take_in(0, arrival(3, true), Err(full), 0), Intake::ByPolicy(PARKING_DISTANCE));
 }
 
 #[test]

@@ -146,7 +146,7 @@ impl World {
         };
         Node {
             own,
-            view: View { own: node, nodes: Vec::new(), copies: 2 },
+            view: View { own: node, copies: 2, ..View::default() },
             replica: QueueReplica::new(self.number()),
             queue: BTreeMap::new(),
             disk: Default::default(),

@@ -36,6 +36,11 @@ fn crashes_and_cuts_lose_nothing() {
 }
 
 #[test]
+fn crashes_and_cuts_keep_the_order_for_a_client_that_is_away() {
+    run(Faults::ManyWhileAway);
+}
+
+#[test]
 fn a_seed_determines_the_whole_state() {
     for seed in 0..20 {
         let run = || format!("{:?}", World::run(seed, Faults::Many, None));
@@ -47,7 +52,7 @@ fn a_seed_determines_the_whole_state() {
 fn every_mutant_is_caught() {
     use Mutant::*;
     let all: [(Faults, &[Mutant]); 4] = [
-        (Faults::None, &[NeverParks, ServesWithoutAsking, MergeOnlyAdds]),
+        (Faults::None, &[SendsInOrderOfQueue, ServesWithoutAsking, MergeOnlyAdds]),
         (Faults::OneLoss, &[AcknowledgesBeforeFollower, TakesLossForDone]),
         (Faults::Many, &[AcknowledgesBeforeDisk, NeverStandsIn, KeepsActorOverRestart, KeepsHoldersInNewView]),
         (Faults::Many, &[DropsCopyEarly, IgnoresRestarts, IgnoresPlacement]),

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use primer_mesh::{
     id::NodeId,
-    limits::{DEFERRAL_DISTANCE, PARKING_DISTANCE},
-    replica::{Admission, Dot, DotSet, Replica, Supply, View},
+    replica::{Dot, DotSet, Replica, Supply, View},
 };
 
 /// Message: the node of its publisher, and its number among all messages.
@@ -28,7 +27,6 @@ pub(super) struct Node {
     pub(super) memory: Stored,
     pub(super) disk: Stored,
     next: u64,
-    parked_from: Option<u64>,
 }
 
 impl Node {
@@ -39,8 +37,8 @@ impl Node {
         let mut memory = disk.clone();
         memory.queue.retain(|position, (dot, _)| replica.insert(*position, *dot));
         let next = memory.queue.keys().last().map_or(0, |last| last + 1);
-        let view = View { own: NodeId(at as u64), nodes: Vec::new(), copies: 2 };
-        Self { is_up: true, term: 0, replica, view, claim, memory, disk, next, parked_from: None }
+        let view = View { own: NodeId(at as u64), copies: 2, ..View::default() };
+        Self { is_up: true, term: 0, replica, view, claim, memory, disk, next }
     }
 
     pub(super) fn holders(&self) -> Vec<NodeId> {
@@ -51,35 +49,22 @@ impl Node {
         self.replica.place(&self.view, "session", NodeId(self.claim.1 as u64));
     }
 
-    pub(super) fn hold(&mut self, now_ms: u64, message: (Dot, Content), supply: Supply, may_park: bool) {
-        let position = match self.replica.admit(now_ms, message.0, supply) {
-            Admission::Known => return,
-            Admission::Park(place) if may_park => *self.parked_from.get_or_insert(self.next + PARKING_DISTANCE) + place,
-            _ => {
-                self.next += 1;
-                self.next - 1
-            }
-        };
+    pub(super) fn hold(&mut self, now_ms: u64, message: (Dot, Content), supply: Supply) {
+        let Some(position) = self.replica.admit(now_ms, message.0, supply, self.next) else { return };
+        self.next = self.next.max(position + 1);
         assert!(self.replica.insert(position, message.0));
         self.memory.queue.insert(position, message);
     }
 
-    /// Does the work that follows each poll.
-    pub(super) fn tidy(&mut self) {
-        self.memory.done.extend(self.replica.take_unstored());
-        if let Some((places, first)) = self.replica.take_released().zip(self.parked_from) {
-            self.next = first + places.start;
-        }
-        if !self.replica.is_catching_up() {
-            self.next = self.parked_from.take().map_or(self.next, |first| first + 2 * DEFERRAL_DISTANCE);
-        }
+    /// Returns the position of the message that the replica lets the client have.
+    pub(super) fn next_to_send(&mut self, now_ms: u64) -> Option<u64> {
+        self.replica.next_to_send(now_ms, |from| self.memory.queue.range(from..).next().map(|(position, _)| *position))
     }
 
-    /// Delivers the next message, which the client acknowledges.
-    pub(super) fn deliver(&mut self) -> Option<Content> {
-        let first = self.memory.queue.first_entry().filter(|first| *first.key() < self.next)?;
-        self.replica.finish(*first.key());
-        Some(first.remove().1)
+    /// Delivers a message, which the client acknowledges.
+    pub(super) fn deliver(&mut self, position: u64) -> Content {
+        self.replica.finish(position);
+        self.memory.queue.remove(&position).expect("the message is in the queue").1
     }
 
     pub(super) fn sync(&mut self) {

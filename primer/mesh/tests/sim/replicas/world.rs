@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use primer_mesh::{
     id::NodeId,
     replica::{
-        Candidate, Dot, Purpose, Report, Sender, Supply,
+        Candidate, Dot, Purpose, Report, Supply,
         intake::{Addressed, Short},
     },
 };
@@ -20,7 +20,7 @@ pub(super) enum Mutant {
     AcknowledgesBeforeDisk,
     NeverStandsIn,
     KeepsActorOverRestart,
-    NeverParks,
+    SendsInOrderOfQueue,
     ServesWithoutAsking,
     MergeOnlyAdds,
     TakesLossForDone,
@@ -37,6 +37,14 @@ pub(super) enum Faults {
     OneLoss,
     /// Any number of crashes and cuts. Disks lose what was not synced.
     Many,
+    /// The same while the client is away, which then has to get each actor's messages in order.
+    ManyWhileAway,
+}
+
+impl Faults {
+    const fn are_many(self) -> bool {
+        matches!(self, Self::Many | Self::ManyWhileAway)
+    }
 }
 
 #[derive(Debug)]
@@ -66,6 +74,7 @@ pub(super) struct World {
     client: Option<(usize, BTreeSet<usize>)>,
     is_served: bool,
     dots: BTreeSet<Dot>,
+    actors: BTreeMap<Content, u64>,
     pub(super) acknowledged: BTreeSet<Content>,
     pub(super) delivered: Vec<Content>,
     pub(super) injected: u64,
@@ -89,6 +98,7 @@ impl World {
             client: None,
             is_served: false,
             dots: BTreeSet::new(),
+            actors: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             delivered: Vec::new(),
             injected: 0,
@@ -100,16 +110,16 @@ impl World {
     }
 
     fn step(&mut self) {
-        self.now_ms += if self.faults == Faults::Many { self.random.below(60) } else { 2 };
+        self.now_ms += if self.faults.are_many() { self.random.below(60) } else { 2 };
         let at = self.random.index(self.nodes.len());
         let other = self.random.index(self.nodes.len());
         match self.random.below(30) {
-            0..=2 if self.faults == Faults::Many => self.disturb(at, other),
+            0..=2 if self.faults.are_many() => self.disturb(at, other),
             _ if !self.nodes[at].is_up => {}
             0 if self.faults == Faults::OneLoss && self.injected == 0 => self.lose(at),
-            3 if self.client.is_none() || self.is_served => self.connect(at),
+            3 if self.client.is_none() || self.is_served || self.faults == Faults::ManyWhileAway => self.connect(at),
             4..=8 => self.publish(at),
-            9..=11 => drop(self.consume()),
+            9..=11 if self.faults != Faults::ManyWhileAway => drop(self.consume()),
             12..=14 => self.poll(at),
             15 => self.nodes[at].sync(),
             16..=18 => self.look(at),
@@ -140,13 +150,23 @@ impl World {
         let first = self.random.index(self.nodes.len());
         self.connect(first);
         self.settle();
-        while self.consume() {}
-        self.settle();
+        // Each gap that no node can fill takes a search.
+        for _ in 0..20 {
+            while self.consume() {}
+            let is_empty = self.nodes[first].memory.queue.is_empty();
+            self.settle();
+            if is_empty {
+                break;
+            }
+        }
         assert!(self.acknowledged.iter().all(|one| self.delivered.contains(one)), "seed {seed}: a message is lost");
         assert!(self.nodes.iter().all(|node| node.memory.queue.is_empty()), "seed {seed}: a done message stays");
-        for from in (0..self.nodes.len()).filter(|_| self.faults == Faults::None) {
-            let its = self.delivered.iter().filter(|one| one.0 == from);
-            assert!(its.is_sorted_by(|a, b| a < b), "seed {seed}: doubled or out of order: {:?}", self.delivered);
+        if matches!(self.faults, Faults::None | Faults::ManyWhileAway) {
+            let mut last_by_actor = BTreeMap::new();
+            for content in &self.delivered {
+                let last = last_by_actor.insert(self.actors[content], content);
+                assert!(last < Some(content), "seed {seed}: doubled or out of order: {:?}", self.delivered);
+            }
         }
     }
 
@@ -262,9 +282,10 @@ impl World {
         let content = (at, self.counter);
         let placement = self.nodes[at].replica.placement();
         assert!(self.dots.insert(dot), "seed {}: {dot:?} names two messages", self.seed);
+        self.actors.insert(content, dot.actor);
         self.unanswered.insert((content, at), (dot, false));
         // The host's guess may be wrong either way.
-        let supply = Supply::Published(Sender { node: NodeId(at as u64), is_merging: self.seed.is_multiple_of(2) });
+        let supply = Supply::Published { is_merging: self.seed.is_multiple_of(2) };
         for holder in holders {
             let to = holder.0 as usize;
             let is_first = first == Some(holder);
@@ -288,7 +309,7 @@ impl World {
     }
 
     fn hold(&mut self, at: usize, message: (Dot, Content), supply: Supply, is_first: bool) {
-        self.nodes[at].hold(self.now_ms, message, supply, self.mutant != Some(Mutant::NeverParks));
+        self.nodes[at].hold(self.now_ms, message, supply);
         if is_first && self.mutant != Some(Mutant::AcknowledgesBeforeDisk) {
             self.nodes[at].sync();
         }
@@ -316,7 +337,13 @@ impl World {
         let node = &mut self.nodes[*at];
         self.is_served |=
             waits.is_empty() && !node.replica.is_asking() || self.mutant == Some(Mutant::ServesWithoutAsking);
-        self.is_served && node.deliver().inspect(|content| self.delivered.push(*content)).is_some()
+        let next = match self.mutant {
+            _ if !self.is_served => None,
+            Some(Mutant::SendsInOrderOfQueue) => node.memory.queue.keys().next().copied(),
+            _ => node.next_to_send(self.now_ms),
+        };
+        self.delivered.extend(next.map(|position| node.deliver(position)));
+        next.is_some()
     }
 
     fn poll(&mut self, at: usize) {
@@ -325,10 +352,10 @@ impl World {
         }
         let node = &mut self.nodes[at];
         if self.mutant == Some(Mutant::DropsCopyEarly) && !node.holders().contains(&node.view.own) {
-            std::mem::take(&mut node.memory.queue).into_keys().for_each(|position| _ = node.replica.remove(position));
+            std::mem::take(&mut node.memory.queue).into_keys().for_each(|position| node.replica.remove(position));
         }
         let reports = node.replica.poll(self.now_ms, &node.view);
-        node.tidy();
+        node.memory.done.extend(node.replica.take_unstored());
         reports.into_iter().for_each(|(to, report)| self.send(at, to.0 as usize, Frame::Report(report)));
     }
 
@@ -378,8 +405,7 @@ impl World {
 
     fn merge(&mut self, from: usize, at: usize, report: &Report) {
         let node = &mut self.nodes[at];
-        let mut done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
-        done.extend(node.replica.take_misplaced(&node.view));
+        let done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
         if self.mutant != Some(Mutant::MergeOnlyAdds) {
             done.iter().for_each(|position| assert!(node.memory.queue.remove(position).is_some()));
         }

@@ -1,0 +1,99 @@
+//! Wills on their way to their destinations.
+//!
+//! No client repeats a will. At QoS 1 and 2, the will therefore stays in the row of its session for as long as a
+//! publisher would wait for its acknowledgement. If the node dies before, its successor or its next process finds the
+//! will there, and publishes it again.
+
+use std::sync::Arc;
+
+use primer::{
+    cluster::{Confirmation, NodeId, Stamp, replica::claim},
+    face::Journal,
+};
+use primer_core::commit::Durable as _;
+
+use super::rows::Rows;
+use crate::{
+    cluster::kept_wills::KeptWill,
+    hub::Hub,
+    limits::REPLICA_TURN,
+    schema,
+    session::{SharedSession, attachment::Attachment},
+};
+
+/// Returns the stamp of a client's row, if that row has the will that the local node is publishing.
+pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {
+    let rows = Rows::lock(hub)?;
+    let (row, stamp) = rows.session(client_id)?;
+    let home = NodeId(row.filter(|row| row.will.is_some())?.home);
+    let is_of_later_connection = home != rows.own && hub.replication.view().get(home).is_some();
+    (!is_of_later_connection).then_some(stamp)
+}
+
+/// Keeps a will in its [row](row_with_will) until the other nodes have answered, and all submitted drafts are durable.
+pub(crate) fn keep(hub: &Hub, client_id: &Arc<str>, stamp: Stamp, confirmations: Vec<Arc<Confirmation>>) {
+    let commit = hub.plane.journal().and_then(Journal::sync_unless_never);
+    let will = KeptWill { client_id: Arc::clone(client_id), stamp, confirmations, commit };
+    hub.replication.kept_wills.lock().insert(will);
+    hub.replication.has_work.notify_one();
+}
+
+/// Waits until no row keeps a will.
+pub(crate) async fn all_released(hub: &Hub) {
+    while !hub.replication.kept_wills.lock().is_empty() {
+        tokio::time::sleep(REPLICA_TURN).await;
+    }
+}
+
+/// Takes the wills that are confirmed out of their rows.
+pub(super) fn release_confirmed(hub: &Hub) {
+    if hub.replication.kept_wills.lock().is_empty() {
+        return;
+    }
+    let Some(rows) = Rows::lock(hub) else { return };
+    // No other node adopts a session whose row says `connected`, and a hung disk must not hold up a drain.
+    let skips_disk = hub.replication.is_draining() && hub.plane.journal().is_some_and(Journal::is_hung);
+    let confirmed = hub.replication.kept_wills.lock().take_if(|will| {
+        let has_answers = will.confirmations.iter().all(|confirmation| confirmation.is_complete());
+        has_answers && (skips_disk || is_durable(hub, will).is_some())
+    });
+    for will in confirmed {
+        release(&rows, &will);
+    }
+}
+
+/// Returns true if a will is durable here, and false if the disk has refused it; `None` until the disk has answered.
+fn is_durable(hub: &Hub, will: &KeptWill) -> Option<bool> {
+    let Some((journal, commit)) = hub.plane.journal().zip(will.commit) else { return Some(true) };
+    journal.outcome(commit).map(|result| result.is_ok())
+}
+
+/// Takes a will out of the store and out of its row.
+fn release(rows: &Rows<'_>, will: &KeptWill) {
+    let hub = rows.hub;
+    let session = hub.registry.get(&will.client_id);
+    if let Some(session) = session.as_ref().filter(|_| is_durable(hub, will) == Some(true)) {
+        remove_stored(hub, session);
+    }
+    let Some((Some(row), stamp)) = rows.session(&will.client_id) else { return };
+    let has_reconnected = claim::of(stamp) != claim::of(will.stamp);
+    if has_reconnected {
+        return;
+    }
+    if row.is_persistent {
+        return session.iter().for_each(|session| rows.update(session));
+    }
+    // A home that was only silent may have taken the row back since, and that revision has to win.
+    let revised = if row.home == rows.own.0 { stamp } else { will.stamp };
+    rows.revise(&will.client_id, None, revised);
+}
+
+/// Removes the will of a persistent session from the store, unless a new connection has replaced it there.
+fn remove_stored(hub: &Hub, session: &SharedSession) {
+    let mut state = session.lock();
+    let is_replaced = state.will.is_some() || matches!(state.attachment, Attachment::Reserved);
+    if let Some((durable, journal)) = state.durable.as_mut().zip(hub.plane.journal()).filter(|_| !is_replaced) {
+        durable.remove(schema::WILL.into());
+        durable.note(journal);
+    }
+}

@@ -1,0 +1,128 @@
+//! Gaps in the numbers of an actor, and how long later messages wait for them.
+//!
+//! No message is sent over a gap until a search has given the gap up. Most gaps that no node can fill are messages that
+//! were never accepted, and one search settles them. A message that is known to exist is worth a longer wait: if its
+//! publisher's node is silent, nothing new comes from there, and the wait delays nobody else.
+
+use std::collections::BTreeMap;
+
+use super::{
+    dots::{Dot, DotSet},
+    view::View,
+};
+use crate::limits::DONE_RUNS_MAX;
+
+/// Knowledge about missing messages.
+#[derive(Debug, Default)]
+pub(super) struct Gaps {
+    /// Missing messages that another node is known to hold.
+    elsewhere: DotSet,
+    /// True if `elsewhere` has grown, or has become empty, since the host has stored it.
+    is_unstored: bool,
+    /// Missing messages that wait for the return of their publisher's node.
+    cut_off: DotSet,
+    /// Missing messages that later ones may overtake.
+    given_up: DotSet,
+    /// Number up to which all gaps of an actor are given up, so that each message need not look at them again.
+    clear_up_to: BTreeMap<u64, u64>,
+}
+
+impl Gaps {
+    /// Records that another node holds missing messages. Those that were not known of are waited for again.
+    pub(super) fn add_elsewhere(&mut self, missing: &DotSet) {
+        let new = missing.without(&self.elsewhere);
+        self.is_unstored |= !new.is_empty();
+        self.elsewhere.add(&new);
+        self.given_up.subtract(&new);
+        for (first, _) in new.runs() {
+            if let Some(clear) = self.clear_up_to.get_mut(&first.actor) {
+                *clear = first.number.saturating_sub(1).min(*clear);
+            }
+        }
+    }
+
+    /// Takes back the messages that an earlier process has [stored](Self::take_unstored).
+    pub(super) fn restore(&mut self, elsewhere: DotSet) {
+        self.elsewhere = elsewhere;
+    }
+
+    /// Lets later messages overtake those from `first` to the number `last`.
+    pub(super) fn give_up(&mut self, first: Dot, last: u64) {
+        self.given_up.insert_run(first, last);
+    }
+
+    /// Gives up these messages, and all that wait for a silent node.
+    pub(super) fn give_up_all(&mut self, searched: &DotSet) {
+        self.given_up.add(searched);
+        self.given_up.add(&std::mem::take(&mut self.cut_off));
+    }
+
+    /// Ends the waits for silent nodes, so that a search in a new view decides again.
+    pub(super) fn handle_new_view(&mut self) {
+        self.cut_off = DotSet::default();
+    }
+
+    /// Returns the missing messages that a message has to wait for.
+    pub(super) fn before(&mut self, dot: Dot, seen: &DotSet) -> DotSet {
+        let mut earlier = DotSet::default();
+        let clear = self.clear_up_to.get(&dot.actor).copied().unwrap_or(0);
+        let has_no_gap = seen.run_up_to(dot).is_some_and(|(first, _)| first.number.saturating_sub(1) <= clear);
+        if has_no_gap {
+            return earlier;
+        }
+        earlier.insert_run(dot.with(clear.saturating_add(1)), dot.number.saturating_sub(1));
+        let missing = earlier.without(seen).without(&self.given_up);
+        if missing.is_empty() {
+            self.clear_up_to.insert(dot.actor, dot.number);
+        }
+        missing
+    }
+
+    /// Returns the messages that a search may find now.
+    pub(super) fn searchable(&self, missing: &DotSet) -> DotSet {
+        missing.without(&self.cut_off)
+    }
+
+    /// Returns true if any of the messages is known to exist.
+    pub(super) fn is_any_elsewhere(&self, missing: &DotSet) -> bool {
+        !self.elsewhere.intersection(missing).is_empty()
+    }
+
+    /// Decides about the messages that a search has not brought.
+    pub(super) fn handle_unfound(&mut self, unfound: &DotSet, view: &View, has_client_waited: bool) {
+        let existing = unfound.intersection(&self.elsewhere);
+        self.given_up.add(&unfound.without(&existing));
+        // As long as no client waits, a later search may succeed.
+        if !has_client_waited {
+            return;
+        }
+        for (first, last) in existing.runs() {
+            let is_silent = view.awaited.iter().any(|node| first.is_of(*node));
+            let answers = view.nodes.iter().any(|one| first.is_of(one.node));
+            let set = if is_silent && !answers { &mut self.cut_off } else { &mut self.given_up };
+            set.insert_run(first, last);
+        }
+    }
+
+    /// Forgets messages that have arrived, and the oldest entries beyond a bound.
+    pub(super) fn tidy(&mut self, seen: &DotSet) {
+        let had_some = !self.elsewhere.is_empty();
+        self.elsewhere = self.elsewhere.without(seen);
+        self.elsewhere.keep_last(DONE_RUNS_MAX);
+        self.is_unstored |= had_some && self.elsewhere.is_empty();
+        // Each gap before a held message is followed by a run of seen messages, and must stay given up.
+        let runs_max = DONE_RUNS_MAX + seen.runs().len();
+        if self.given_up.runs().len() > 2 * runs_max {
+            self.given_up = self.given_up.without(seen);
+            self.given_up.keep_last(runs_max);
+        }
+        while self.clear_up_to.len() > DONE_RUNS_MAX {
+            self.clear_up_to.pop_first();
+        }
+    }
+
+    /// Returns the messages that are known to exist, if the host's store has to learn of a change.
+    pub(super) fn take_unstored(&mut self) -> Option<&DotSet> {
+        std::mem::take(&mut self.is_unstored).then_some(&self.elsewhere)
+    }
+}

@@ -1,0 +1,88 @@
+//! A will at QoS 1 arrives like an acknowledged message, although no client would repeat it.
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Connect, Packet, Version, Will};
+
+use crate::{
+    load::persistent,
+    schedule::Workload,
+    survey::read_log,
+    world::{Observers, SECOND, World},
+};
+
+/// Session expiry intervals of a session that ends with its connection, and of a persistent one.
+const EXPIRIES_S: [u32; 2] = [0, 3600];
+
+fn pump(expiry_s: u32) -> Connect {
+    wire::connect(Version::V5, "pump").session_expiry(expiry_s).will(Will::new("n/1", b"1").qos(1))
+}
+
+/// Returns true if a persistent session that connects now gets the will.
+fn has_will(world: &mut World, at: usize, client_id: &str) -> bool {
+    let mut subscriber = world.connect(at, persistent(client_id), &[]);
+    matches!(world.within(10 * SECOND, |_| subscriber.next()), Some(Packet::Publish(will)) if will.topic == "n/1")
+}
+
+/// Regression: the will had left the store and its row, and was only on its way to the member's node.
+#[test]
+fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
+    for expiry_s in EXPIRIES_S {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+        let device = world.connect(0, pump(expiry_s), &[]);
+        let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
+        world.run(SECOND);
+        world.cut_power(1);
+        drop(device);
+        world.run(SECOND / 2);
+        world.cut_power(0);
+        assert!(has_will(world, 2, "member"), "with an expiry of {expiry_s} s");
+    }
+}
+
+/// Regression: the same in a power cut of the whole site.
+#[test]
+fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
+    for expiry_s in EXPIRIES_S {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let device = world.connect(0, pump(expiry_s), &[]);
+        let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
+        world.run(SECOND);
+        world.cut_power(1);
+        drop(device);
+        world.run(SECOND / 2);
+        world.cut_power_losing_unsynced(0);
+        world.boot(0);
+        world.boot(1);
+        assert!(has_will(world, 1, "member"), "with an expiry of {expiry_s} s");
+    }
+}
+
+/// Regression: the other node had heard that the will was published, and the log's outbox had not reached the disk.
+#[test]
+fn a_will_that_a_hung_disk_has_not_taken_reaches_the_log() {
+    for expiry_s in EXPIRIES_S {
+        let world = &mut World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
+        let device = world.connect(1, pump(expiry_s), &[]);
+        world.run(5 * SECOND);
+        world.machines[1].set_disk_hangs(true);
+        drop(device);
+        world.run(SECOND / 5);
+        world.cut_power_losing_unsynced(1);
+        world.run(10 * SECOND);
+        let mut read = world.spawn(0, read_log);
+        let (records, _) = world.until("the records", |_| read.try_recv().ok());
+        assert_eq!(records.len(), 1, "with an expiry of {expiry_s} s");
+    }
+}
+
+/// Regression: the CONNACK had left before the will was on the disk.
+#[test]
+fn a_will_outlives_a_power_cut_right_after_its_connack() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL]);
+    drop(world.connect(0, persistent("watcher"), &[("n/#", 1)]));
+    world.run(10 * SECOND);
+    let _device = world.connect(0, pump(0), &[]);
+    world.cut_power_losing_unsynced(0);
+    world.boot(0);
+    assert!(has_will(world, 0, "watcher"));
+}
