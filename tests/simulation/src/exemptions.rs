@@ -10,6 +10,9 @@ use crate::{
 /// Steps that a cluster gets after a fault to make the copies that it could not make before.
 const RECOVERY: u64 = 5 * SECOND;
 
+/// Steps for which a follower may have a confirmed copy only in memory, under the load of a run.
+const FOLLOWER_LAG: u64 = SECOND / 4;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// A disk is lost that may have had the only copy of what the node acknowledged: its own, or that of another node
@@ -18,6 +21,8 @@ pub(crate) enum Reason {
     /// The disk of any node is lost while the cluster was short of copies. That disk may have been the whole chain of
     /// the log, and its node may have published the wills of this one.
     OnlyCopyElsewhere,
+    /// Two nodes have failed: one has lost its disk, and the other has not written the copies of its last moments.
+    Unwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,
     /// The node has started with a wrong clock and could not ask another node, so it did not know the time.
@@ -79,6 +84,17 @@ impl Exemptions {
         for sick in schedule.spells.iter().filter(|spell| spell.fault.refuses_writes()) {
             let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
             self.add(Reason::OnlyCopy, sick.node, both);
+        }
+        for other in schedule.spells.iter().filter(|spell| *spell != loss) {
+            let stops_writing_at = match other.fault {
+                fault if fault.refuses_writes() || fault == Fault::DiskHangs => other.steps.start,
+                _ if other.steps_off().is_empty() => continue,
+                _ => other.steps_off().start,
+            };
+            if steps.contains(&stops_writing_at) {
+                let last_moments = stops_writing_at.saturating_sub(FOLLOWER_LAG)..stops_writing_at + 1;
+                (0..schedule.nodes).for_each(|node| self.add(Reason::Unwritten, node, last_moments.clone()));
+            }
         }
     }
 

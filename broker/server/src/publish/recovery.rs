@@ -20,7 +20,7 @@ use crate::{
         uncommitted::{Due, Moved, Replaced},
     },
     schema,
-    session::{handover, will::StoredWill},
+    session::{SessionState, handover, will::StoredWill},
 };
 
 /// Maximum number of messages that are published in one turn.
@@ -124,10 +124,11 @@ fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
     hub.timers_changed.notify_one();
 }
 
-/// Returns true if a client is connected to any node.
+/// Returns true if a client is connected to any node. A connection that is ending may be that of the will.
 fn is_connected(hub: &Hub, client_id: &str) -> bool {
+    let stays = |state: &SessionState| state.is_connected() && state.attachment.close_reason().is_none();
     Rows::lock(hub).is_some_and(|rows| rows.is_connected_elsewhere(client_id))
-        || hub.registry.get(client_id).is_some_and(|session| session.is_online())
+        || hub.registry.get(client_id).is_some_and(|session| stays(&session.lock()))
 }
 
 fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {

@@ -41,6 +41,10 @@ impl Gaps {
         }
     }
 
+    pub(super) const fn elsewhere(&self) -> &DotSet {
+        &self.elsewhere
+    }
+
     /// Takes back the messages that an earlier process has [stored](Self::take_unstored).
     pub(super) fn restore(&mut self, elsewhere: DotSet) {
         self.elsewhere = elsewhere;

@@ -73,7 +73,8 @@ pub struct Replica {
     /// Held and done messages.
     seen: DotSet,
     done: DotSet,
-    /// Highest number that has arrived, by actor. Refused messages below this number are not searched for.
+    /// Highest number that has arrived, by actor; 0 until the first message since the node has become a holder. Refused
+    /// messages below this number are not searched for.
     arrived: Vec<Dot>,
     /// Actors with done messages that other nodes do not know of.
     untold: BTreeSet<u64>,
@@ -126,7 +127,11 @@ impl Replica {
 
     /// Sets the holders, and offers all held messages. The host calls this whenever the view or the home changes.
     pub fn place(&mut self, view: &View, name: &str, home: NodeId) {
+        let was_holder = self.holders.contains(&view.own);
         self.holders = view.holders(name, home);
+        if !was_holder {
+            self.arrived.iter_mut().for_each(|last| last.number = 0);
+        }
         self.placement = view.checksum(&self.holders);
         self.owed.clear();
         self.gaps.handle_new_view();
@@ -182,7 +187,9 @@ impl Replica {
         gap.insert_run(dot.with(seen.max(arrived).saturating_add(1)), dot.number.saturating_sub(1));
         if !gap.is_empty() {
             self.catch_up.get_or_insert_default().add_gaps(now_ms, &gap);
-            if supply == (Supply::Published { is_merging: true }) {
+            // Any other gap may be a message that another thread has not sent yet, and never will if its node dies.
+            let is_backlog = matches!(supply, Supply::Published { is_merging } if is_merging || arrived == 0);
+            if is_backlog {
                 self.gaps.add_elsewhere(&gap);
             }
         }
@@ -251,7 +258,7 @@ impl Replica {
     /// Handles a report. Returns the positions of messages that are done elsewhere, which the host removes. The host
     /// answers [`Purpose::Fetch`] with [messages](Self::find) and a [report](Self::report).
     pub fn handle_report(&mut self, view: &View, from: NodeId, report: &Report) -> Vec<u64> {
-        let Report { purpose, done, held } = report;
+        let Report { purpose, done, held, missing } = report;
         // A refused message must end at the followers that have accepted it. A message that is held here stays: one
         // packet names several sessions, and another one may have caused the refusal.
         if *purpose == Purpose::Withdraw {
@@ -266,17 +273,19 @@ impl Replica {
         } else {
             self.leftovers.insert(from, held.clone());
         }
+        let lacking = held.without(&self.seen);
+        if matches!(purpose, Purpose::Offer | Purpose::Answer(_)) {
+            self.gaps.add_elsewhere(&lacking);
+            self.gaps.add_elsewhere(&missing.without(&self.seen));
+        }
         match purpose {
             Purpose::Ask(round) => self.replies.push((from, Purpose::Answer(*round))),
             Purpose::Offer => {
                 self.replies.push((from, Purpose::Receipt));
-                let missing = held.without(&self.seen);
-                self.gaps.add_elsewhere(&missing);
-                if self.catch_up.is_none() && !missing.is_empty() {
+                if self.catch_up.is_none() && !lacking.is_empty() {
                     self.catch_up();
                 }
             }
-            Purpose::Answer(_) => self.gaps.add_elsewhere(&held.without(&self.seen)),
             Purpose::Receipt => self.on_receipt(from, held),
             Purpose::Lost => self.offer(0),
             _ => {}
@@ -305,7 +314,7 @@ impl Replica {
 
     /// Returns a report of progress for each node with messages, even if no further message is done.
     pub fn progress(&mut self, view: &View) -> Vec<(NodeId, Report)> {
-        let mut report = Report { purpose: Purpose::Progress, done: DotSet::default(), held: DotSet::default() };
+        let mut report = Report::empty(Purpose::Progress);
         std::mem::take(&mut self.untold)
             .into_iter()
             .for_each(|actor| report.done.add(&self.done.of_actor(actor, RUNS_PER_ACTOR_MAX)));
@@ -326,7 +335,8 @@ impl Replica {
     /// Returns the whole state as a report.
     #[must_use]
     pub fn report(&self, purpose: Purpose) -> Report {
-        Report { purpose, done: self.done.clone(), held: self.held.dots().clone() }
+        let missing = self.gaps.elsewhere().without(&self.seen);
+        Report { purpose, done: self.done.clone(), held: self.held.dots().clone(), missing }
     }
 
     /// Returns the position and dot of each held message, in the order of the queue.
@@ -467,7 +477,7 @@ impl Replica {
             Step::Wait => {}
             Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
             Step::Fetch(node, held) => {
-                out.push((node, Report { purpose: Purpose::Fetch, done: DotSet::default(), held }));
+                out.push((node, Report { held, ..Report::empty(Purpose::Fetch) }));
             }
             Step::End(unfound) => {
                 self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));

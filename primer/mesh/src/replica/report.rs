@@ -11,6 +11,16 @@ pub struct Report {
     pub done: DotSet,
     /// Messages that the sender holds; for [`Purpose::Fetch`] and [`Purpose::Withdraw`], the messages in question.
     pub held: DotSet,
+    /// Messages that the sender lacks, and knows to exist.
+    pub missing: DotSet,
+}
+
+impl Report {
+    /// Creates a report that names no messages.
+    #[must_use]
+    pub fn empty(purpose: Purpose) -> Self {
+        Self { purpose, done: DotSet::default(), held: DotSet::default(), missing: DotSet::default() }
+    }
 }
 
 /// Reason of a [`Report`].

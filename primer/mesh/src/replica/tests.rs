@@ -188,8 +188,22 @@ fn the_wait_for_a_backlog_outlives_a_restart() {
 #[test]
 fn a_gap_that_no_node_has_named_costs_one_search() {
     let (mut replica, whole) = home(0);
-    hold(&mut replica, 0, of_other(2), PUBLISHED);
-    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [2]);
+    hold(&mut replica, 0, of_other(1), PUBLISHED);
+    assert_eq!(deliver(&mut replica, 0), [1]);
+    hold(&mut replica, 0, of_other(3), PUBLISHED);
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [3]);
+}
+
+/// Regression: the publisher's node died before a new holder had fetched its backlog. That holder gave the later
+/// messages to the home, which knew of no others, and sent them.
+#[test]
+fn a_replica_learns_of_a_backlog_from_a_new_holder() {
+    let (mut new_holder, whole) = home(0);
+    hold(&mut new_holder, 0, of_other(31), PUBLISHED);
+    let (mut replica, _) = home(0);
+    replica.handle_report(&whole, NodeId(3), &new_holder.report(Purpose::Offer));
+    hold(&mut replica, 0, of_other(31), Supply::Repaired);
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), []);
 }
 
 #[test]
@@ -291,7 +305,7 @@ proptest! {
         let (mut replica, view) = home(10);
         for ((kind, done, held, actor, number), position) in steps.into_iter().zip(10..) {
             let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw, Lost][kind];
-            let report = Report { purpose, done, held };
+            let report = Report { purpose, missing: held.without(&done), done, held };
             let dot = Dot { actor, number };
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);

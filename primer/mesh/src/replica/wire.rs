@@ -138,6 +138,8 @@ pub struct SessionReport {
     done: Option<Runs>,
     #[prost(message, optional, tag = "7")]
     held: Option<Runs>,
+    #[prost(message, optional, tag = "8")]
+    missing: Option<Runs>,
 }
 
 /// [`DotSet`] as three numbers for each run: actor, first number, count of further numbers.
@@ -222,7 +224,8 @@ impl SessionReport {
         };
         let done = Some((&report.done).into());
         let held = Some((&report.held).into());
-        Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held }
+        let missing = (!report.missing.is_empty()).then(|| (&report.missing).into());
+        Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held, missing }
     }
 
     /// Returns the report; `None` for a purpose that this version does not know.
@@ -240,8 +243,8 @@ impl SessionReport {
             8 => Purpose::Lost,
             _ => return None,
         };
-        let [done, held] = [&self.done, &self.held].map(|runs| runs.as_ref().map(DotSet::from).unwrap_or_default());
-        Some(Report { purpose, done, held })
+        let dots = |runs: &Option<Runs>| runs.as_ref().map(DotSet::from).unwrap_or_default();
+        Some(Report { purpose, done: dots(&self.done), held: dots(&self.held), missing: dots(&self.missing) })
     }
 }
 

@@ -222,7 +222,8 @@ impl Logs {
             (Some(log), Some(pull)) => dealing::pass_on(self, &log, pull, asker),
             _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
             (Some(log), None) => {
-                let answer = look_up(&log, &query).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
+                let answer =
+                    look_up(&log, &query, self.clock.now_ms()).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
                 if answer.page.is_some() || answer.found.is_some() || query.waits {
                     // A failed disk cannot give the offsets to other records.
                     let _ = self.sync().await;
@@ -235,12 +236,14 @@ impl Logs {
 }
 
 /// Answers with records, or else with the status.
-async fn look_up(log: &Arc<SharedLog>, query: &Query) -> std::io::Result<Answer> {
+async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
     if query.waits {
         let index = log.state.lock().last_index;
-        let is_ready = log.until(|state| {
-            !state.is_member
-                || query.read.map_or(state.committed.index >= index, |offset| offset < state.committed.offset)
+        let is_ready = log.until(|state| match query.read {
+            _ if !state.is_member => true,
+            Some(offset) => offset < state.committed.offset,
+            // A log that is out of reach commits nothing.
+            None => state.committed.index >= index || state.is_blocked(now_ms),
         });
         // The status shows whether the log has become ready.
         let _ = timeout(BEAT, is_ready).await;

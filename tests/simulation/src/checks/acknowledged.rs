@@ -39,6 +39,7 @@ pub(super) fn owed<'r>(evidence: &Evidence<'r>) -> impl Iterator<Item = &'r Sent
     let exemptions = evidence.exemptions;
     evidence.load.numbers.all().iter().filter(move |sent| {
         sent.acknowledged_at.is_some_and(|step| !exemptions.covers(Reason::OnlyCopy, sent.node, step))
+            && !exemptions.covers(Reason::Unwritten, sent.node, sent.sent_at)
     })
 }
 

@@ -13,7 +13,7 @@ use primer::{
         Confirmation, NodeId, Receivers, Short,
         last_values::Recipient,
         replica::{
-            Dot, DotSet, Purpose, Report, Supply,
+            Dot, Purpose, Report, Supply,
             intake::{Holding, Reaction},
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
         },
@@ -76,7 +76,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
 fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
     let report = |one: &Addressee| {
         let held = Dot { actor: one.actor, number: one.number }.into();
-        let report = Report { purpose: Purpose::Withdraw, done: DotSet::default(), held };
+        let report = Report { held, ..Report::empty(Purpose::Withdraw) };
         SessionReport::new(&one.client_id, one.epoch, &report, None)
     };
     let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();

@@ -95,6 +95,14 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
             }
         }
     }
+    // After a start on an older disk, other nodes tell of connections that have ended with the last process.
+    if let Some((row, stamp)) = row.as_ref().zip(stamp)
+        && row.home == rows.own.0
+        && row.is_connected
+        && !rows.keeps_will(client_id, stamp)
+    {
+        hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
+    }
     if let Some((row, stamp)) = row.filter(|row| row.is_persistent).zip(stamp) {
         follow(rows, &hub.registry.get_or_create(&hub.queue_bounds, &client_id.into()), &row, stamp);
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use primer::cluster::{
     Confirmation, NodeId, Stamp,
     replica::{
-        DotSet, Purpose, Report,
+        Purpose, Report,
         wire::{Notice, SessionReport, UrgentRow},
     },
 };
@@ -92,8 +92,7 @@ fn answer_for_nothing(asked: &SessionReport, purpose: Purpose) -> Option<Session
         Purpose::Fetch => Purpose::Fetched,
         _ => return None,
     };
-    let report = Report { purpose, done: DotSet::default(), held: DotSet::default() };
-    Some(SessionReport::new(&asked.client_id, asked.epoch, &report, None))
+    Some(SessionReport::new(&asked.client_id, asked.epoch, &Report::empty(purpose), None))
 }
 
 /// Carries out a row. If the row ends a connection here, returns a confirmation for the time at which all nodes have
