@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use primer::cluster::{Answer, Request, replica::Candidate};
 
+use super::sessions::rows::Rows;
 use crate::{hub::Hub, schema, session::will::Will};
 
 /// Will of a client of the sender.
@@ -61,6 +62,13 @@ pub(crate) fn hand_over(hub: &Hub) {
     let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };
     let wills: Vec<_> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
     for (client_id, will) in wills {
+        // The other node would take a row that keeps its will for a connection, and drop the will.
+        let is_kept =
+            |rows: Rows<'_>| rows.session(&client_id).is_some_and(|(_, stamp)| rows.keeps_will(&client_id, stamp));
+        if Rows::lock(&hub).is_some_and(is_kept) {
+            hub.waiting_wills.put_back(&client_id, will);
+            continue;
+        }
         let hub = Arc::clone(&hub);
         let cluster = cluster.clone();
         tokio::spawn(async move {

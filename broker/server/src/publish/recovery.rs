@@ -100,6 +100,11 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
             _ if is_durable => {}
             Moved::Remembered(undo) => undo.run(),
             moved if may_publish || matches!(moved, Moved::Delayed(_)) => again.push((false, moved)),
+            Moved::Will(mut due) if hub.replication.is_on() => {
+                // Another node may be able to publish the will. Only its removal from the store has to wait.
+                due.will.take().into_iter().for_each(|will| hub.waiting_wills.add(&due.client_id, will));
+                moves.postpone(id, Moved::Will(due));
+            }
             moved => moves.postpone(id, moved),
         }
     }

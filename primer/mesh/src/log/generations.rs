@@ -19,6 +19,8 @@ pub struct Generations {
     own: Generation,
     /// True once this process has made a commit. Until then, the disk does not know of the process.
     is_stored: bool,
+    /// True if the disk has made a commit since all nodes were last told.
+    is_untold: bool,
     /// Last generations of the earlier processes, the oldest first.
     earlier: Vec<Generation>,
     others: BTreeMap<Life, Generation>,
@@ -35,7 +37,7 @@ impl Generations {
         earlier.drain(..earlier.len().saturating_sub(STARTS_MAX));
         let others = stored.others.iter().map(|seen| (seen.life, seen.generation)).collect();
         let own = Generation { start, commits: stored.commits };
-        Self { own, is_stored: false, earlier, others, vouchers: BTreeSet::new() }
+        Self { own, is_stored: false, is_untold: false, earlier, others, vouchers: BTreeSet::new() }
     }
 
     /// Handles the generations in a frame: that of the sender, and that of the local disk as the sender knows it.
@@ -56,6 +58,14 @@ impl Generations {
     pub const fn advance(&mut self) {
         self.own.commits += 1;
         self.is_stored = true;
+        self.is_untold = true;
+    }
+
+    /// Returns true if the host has to send all nodes a frame, because the generation has risen.
+    ///
+    /// A voter outside the chains hears nothing else. It would vouch for an old image, and open a range with it.
+    pub fn take_untold(&mut self) -> bool {
+        std::mem::take(&mut self.is_untold)
     }
 
     /// Forgets the generations of lives that have ended.

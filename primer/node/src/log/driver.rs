@@ -192,6 +192,12 @@ impl Driver {
         }
         self.look(node);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
+        if self.logs.generations.lock().take_untold() {
+            let others: Vec<_> = self.logs.reach.borrow().nodes.keys().copied().collect();
+            for to in others {
+                self.logs.send(Frame { to, ..Frame::default() });
+            }
+        }
         let is_current = self.logs.reach.borrow().is_whole && !self.lives.identity.must_reconcile;
         if is_current && self.machine.is_sole_survivor() {
             tracing::warn!(

@@ -202,6 +202,23 @@ fn a_will_that_a_bad_card_has_refused_outlives_its_node() {
     });
 }
 
+/// Regression: a will whose own commit was the first to fail stayed with its node.
+#[test]
+fn a_will_whose_commit_breaks_the_card_outlives_its_node() {
+    each(&[2], |world, error| {
+        let will = Will::new("n/1", b"dead").qos(1);
+        let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
+        drop(world.connect(1, persistent("worker"), &[("$queue/archive", 1)]));
+        world.run(10 * SECOND);
+        world.machines[SICK].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
+        drop(device);
+        world.run(2 * SECOND);
+        world.cut_power(SICK);
+        let mut worker = world.connect(1, persistent("worker"), &[]);
+        assert_eq!(receive(world, &mut worker, 1), ["dead"]);
+    });
+}
+
 /// Regression: subscribers got the new value, while the cluster retained the old one. After a cut, such a value also
 /// came behind later ones, and stayed the last.
 #[test]

@@ -57,7 +57,7 @@ impl<'h> Rows<'h> {
     }
 
     /// Returns true if the local node has published the will of a row, and revises the row once that is confirmed.
-    pub(super) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
+    pub(crate) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
         self.hub.replication.kept_wills.lock().contains(client_id, stamp)
     }
 

@@ -59,6 +59,9 @@ pub(super) fn release_confirmed(hub: &Hub) {
     });
     for will in confirmed {
         release(&rows, &will);
+        if is_durable(hub, &will) == Some(false) {
+            hub.timers_changed.notify_one(); // the will can now be handed to another node
+        }
     }
 }
 
