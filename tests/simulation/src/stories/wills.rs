@@ -23,17 +23,22 @@ fn has_will(world: &mut World, at: usize, client_id: &str) -> bool {
     matches!(world.within(10 * SECOND, |_| subscriber.next()), Some(Packet::Publish(will)) if will.topic == "n/1")
 }
 
+/// Lets node 0 publish a will for a share group, whose only member was at node 1 until that node has just died.
+fn send_will_to_dead_member(world: &mut World, expiry_s: u32) {
+    let device = world.connect(0, pump(expiry_s), &[]);
+    let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
+    world.run(SECOND);
+    world.cut_power(1);
+    drop(device);
+    world.run(SECOND / 2);
+}
+
 /// Regression: the will had left the store and its row, and was only on its way to the member's node.
 #[test]
 fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
-        let device = world.connect(0, pump(expiry_s), &[]);
-        let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
-        world.run(SECOND);
-        world.cut_power(1);
-        drop(device);
-        world.run(SECOND / 2);
+        send_will_to_dead_member(world, expiry_s);
         world.cut_power(0);
         assert!(has_will(world, 2, "member"), "with an expiry of {expiry_s} s");
     }
@@ -44,12 +49,7 @@ fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
 fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
-        let device = world.connect(0, pump(expiry_s), &[]);
-        let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
-        world.run(SECOND);
-        world.cut_power(1);
-        drop(device);
-        world.run(SECOND / 2);
+        send_will_to_dead_member(world, expiry_s);
         world.cut_power_losing_unsynced(0);
         world.boot(0);
         world.boot(1);
