@@ -101,6 +101,8 @@ fn the_will_of_the_old_connection_comes_before_the_word_of_the_new_one() {
     let mut watcher = Client::v5(broker.addr(), &unique("presence-watcher"));
     let topic = format!("{id}/state");
     watcher.subscribe(&topic, 1);
+    // Retained messages are looked up after the SUBACK, and the first "online" must not be among them.
+    watcher.ping();
     let connect = |id: &str, topic: &str| {
         wire::connect(Version::V5, id).will(wire::Will::new(topic, b"offline").qos(1).retain()).build()
     };
