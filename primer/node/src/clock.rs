@@ -163,7 +163,7 @@ impl Clock {
     /// Returns the cluster time that a start at this moment would assume. It is later than the present one if the wall
     /// clock was behind at the start, and has been set since.
     pub(crate) fn cluster_ms_by_wall_clock(&self) -> u64 {
-        self.shared.boot.lock().map_or(0, |Boot { last, .. }| last.cluster_ms.saturating_add(off_ms(last, wall_ms())))
+        self.shared.boot.lock().map_or(0, |Boot { last, .. }| cluster_ms_after(last, wall_ms()))
     }
 
     /// Returns the time without a process that the start has missed, beyond `counted_ms`, and adds it to that sum.
@@ -191,10 +191,10 @@ impl Clock {
 
     /// Continues the times of an earlier process. Call this before converting any time.
     pub(crate) fn go_on_from(&self, last: Stamp) {
-        let off_ms = off_ms(last, wall_ms());
-        let at_start = |last_ms: u64| last_ms.saturating_add(off_ms).saturating_sub(self.now_ms());
-        self.shared.steady_ms.store(at_start(last.steady_ms), Ordering::Relaxed);
-        self.shared.cluster_ms.store(at_start(last.cluster_ms), Ordering::Relaxed);
+        let steady_ms = last.steady_ms.saturating_add(off_ms(last, wall_ms()));
+        let cluster_ms = cluster_ms_after(last, wall_ms());
+        self.shared.steady_ms.store(steady_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
+        self.shared.cluster_ms.store(cluster_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
         let wall_ms = wall_ms().saturating_sub(self.now_ms());
         self.shared.earliest_wall_ms.store(wall_ms.max(last.probable_wall_ms()), Ordering::Relaxed);
         *self.shared.boot.lock() = Some(Boot { last, wall_ms });
@@ -206,18 +206,25 @@ impl Clock {
         let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
         let wall_ms = wall_ms();
         let now_ms = self.now_ms();
-        let earliest_ms = &self.shared.earliest_wall_ms;
-        let own_lag_ms = lag_ms(earliest_ms.load(Ordering::Relaxed).saturating_add(now_ms), wall_ms);
-        if own_lag_ms.is_none() {
-            // Later steps back are measured from the time that is now believed.
-            earliest_ms.store(wall_ms.saturating_sub(now_ms), Ordering::Relaxed);
-        }
+        let earliest_ms = self.shared.earliest_wall_ms.load(Ordering::Relaxed).saturating_add(now_ms);
+        let own_lag_ms = match lag_ms(earliest_ms, wall_ms) {
+            Some(own_lag_ms) => own_lag_ms,
+            None => self.handle_return_from_future(now_ms, wall_ms),
+        };
         let behind_cluster_ms = match self.wall_time() {
             WallTime::Agreed(agreed_ms) => lag_ms(agreed_ms, wall_ms),
             WallTime::InDoubt(_) => None,
         };
-        let lag_ms = own_lag_ms.max(behind_cluster_ms).unwrap_or(0);
+        let lag_ms = own_lag_ms.max(behind_cluster_ms.unwrap_or(0));
         Stamp { steady_ms, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
+    }
+
+    /// Handles a wall clock that was set back from the far future, and perhaps too far. Returns its lag behind the
+    /// cluster time, which has not followed the leap. Later steps back are measured from the corrected time.
+    fn handle_return_from_future(&self, now_ms: u64, wall_ms: u64) -> u64 {
+        let behind_ms = lag_ms(self.cluster_ms(), wall_ms).unwrap_or(0);
+        self.shared.earliest_wall_ms.store((wall_ms + behind_ms).saturating_sub(now_ms), Ordering::Relaxed);
+        behind_ms
     }
 
     /// Returns the number for a start of the node, which no earlier start has had.
@@ -242,6 +249,16 @@ fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
     // A clock that nobody sets any more still measures a pause, if it has a battery.
     let last_wall_ms = if wall_ms < UNSET_BELOW_MS { last.wall_ms } else { last.probable_wall_ms() };
     wall_ms.checked_sub(last_wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
+}
+
+/// Returns the cluster time after the pause between two processes.
+///
+/// A wall clock that was far ahead at the last stamp, and has been set since, cannot measure the pause. The cluster
+/// time then stands in for that stamp, because it is the time of day unless a clock has misled it.
+fn cluster_ms_after(last: Stamp, wall_ms: u64) -> u64 {
+    let was_far_ahead = last.wall_ms > wall_ms.saturating_add(OFF_MS_MAX);
+    let last = if was_far_ahead { Stamp { wall_ms: last.cluster_ms, lag_ms: 0, ..last } } else { last };
+    last.cluster_ms.saturating_add(off_ms(last, wall_ms))
 }
 
 /// Returns the [lag](Stamp::lag_ms) of the wall clock; `None` if the expected time was probably the wrong one.
@@ -331,6 +348,15 @@ mod tests {
         assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "set since 1970");
     }
 
+    /// Regression: a box was a month ahead, and was set right while it was off. It started in a cut with the cluster
+    /// time of its stop, and its writes lost against earlier ones of the other side.
+    #[test]
+    fn a_clock_that_was_set_back_from_the_far_future_measures_the_pause_from_the_cluster_time() {
+        let last = stamp(TODAY_MS, TODAY_MS + 4 * OFF_MS_MAX);
+        assert_eq!(cluster_ms_after(last, TODAY_MS + HOUR_MS), TODAY_MS + HOUR_MS);
+        assert_eq!(cluster_ms_after(last, 5), last.cluster_ms, "1970");
+    }
+
     /// Regression: a box forgot the date while its clock showed 1970. It then started an hour late, and took the
     /// correction for an hour without a process.
     #[test]
@@ -379,6 +405,17 @@ mod tests {
         clock.go_on_from(stamp(1000, wall_ms()));
         clock.set_wall_time(Some(WallTime::Agreed(wall_ms() + HOUR_MS)));
         assert_eq!(clock.newly_missed_ms(&mut 0), None);
+    }
+
+    /// Regression: a box booted a month ahead, and then an hour late. It believed that time, took the correction for an
+    /// hour without a process, and ended the sessions of the whole cluster.
+    #[test]
+    fn a_clock_that_comes_back_from_the_far_future_can_be_late() {
+        let clock = Clock::start();
+        let true_ms = wall_ms() + HOUR_MS;
+        clock.go_on_from(stamp(true_ms, true_ms + 4 * OFF_MS_MAX));
+        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "the first stamp finds the lag");
+        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "later stamps keep it");
     }
 
     #[test]
