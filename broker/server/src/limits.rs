@@ -332,10 +332,6 @@ pub(crate) const PACKET_ID_STRIDE: u16 = 25_033;
 /// begin at different identifiers. Four moves in a row still end more than 1,000 identifiers from their start.
 pub(crate) const PACKET_ID_SPREAD: u64 = 7_001;
 
-/// Number of settled lists of orphans that a session remembers. A node that reports an older list causes PUBRELs for
-/// identifiers that the client does not hold, which the client answers without any effect.
-pub(crate) const SETTLED_ORPHANS_MAX: usize = 8;
-
 /// Bytes of the wills that wait for a store that refuses messages. Enough for 15,000 short ones.
 pub(crate) const WAITING_WILLS_BYTES_MAX: usize = 4 << 20;
 

@@ -8,7 +8,9 @@ use std::{
 
 use primer::{
     cluster::replica::{
-        Dot, DotSet, in_sending_order,
+        Dot, DotSet,
+        exchanges::ExchangeReplica,
+        in_sending_order,
         wire::{Exchanges, Message as _, Runs},
     },
     drops::Reason,
@@ -301,12 +303,10 @@ impl Found {
         }
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.machine.set_last_packet_id(primer::system::random() as u16);
-        replica.restored_claim_ms = Some(replica.note.served_ms).filter(|claim_ms| *claim_ms > 0);
         replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));
-        match known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok()) {
-            Some(later) if later.claim_ms > replica.note.served_ms => replica.foreign = Some(Box::new(later)),
-            adopted => replica.resume(adopted.unwrap_or_default()),
-        }
+        let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok());
+        replica.exchanges =
+            ExchangeReplica::restore(replica.note.served_ms, hub.plane.clock.stored_steady_ms(), stored);
     }
 
     fn restore_messages(

@@ -208,3 +208,7 @@ pub const LAST_VALUES_BYTES_MAX: usize = 16 << 20;
 /// Time without a finished commit after which a disk counts as hung, in milliseconds. A sound flash card can pause for
 /// a second or two while it erases blocks.
 pub const DISK_STALL_MS: u64 = 3_000;
+
+/// Number of settled lists of orphans that a session remembers. A node that reports an older list causes PUBRELs for
+/// identifiers that the client does not hold, which the client answers without any effect.
+pub const SETTLED_ORPHANS_MAX: usize = 8;

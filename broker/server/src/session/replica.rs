@@ -1,14 +1,10 @@
 //! Data of a persistent session in a cluster. Every node has a replica of each such session.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use primer::cluster::{
     NodeId,
-    replica::{
-        Dot, DotSet, Replica,
-        ownership::Ownership,
-        wire::{Exchanges, SentPublish},
-    },
+    replica::{DotSet, Replica, exchanges::ExchangeReplica, ownership::Ownership},
 };
 
 use crate::{
@@ -32,20 +28,7 @@ pub(crate) struct SessionReplica {
     pub(crate) announced: BTreeSet<Box<str>>,
     /// Filters of share groups that the cluster knows the local node to have a member of.
     pub(crate) groups: BTreeSet<Box<str>>,
-    /// Exchanges of a later connection at another node.
-    pub(crate) foreign: Option<Box<Exchanges>>,
-    /// Publishes that another node has sent, and the local node has not sent again yet.
-    pub(crate) resumed: BTreeMap<Dot, SentPublish>,
-    /// Exchanges at QoS 2 that the followers know; `None` while the client uses no QoS 2.
-    pub(crate) told: Option<Box<Exchanges>>,
-    /// Version of the last report of the local node's exchanges.
-    pub(crate) version: u64,
-    /// Claim of the connection whose exchanges were restored from the disk, until a follower has told its own.
-    pub(crate) restored_claim_ms: Option<u64>,
-    /// Lists of orphans that other nodes have reported during a move.
-    pub(crate) orphans: Vec<Vec<u32>>,
-    /// Checksums of the lists of orphans that this home and its predecessors have taken over.
-    pub(crate) settled: Vec<u32>,
+    pub(crate) exchanges: ExchangeReplica,
 }
 
 impl SessionReplica {
@@ -60,13 +43,7 @@ impl SessionReplica {
             may_lack: false,
             announced: BTreeSet::new(),
             groups: BTreeSet::new(),
-            foreign: None,
-            resumed: BTreeMap::new(),
-            told: None,
-            version: 0,
-            restored_claim_ms: None,
-            orphans: Vec::new(),
-            settled: Vec::new(),
+            exchanges: ExchangeReplica::default(),
         }
     }
 

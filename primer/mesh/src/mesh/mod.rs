@@ -438,6 +438,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.forward(node, parcel).is_some_and(|sent| sent.number.is_some())
     }
 
+    /// Returns true if a node does not count as steady, although it was heard within [`LOST_MS`].
+    #[must_use]
+    pub fn is_wavering(&self, now_ms: u64, node: NodeId) -> bool {
+        !self.is_steady(node) && self.peers.get(&node).is_some_and(|peer| now_ms < peer.heard_ms + LOST_MS)
+    }
+
     /// Makes all later times of this node later than `stamp`.
     pub fn observe(&mut self, now_ms: u64, stamp: Stamp) {
         self.feed.observe(now_ms, stamp);

@@ -104,7 +104,9 @@ pub(super) struct Life {
     pub(super) timed: Option<(u64, u64)>,
     /// Time since which each timed message has waited for [`LATE_ANSWER_MS`].
     pub(super) late_since_ms: Option<u64>,
-    /// True if answers have been late for [`SLOW_MS`].
+    /// End of the time in which messages count as waiting for seconds at the host.
+    pub(super) long_wait_until_ms: u64,
+    /// True if answers have been late for [`SLOW_MS`], or messages wait as long at the host.
     pub(super) is_slow: bool,
     /// The same at the peer, by its last heartbeat. Replies to local requests wait there among the other messages.
     pub(super) is_slow_there: bool,
@@ -166,7 +168,8 @@ impl<C: Clone> Peer<C> {
             None if !is_awaited => life.late_since_ms = None,
             None => {}
         }
-        life.is_slow = life.late_since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS);
+        let are_answers_late = life.late_since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS);
+        life.is_slow = are_answers_late || now_ms < life.long_wait_until_ms;
         if !is_awaited {
             life.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
         }

@@ -6,7 +6,8 @@ use crate::{
     frame::{Frame, Times},
     id::{NodeId, Origin},
     limits::{
-        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LOST_MS, REDIAL_MS, TIMES_MS, TURN_MS, UNSTEADY_MS,
+        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LATE_ANSWER_MS, LOST_MS, REDIAL_MS, TIMES_MS,
+        TURN_MS, UNSTEADY_MS,
     },
     mesh::peer::Merge,
 };
@@ -95,6 +96,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.peers.values().any(|peer| peer.presence == Presence::Steady && peer.life.merge != Merge::Done)
+    }
+
+    /// Records that messages for a node have waited for [`SLOW_MS`](crate::limits::SLOW_MS) at the host. The link then
+    /// counts as slow for a moment, however prompt its answers are.
+    pub fn handle_long_wait(&mut self, now_ms: u64, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.life.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
+        }
     }
 
     fn look_at_merge(&mut self, node: NodeId) {

@@ -34,7 +34,19 @@ impl<W> QueueReplica<W> {
         if takes_copies {
             self.unbroken.insert(from, (actor, update.round, update.number));
         }
-        Changes { takes_copies, ..self.merge(&update.summary) }
+        let changes = Changes { takes_copies, ..self.merge(&update.summary) };
+        if self.has_hole(&update.seen) {
+            self.intact_node = Some(from);
+        }
+        changes
+    }
+
+    /// Returns true if one of these messages is missing here, although a later message of its actor is held. A damaged
+    /// disk leaves such holes. The missing message then goes to the end of the queue, out of its order.
+    fn has_hole(&self, elsewhere: &DotSet) -> bool {
+        let is_overtaken =
+            |first: Dot| self.positions.range(first..=Dot { number: u64::MAX, ..first }).next().is_some();
+        elsewhere.without(&self.seen).runs().any(|(first, _)| is_overtaken(first))
     }
 
     /// Returns whether the round takes the messages of an update; `None` for an update outside of the round.

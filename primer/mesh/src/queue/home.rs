@@ -1,4 +1,5 @@
-//! Choice of the node that deals. A home stays until it is lost, drains or runs out of room.
+//! Choice of the node that deals. A home stays until it is lost, drains, runs out of room, or finds its own
+//! messages out of order.
 
 use primer_core::queue::Role;
 
@@ -32,6 +33,11 @@ impl<W> QueueReplica<W> {
         // A resigning home stops dealing at once, and gives its consumers time to answer: the next home would deliver
         // their messages again. A full home yields only to a node with room, or the queue would move back and forth.
         let better = successor.filter(|next| own.is_some_and(|own| own.is_draining || own.is_full && !next.is_full));
+        // Only the present home hands over for a hole, so two damaged replicas do not pass the queue back and forth.
+        let intact = self.intact_node.and_then(|node| view.get(node));
+        let intact = intact.filter(|next| own.is_some() && !next.is_draining && !next.is_full);
+        self.intact_node = intact.map(|next| next.node);
+        let better = better.or(intact);
         self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
         // The home has left the view after `QUIET_MS` of silence, so the queue is vacant after `LOST_MS` in all.
         let is_vacant = home.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
@@ -79,12 +85,16 @@ impl<W> QueueReplica<W> {
     /// Returns the groups to which the local node may deal now.
     #[must_use]
     pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
-        let is_home = self.summary.home.holder() == Some(own) && self.resigned_ms.is_none() && self.is_agreed(now_ms);
+        let is_home = self.summary.home.holder() == Some(own) && !self.is_resigning() && self.is_agreed(now_ms);
         match (is_home, self.summary.keeper.holder() == Some(own)) {
             (false, _) => Role::Follower,
             (true, false) => Role::Successor,
             (true, true) => Role::Home,
         }
+    }
+
+    pub(super) const fn is_resigning(&self) -> bool {
+        self.resigned_ms.is_some() || self.intact_node.is_some()
     }
 
     /// Returns true if all nodes in the view name the same home and keeper. None of them but the home deals then, and

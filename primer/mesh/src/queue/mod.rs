@@ -68,6 +68,9 @@ pub struct QueueReplica<W> {
     absent: Option<(Tenure, u64)>,
     /// Time at which the local node has stopped dealing, to hand the queue over.
     resigned_ms: Option<u64>,
+    /// Node that has older messages that are missing here. A home hands the queue over to that node, and any other
+    /// replica clears the field.
+    intact_node: Option<NodeId>,
     doubt: Doubt,
     last_wait: u64,
     publishers: VecDeque<(Mark, W)>,
@@ -92,6 +95,7 @@ impl<W> QueueReplica<W> {
             last_round: 0,
             absent: None,
             resigned_ms: None,
+            intact_node: None,
             doubt: Doubt::default(),
             last_wait: 0,
             publishers: VecDeque::new(),
@@ -301,7 +305,7 @@ impl<W> QueueReplica<W> {
         self.rounds.values().all(is_calm)
             && self.is_stored
             && self.absent.is_none()
-            && self.resigned_ms.is_none()
+            && !self.is_resigning()
             && self.publishers.is_empty()
             && self.barriers.is_empty()
     }

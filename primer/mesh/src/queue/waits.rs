@@ -42,6 +42,13 @@ impl<W> QueueReplica<W> {
         self.publishers.pop_front_if(|_| is_over).map(|(_, waiter)| (waiter, is_short))
     }
 
+    /// Returns the oldest waiting publisher, and the nodes that it waits for.
+    pub fn oldest_wait(&self, now_ms: u64) -> Option<(&W, impl Iterator<Item = NodeId>)> {
+        let (mark, waiter) = self.publishers.front()?;
+        let awaited = self.rounds.iter().filter(move |(_, round)| round.is_awaited(now_ms, *mark, false));
+        Some((waiter, awaited.map(|(node, _)| *node)))
+    }
+
     /// Now and then, removes the publishers for which `is_there` returns false. Patient waits can last for days.
     pub fn prune_waiters(&mut self, is_there: impl Fn(&W) -> bool) {
         if self.last_wait.is_multiple_of(PRUNE_INTERVAL) {

@@ -12,6 +12,7 @@
 mod catch_up;
 pub mod claim;
 mod dots;
+pub mod exchanges;
 mod gaps;
 mod held;
 pub mod intake;
@@ -52,6 +53,9 @@ pub enum Supply {
         /// True shortly after a start or a reunion, when a gap stands for a backlog that may not be offered yet.
         is_merging: bool,
     },
+    /// From the publisher's node, which had not heard yet of a restart or a pause of this node. Older messages may
+    /// exist elsewhere.
+    Stale,
     /// Later, from a node that holds the message.
     Repaired,
 }
@@ -188,7 +192,11 @@ impl Replica {
         if !gap.is_empty() {
             self.catch_up.get_or_insert_default().add_gaps(now_ms, &gap);
             // Any other gap may be a message that another thread has not sent yet, and never will if its node dies.
-            let is_backlog = matches!(supply, Supply::Published { is_merging } if is_merging || arrived == 0);
+            let is_backlog = match supply {
+                Supply::Published { is_merging } => is_merging || arrived == 0,
+                Supply::Stale => true,
+                Supply::Repaired => false,
+            };
             if is_backlog {
                 self.gaps.add_elsewhere(&gap);
             }

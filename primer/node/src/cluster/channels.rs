@@ -140,7 +140,7 @@ impl Cluster {
     /// request may still arrive later.
     pub fn send<R: Request<Answer = ()>>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
         let parcel = Encoded::new(request).parcel();
-        self.0.act_now(|state, _| state.send_to(node, parcel))
+        self.0.act_now(|state, now_ms| state.send_to(now_ms, node, parcel))
     }
 
     /// Sends a request, and returns the answer; `None` if the node is silent, or does not know the channel.

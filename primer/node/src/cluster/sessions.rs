@@ -30,6 +30,11 @@ impl Cluster {
         self.0.state.lock().mesh.has_backlog()
     }
 
+    /// Records that messages for a node have waited for seconds before they could be sent.
+    pub(crate) fn note_long_wait(&self, node: NodeId) {
+        self.0.state.lock().mesh.handle_long_wait(self.0.now_ms(), node);
+    }
+
     /// Adds an interest in a filter if `is_wanted`, and otherwise removes an earlier one.
     pub fn set_interest(&self, interest: Interest, filter: &str, is_wanted: bool) {
         self.0.act_now(|state, now_ms| match is_wanted {
@@ -52,7 +57,7 @@ impl Cluster {
         let bytes = message.len() + addressees.len();
         let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
         let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
-        self.0.act(wakers, |state, _| state.send_to(node, parcel))
+        self.0.act(wakers, |state, now_ms| state.send_to(now_ms, node, parcel))
     }
 
     /// Sends a notice from this node. The receiver answers once the notice is carried out.

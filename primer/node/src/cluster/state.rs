@@ -189,12 +189,20 @@ impl State {
     }
 
     /// Sends a message to one node.
-    pub(super) fn send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Arc<Confirmation> {
-        self.try_send_to(node, parcel).unwrap_or_else(|| {
-            let unanswered = Confirmation::of(1);
-            unanswered.give_up();
-            unanswered
-        })
+    ///
+    /// After a silence, the peer may count this node as steady first, and ask questions. Messages for a peer that was
+    /// heard recently are therefore kept and sent. Their confirmation is unanswered at once.
+    pub(super) fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: Parcel<Forwarded>) -> Arc<Confirmation> {
+        let unanswered = || {
+            let confirmation = Confirmation::of(1);
+            confirmation.give_up();
+            confirmation
+        };
+        if self.mesh.is_wavering(now_ms, node) {
+            self.mesh.send_or_keep(node, parcel);
+            return unanswered();
+        }
+        self.try_send_to(node, parcel).unwrap_or_else(unanswered)
     }
 
     pub(super) fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<Arc<Confirmation>> {

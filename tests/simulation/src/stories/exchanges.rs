@@ -148,6 +148,40 @@ fn a_home_does_not_reuse_a_packet_identifier_that_a_lost_follower_may_resume() {
     assert_ne!(deliver(&mut world, 0, &mut meter), old);
 }
 
+/// Regression: a home that had gone back to an older image took its exchanges from the first node that told any. That
+/// was a former follower, whose exchanges then replaced the later ones of the present follower.
+#[test]
+fn a_home_on_an_old_image_takes_the_latest_exchanges_that_any_node_has() {
+    for (former_follower, present_follower) in [(1, 2), (2, 1)] {
+        let (mut world, mut meter) = start(3);
+        let image = world.machines[0].disk.snapshot();
+        let finish = |world: &mut World, meter: &mut Connection, pid| {
+            meter.send(&wire::pubrec(pid));
+            expect_release(world, meter, pid);
+        };
+        let earlier = deliver(&mut world, 0, &mut meter);
+        world.cut_off(former_follower);
+        world.run(2 * SECOND);
+        finish(&mut world, &mut meter, earlier);
+        meter.send(&wire::pubcomp(earlier));
+        let latest = deliver(&mut world, 0, &mut meter);
+        finish(&mut world, &mut meter, latest); // the PUBREL is lost with the connection
+        world.cut_power(0);
+        world.machines[0].load_image(image);
+        world.heal();
+        world.cut_off(present_follower);
+        world.boot(0);
+        world.run(5 * SECOND);
+        world.heal();
+        world.run(5 * SECOND);
+        let mut meter = world.connect(0, persistent("meter"), &[]);
+        world.until("the PUBREL", |_| match meter.next()? {
+            Packet::Ack { kind: Ack::Pubrel, pid, .. } => (pid == latest).then_some(()),
+            _ => None,
+        });
+    }
+}
+
 #[test]
 fn an_exchange_that_has_moved_is_no_orphan() {
     let (mut world, mut meter) = start(3);

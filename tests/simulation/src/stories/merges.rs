@@ -407,3 +407,40 @@ fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
     world.run(600 * SECOND);
     assert_eq!(numbers_of(&payloads(&mut world, &mut subscriber)), [200, 201, 202]);
 }
+
+/// Regression: a node woke up, got one new message, and was cut off before the offer of the older ones. The new message
+/// overtook them. After the cut the node asked for them, before the other node counted it as steady. The answer was
+/// dropped, and the client got nothing for 30 s.
+#[test]
+fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
+    for (awake, cut) in (1..=4).flat_map(|awake| [150, 157, 164].map(|cut| (awake, cut))) {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let mut display = world.connect(0, persistent("display"), &[("count", 1)]);
+        let mut counter = world.connect(1, wire::connect(Version::V5, ""), &[]);
+        let mut sent = 0;
+        let mut count = |world: &mut World, steps: u64| {
+            for _ in 0..steps {
+                sent += 1;
+                counter.send(&wire::publish(Version::V5, "count", sent.to_string().as_bytes()).qos(1, sent).build());
+                world.step();
+            }
+        };
+        world.run(4 * SECOND);
+        world.machines[0].process.as_mut().unwrap().fall_asleep();
+        count(world, 4 * SECOND + 20);
+        world.machines[0].process.as_mut().unwrap().wake_up();
+        count(world, awake);
+        world.cut_off(0);
+        world.run(cut);
+        world.heal();
+        let mut got: Vec<u16> = Vec::new();
+        for _ in 0..10 * SECOND {
+            world.step();
+            while let Some(Packet::Publish(message)) = display.next() {
+                display.send(&wire::puback(message.pid.unwrap()));
+                got.push(message.text().parse().unwrap());
+            }
+        }
+        assert!(got.iter().copied().eq(1..=sent), "awake for {awake} steps, cut for {cut}: {got:?}");
+    }
+}

@@ -159,3 +159,21 @@ fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
     world.run(10 * SECOND);
     assert_eq!(slow_ends(world), [false; 2]);
 }
+
+/// Regression: the copies of a queue left as fast as a thin link took them, so each answer was prompt. The publisher
+/// waited longer and longer, and the status said that all is well.
+#[test]
+fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+    world.run(3 * SECOND);
+    world.slow_down();
+    let is_slow = |node: &primer::Node| {
+        node.cluster().unwrap().peers().iter().any(|peer| peer.link.as_ref().is_some_and(|link| link.is_slow))
+    };
+    for pid in 1..=1_500 {
+        publisher.send(&wire::publish(Version::V5, "$queue/jobs", &[0; 400]).qos(1, pid).build());
+        world.run(1);
+        assert!(pid < 1_200 || world.with(0, is_slow), "after {pid} messages");
+    }
+}

@@ -92,3 +92,38 @@ fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
     push(world, 0, "after");
     work(world, 1, &[("after", None)]);
 }
+
+/// Regression: a home had lost one record to a damaged disk, fetched it again, and dealt it after all later jobs.
+#[test]
+fn a_job_that_a_damaged_disk_has_lost_keeps_its_place() {
+    for damaged in [0, 1] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        world.with(0, |node| node.create_queue("strict", Definition::default()).unwrap());
+        let jobs = ["first job", "second job", "third job"];
+        for job in jobs {
+            push(world, 0, job);
+        }
+        world.run(SECOND);
+        world.all().for_each(|at| world.kill(at));
+        let mut image = world.machines[damaged].disk.snapshot();
+        let mut flips = 0;
+        for file in &mut image.files {
+            let bytes = file.bytes();
+            for (at, _) in bytes.windows(jobs[1].len()).enumerate().filter(|(_, text)| *text == jobs[1].as_bytes()) {
+                file.flip(8 * at as u64);
+                flips += 1;
+            }
+        }
+        assert!(flips > 0, "the image has the second job");
+        world.machines[damaged].load_image(image);
+        world.all().for_each(|at| world.boot(at));
+        world.run(2 * SECOND);
+        let mut worker = world.connect(0, wire::connect(Version::V5, ""), &[]);
+        worker.send(&wire::subscribe(Version::V5, 1, &[(QUEUE, 1)]));
+        for expected in jobs {
+            let job = next_job(world, &mut worker);
+            assert_eq!(job.text(), expected, "with the damage at node{damaged}");
+            worker.send(&wire::puback(job.pid.unwrap()));
+        }
+    }
+}

@@ -158,7 +158,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         }
         replica.note.served_ms = claim.unix_ms;
         replica.ownership.handle_connect();
-        replica.foreign = None;
+        replica.exchanges.handle_connect();
         state.store_note();
         state.count_dropped(hub); // also notifies the store
         state.announce_all(hub);

@@ -195,15 +195,15 @@ fn hold_all(
         } else if one.needs_copy() && supply.is_new() {
             replica.messages.check_placement(batch.now_ms, one.placement);
         }
-        // A message for the last process of this node is old, and must not be parked between new messages.
-        let is_old = supply.is_new()
+        // A message for the last process of this node is stale, and must not be parked between new messages.
+        let is_stale = supply.is_new()
             && one.placement != replica.messages.placement()
             && hub.replication.membership().is_starting(batch.now_ms);
-        let supply = if is_old { Supply::Repaired } else { supply };
+        let supply = if is_stale { Supply::Stale } else { supply };
         state.ensure_buffer();
         if one.needs_copy() {
             match state.hold(hub, batch, &Held { burst, index: 0, wish, dot, supply, is_first }) {
-                Delivered::Queued(Err(why)) if is_first && !is_old => holding.refused = Some(why),
+                Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
                 Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
                 Delivered::Stored => {
                     holding.awaits_store |= is_first || hub.options.cluster.syncs_copies(message.topic());

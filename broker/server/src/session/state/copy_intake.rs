@@ -273,7 +273,7 @@ impl SessionState {
         }
         self.queue.insert(position, item);
         assert!(replica.messages.insert(position.0, dot), "an admitted message is new");
-        hub.counters.repaired.add(u64::from(held.supply == Supply::Repaired));
+        hub.counters.repaired.add(u64::from(!held.supply.is_new()));
         if self.queue.ready_len() > READY_KEPT_MAX || self.attachment.connected().is_none() {
             self.queue.chill();
         }

@@ -1,4 +1,5 @@
 //! Open exchanges of a replicated session (MQTT 5.0, 4.3), which follow the client from node to node.
+//! [`exchanges`](primer::cluster::replica::exchanges) makes the decisions.
 //!
 //! No packet of a QoS 2 exchange reaches the client before the followers know the exchange. A follower that takes over
 //! would otherwise deliver a message twice, or give a new message a packet identifier that the client takes for an old
@@ -11,6 +12,7 @@ use primer::{
         Confirmation,
         replica::{
             Dot,
+            exchanges::Learned,
             wire::{Exchanges, Message as _, Notice, ReceivedPublish, SentPublish},
         },
     },
@@ -22,7 +24,7 @@ use primer_mqtt::{
     session::Session,
 };
 
-use super::{SessionState, orphans};
+use super::SessionState;
 use crate::{
     hub::Hub,
     limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},
@@ -33,28 +35,19 @@ use crate::{
 impl SessionState {
     /// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
     pub(super) fn exchanges(&mut self, hub: &Hub, is_whole: bool) -> Option<Exchanges> {
-        let open = Exchanges { orphans: self.orphans(), ..self.open_exchanges(is_whole) };
-        let replica = self.replica.as_mut()?;
-        if replica.foreign.is_some() || replica.note.served_ms == 0 {
-            return replica.foreign.as_deref().map(|foreign| Exchanges { orphans: open.orphans, ..foreign.clone() });
-        }
-        // Steady time keeps the versions rising over a restart.
-        let clock = &hub.plane.clock;
-        replica.version = match replica.restored_claim_ms {
-            // The disk may be older than what a follower knows.
-            Some(claim_ms) if claim_ms == replica.note.served_ms => version_at(clock.stored_steady_ms()),
-            _ => (replica.version + 1).max(version_at(clock.to_steady_ms(clock.now_ms()).unwrap_or(0))),
-        };
+        let orphans = self.orphans();
         let last_packet_id = self.machine.last_packet_id().into();
-        let settled = replica.settled.clone();
-        Some(Exchanges { claim_ms: replica.note.served_ms, version: replica.version, last_packet_id, settled, ..open })
+        let open = Exchanges { orphans, last_packet_id, ..self.open_exchanges(is_whole) };
+        let clock = &hub.plane.clock;
+        let replica = self.replica.as_mut()?;
+        replica.exchanges.report(replica.note.served_ms, clock.to_steady_ms(clock.now_ms()).unwrap_or(0), open)
     }
 
     pub(super) fn open_exchanges(&mut self, is_whole: bool) -> Exchanges {
-        let Some(SessionReplica { messages, resumed, .. }) = self.replica.as_deref_mut() else {
+        let Some(SessionReplica { messages, exchanges, .. }) = self.replica.as_deref_mut() else {
             return Exchanges::default();
         };
-        resumed.retain(|dot, _| !messages.is_done(*dot));
+        exchanges.forget_done(messages);
         let wanted = self.machine.unacknowledged().filter(|(_, qos, _)| is_whole || *qos == QoS::ExactlyOnce);
         let sent = wanted.filter_map(|(packet_id, qos, position)| {
             let Dot { actor, number } = messages.dot_at(position.0)?;
@@ -65,7 +58,7 @@ impl SessionState {
                 is_exactly_once: qos == QoS::ExactlyOnce,
             })
         });
-        let sent = sent.chain(resumed.values().filter(|one| is_whole || one.is_exactly_once).cloned()).collect();
+        let sent = sent.chain(exchanges.resumed().filter(|one| is_whole || one.is_exactly_once).cloned()).collect();
         let released = self.machine.released().into_iter().map(|packet_id| packet_id.get().into()).collect();
         let received = self
             .machine
@@ -75,46 +68,41 @@ impl SessionState {
     }
 
     /// Keeps the exchanges of another node if they are the latest.
-    ///
-    /// Exchanges are replaced as a whole, because a union would bring back those that have ended. The client has the
-    /// state of its last connection, so the later claim wins. A claim has one writer, whose rising version orders its
-    /// reports.
     pub(crate) fn learn_exchanges(&mut self, hub: &Hub, new: Exchanges) {
-        let restored = self.replica.as_mut().and_then(|one| one.restored_claim_ms.take_if(|own| *own == new.claim_ms));
-        if restored.is_some() && new.version >= version_at(hub.plane.clock.stored_steady_ms()) {
-            return self.recover_exchanges(hub, &new);
+        let Some(replica) = &mut self.replica else { return };
+        match (replica.exchanges.learn(replica.note.served_ms, new), &mut self.durable) {
+            (Learned::Own(told), _) => self.recover_exchanges(hub, &told),
+            (Learned::Store(later), Some(durable)) => {
+                durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());
+                durable.sync_soon();
+            }
+            _ => {}
         }
-        let Some(replica) = self.replica.as_mut().filter(|one| new.claim_ms > one.note.served_ms) else { return };
-        let known = replica.foreign.as_deref();
-        if known.is_some_and(|known| (known.claim_ms, known.version) >= (new.claim_ms, new.version)) {
-            return;
-        }
-        let matters = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
-        if let Some(durable) = self.durable.as_mut().filter(|_| matters || new.has_exactly_once()) {
-            durable.put(schema::EXCHANGES.into(), new.encode_to_vec().into());
-            durable.sync_soon();
-        }
-        replica.foreign = Some(Box::new(new));
     }
 
     /// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
     /// because the client may hold some from an older build or from a node that has lost its disk.
     pub(crate) fn adopt_exchanges(&mut self, hub: &Hub) {
         let own_orphans = self.orphans();
-        let foreign = self.replica.as_mut().and_then(|replica| replica.foreign.take()).unwrap_or_default();
-        let adopted = orphans::packet_ids(&foreign);
-        let mut last_packet_id = self.machine.last_packet_id();
-        if foreign.claim_ms > 0 {
-            self.clear_exchanges();
-            last_packet_id = foreign.last_packet_id as u16;
+        if let Some(later) = self.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
+            self.replace_exchanges(&later);
         }
+        let stride = PACKET_ID_STRIDE + (hub.replication.view().own.0 % PACKET_ID_SPREAD) as u16;
+        self.machine.set_last_packet_id(self.machine.last_packet_id().wrapping_add(stride));
+        self.release_done(hub, &[]);
+        self.take_orphans(hub, own_orphans);
+    }
+
+    fn replace_exchanges(&mut self, later: &Exchanges) {
+        self.clear_exchanges();
+        self.machine.set_last_packet_id(later.last_packet_id as u16);
         let mut entries = Vec::new();
-        for (packet_id, order) in foreign.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
+        for (packet_id, order) in later.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
             self.machine.restore_released(packet_id, order);
             entries.push((by_packet_id(OUTBOUND, packet_id), order.to_le_bytes().into()));
         }
         for (id, fingerprint) in
-            foreign.received.iter().filter_map(|one| Some((packet_id(one.packet_id)?, one.fingerprint)))
+            later.received.iter().filter_map(|one| Some((packet_id(one.packet_id)?, one.fingerprint)))
         {
             self.machine.restore_received(id, fingerprint);
             entries.push((by_packet_id(INBOUND, id), fingerprint.into_iter().flat_map(u32::to_le_bytes).collect()));
@@ -122,14 +110,6 @@ impl SessionState {
         if let Some(durable) = &mut self.durable {
             entries.into_iter().for_each(|(key, value)| durable.put(key, value));
         }
-        let stride = PACKET_ID_STRIDE + (hub.replication.view().own.0 % PACKET_ID_SPREAD) as u16;
-        self.machine.set_last_packet_id(last_packet_id.wrapping_add(stride));
-        if let Some(replica) = self.replica.as_mut().filter(|_| foreign.claim_ms > 0) {
-            replica.resume(*foreign);
-            replica.settle(&adopted);
-        }
-        self.release_done(hub, &[]);
-        self.take_orphans(hub, own_orphans);
     }
 
     pub(super) fn clear_exchanges(&mut self) {
@@ -165,16 +145,17 @@ impl SessionState {
     /// Sends changed exchanges at QoS 2 to the followers.
     #[cold]
     fn tell_exchanges(&mut self, hub: &Hub) {
-        if self.replica.as_ref().is_none_or(|one| one.told.is_none()) && self.machine.received().next().is_none() {
+        if self.replica.as_ref().is_none_or(|one| !one.exchanges.is_telling())
+            && self.machine.received().next().is_none()
+        {
             return;
         }
         self.place(hub);
         let open = self.open_exchanges(false);
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else { return };
-        if replica.told.as_deref() == Some(&open) {
+        if !replica.exchanges.note_told(open) {
             return;
         }
-        replica.told = open.has_exactly_once().then(|| Box::new(open));
         for (node, report) in replica.messages.progress(&hub.replication.view()) {
             let reports = vec![self.encode(hub, &report)];
             self.add_gate([cluster.send_notice(node, Notice { reports, ..Notice::default() })]);
@@ -183,19 +164,11 @@ impl SessionState {
 }
 
 impl SessionReplica {
-    /// Reserves the packet identifiers with which another node has sent messages.
-    pub(crate) fn resume(&mut self, exchanges: Exchanges) {
-        self.told = Some(Box::default());
-        self.settled = exchanges.settled;
-        self.resumed =
-            exchanges.sent.into_iter().map(|one| (Dot { actor: one.actor, number: one.number }, one)).collect();
-    }
-
     /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
     /// (decision 0051). Returns false if all identifiers of the local node are in use.
     pub(super) fn choose_id(&self, hub: &Hub, qos: QoS, machine: &mut Session) -> bool {
-        let is_resumed = |id: PacketId| self.resumed.values().any(|one| one.packet_id == u32::from(id.get()));
-        qos != QoS::ExactlyOnce && self.resumed.is_empty()
+        let is_resumed = |id: PacketId| self.exchanges.resumed().any(|one| one.packet_id == u32::from(id.get()));
+        qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
             || machine.choose_packet_id(hub.replication.packet_ids(), is_resumed)
     }
 
@@ -203,18 +176,13 @@ impl SessionReplica {
     #[cold]
     pub(super) fn sends(&mut self, position: Position, qos: QoS) -> Option<PacketId> {
         if qos == QoS::ExactlyOnce {
-            self.told.get_or_insert_default();
+            self.exchanges.handle_exactly_once();
         }
-        if self.resumed.is_empty() {
+        if self.exchanges.resumed().len() == 0 {
             return None;
         }
-        packet_id(self.resumed.remove(&self.messages.dot_at(position.0)?)?.packet_id)
+        packet_id(self.exchanges.take_resumed(self.messages.dot_at(position.0)?)?)
     }
-}
-
-/// Returns the lowest version of exchanges at a steady time. The low bits count the reports within a millisecond.
-const fn version_at(steady_ms: u64) -> u64 {
-    steady_ms << 10
 }
 
 pub(super) fn packet_id(number: u32) -> Option<PacketId> {

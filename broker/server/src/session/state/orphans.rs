@@ -1,42 +1,28 @@
-//! PUBRELs that a client at QoS 2 is owed although its present home has not received the PUBREC (decision 0049).
-//!
-//! A message is done at its PUBREC, and done messages merge by union. Exchanges do not merge: the latest connection
-//! wins. Without its PUBREL, a client never gets the message from its library, or takes a later message with the same
-//! packet identifier for a repetition. Two rules prevent both:
-//!
-//! - An exchange whose message is done at another node continues with the PUBREL.
-//! - A former home reports its open packet identifiers as *orphans* until a later home has *settled* them. That home
-//!   sends a PUBREL for each identifier that it has not adopted.
+//! PUBRELs that a client at QoS 2 is owed although its present home has not received the PUBREC.
+//! [`exchanges`](primer::cluster::replica::exchanges) makes the decisions.
 
-use std::collections::BTreeSet;
-
-use primer::cluster::replica::{Dot, wire::Exchanges};
+use primer::cluster::replica::wire::Exchanges;
 use primer_mqtt::codec::packet::{PacketId, QoS};
 
 use super::{SessionState, exchanges::packet_id};
 use crate::{
     hub::Hub,
-    limits::SETTLED_ORPHANS_MAX,
     schema::{OUTBOUND, by_packet_id},
-    session::replica::SessionReplica,
 };
 
 impl SessionState {
     /// Returns the open packet identifiers of a former home. Forgets the exchanges once a later home has settled them.
     pub(super) fn orphans(&mut self) -> Vec<u32> {
-        let is_former =
-            self.replica.as_ref().is_some_and(|replica| !replica.ownership.is_home() || replica.foreign.is_some());
+        let is_former = self.replica.as_ref().is_some_and(|one| !one.ownership.is_home() || one.exchanges.has_later());
         if !is_former || self.is_connected() {
             return Vec::new();
         }
-        let orphans = packet_ids(&self.open_exchanges(false));
-        let Some(replica) = self.replica.as_mut().filter(|_| !orphans.is_empty()) else { return orphans };
-        if replica.foreign.as_ref().is_none_or(|foreign| !foreign.settled.contains(&checksum(&orphans))) {
-            return orphans;
+        let open = self.open_exchanges(false);
+        let unsettled = self.replica.as_mut().and_then(|replica| replica.exchanges.check_orphans(&open));
+        if unsettled.is_none() {
+            self.clear_exchanges();
         }
-        replica.resumed.clear();
-        self.clear_exchanges();
-        Vec::new()
+        unsettled.unwrap_or_default()
     }
 
     /// Schedules a report to the home if the local node has orphans.
@@ -49,28 +35,18 @@ impl SessionState {
     /// Settles the orphans of a former home, after the end of a move. Does nothing unless the client was here last.
     pub(crate) fn take_orphans(&mut self, hub: &Hub, orphans: Vec<u32>) {
         let Some(replica) = &mut self.replica else { return };
-        if !orphans.is_empty() && !replica.orphans.contains(&orphans) {
-            replica.orphans.push(orphans);
+        replica.exchanges.add_orphans(orphans);
+        if replica.ownership.moving().is_none() {
+            let owed = replica.exchanges.settle_orphans(replica.ownership.is_home());
+            self.release(hub, &self.free_among(owed));
         }
-        if replica.ownership.moving().is_some() {
-            return;
-        }
-        let mut lists = std::mem::take(&mut replica.orphans);
-        lists.retain(|list| replica.ownership.is_home() && replica.foreign.is_none() && replica.settle(list));
-        let mut numbers: BTreeSet<u32> = lists.into_iter().flatten().collect();
-        if !numbers.is_empty() {
-            replica.resumed.values().for_each(|one| _ = numbers.remove(&one.packet_id));
-        }
-        let ids: Vec<_> = numbers.into_iter().filter_map(packet_id).filter(|id| self.machine.is_free(*id)).collect();
-        self.release(hub, &ids);
     }
 
     /// Continues the exchanges whose messages are done at another node. `removed` has their positions, ascending.
     pub(super) fn release_done(&mut self, hub: &Hub, removed: &[u64]) {
-        let Some(SessionReplica { messages, resumed, .. }) = self.replica.as_deref_mut() else { return };
-        let resumed = resumed.extract_if(.., |dot, one| one.is_exactly_once && messages.is_done(*dot));
-        let mut ids: Vec<PacketId> =
-            resumed.filter_map(|(_, one)| packet_id(one.packet_id)).filter(|id| self.machine.is_free(*id)).collect();
+        let Some(replica) = &mut self.replica else { return };
+        let owed = replica.exchanges.take_done(&replica.messages);
+        let mut ids = self.free_among(owed);
         if !removed.is_empty() {
             let sent = self.machine.unacknowledged().filter(|(_, qos, _)| *qos == QoS::ExactlyOnce);
             ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
@@ -81,20 +57,22 @@ impl SessionState {
     /// Takes up the exchanges that an earlier process of this node has told a follower, and that its disk lacks. The
     /// disk may be an older image. After a crash, this repeats at most some PUBREL packets.
     pub(super) fn recover_exchanges(&mut self, hub: &Hub, told: &Exchanges) {
-        let open = packet_ids(&self.open_exchanges(false));
+        let open = self.open_exchanges(false);
         let Some(replica) = &mut self.replica else { return };
-        let sent = told.sent.iter().filter(|one| one.is_exactly_once && !open.contains(&one.packet_id));
-        replica.resumed.extend(sent.map(|one| (Dot { actor: one.actor, number: one.number }, one.clone())));
-        let released = told.released.iter().filter_map(|id| packet_id(*id));
-        let ids: Vec<PacketId> = released.filter(|id| self.machine.is_free(*id)).collect();
-        self.release(hub, &ids);
+        replica.exchanges.recover(&open, told);
+        self.release(hub, &self.free_among(told.released.iter().copied()));
         self.release_done(hub, &[]);
+    }
+
+    /// Returns the packet identifiers that no local exchange uses.
+    fn free_among(&self, numbers: impl IntoIterator<Item = u32>) -> Vec<PacketId> {
+        numbers.into_iter().filter_map(packet_id).filter(|id| self.machine.is_free(*id)).collect()
     }
 
     /// Sends PUBRELs once the store and the followers know of them.
     fn release(&mut self, hub: &Hub, ids: &[PacketId]) {
         let Some(replica) = self.replica.as_mut().filter(|_| !ids.is_empty()) else { return };
-        replica.told.get_or_insert_default();
+        replica.exchanges.handle_exactly_once();
         let mut packets = Vec::new();
         for id in ids {
             self.machine.send_release(*id, &mut packets);
@@ -108,30 +86,4 @@ impl SessionState {
         }
         self.wake();
     }
-}
-
-impl SessionReplica {
-    /// Records that a list of orphans is taken over. Returns false if the list is empty, or was taken over before.
-    pub(super) fn settle(&mut self, orphans: &[u32]) -> bool {
-        let is_new = !orphans.is_empty() && !self.settled.contains(&checksum(orphans));
-        if is_new {
-            self.settled.push(checksum(orphans));
-            self.settled.drain(..self.settled.len().saturating_sub(SETTLED_ORPHANS_MAX));
-        }
-        is_new
-    }
-}
-
-/// Returns the packet identifiers that the client may hold for messages at QoS 2, ascending.
-pub(super) fn packet_ids(exchanges: &Exchanges) -> Vec<u32> {
-    let sent = exchanges.sent.iter().filter(|one| one.is_exactly_once).map(|one| one.packet_id);
-    let mut ids: Vec<u32> = sent.chain(exchanges.released.iter().copied()).collect();
-    ids.sort_unstable();
-    ids.dedup();
-    ids
-}
-
-/// Returns FNV-1a with one step for each identifier. All versions have to compute the same value.
-fn checksum(ids: &[u32]) -> u32 {
-    ids.iter().fold(0x811C_9DC5, |sum, id| (sum ^ id).wrapping_mul(0x0100_0193))
 }

@@ -92,7 +92,7 @@ impl SessionState {
         let has_just_come = replica.ownership.is_home() && before.is_none_or(|(_, former)| former != home);
         replica.may_lack |= !has_just_come;
         replica.messages.place(&hub.replication.view(), &self.client_id, home);
-        if replica.told.iter().chain(&replica.foreign).any(|known| known.has_exactly_once()) {
+        if replica.exchanges.has_exactly_once() {
             replica.messages.offer(0); // a new follower lacks the exchanges, and so may a home that has restarted
         }
         self.offer_orphans();
@@ -128,7 +128,7 @@ impl SessionState {
         }
         let Some(replica) = &mut self.replica else { return };
         let view = hub.replication.view();
-        replica.resumed.retain(|dot, _| !replica.messages.is_done(*dot)); // these have had their PUBREL
+        replica.exchanges.forget_done(&replica.messages);
         let mut removed = replica.messages.handle_report(&view, from, report);
         if let Some(durable) = &mut self.durable {
             removed.iter().for_each(|position| durable.promptness.on_finished(*position, || hub.plane.clock.now_ms()));

@@ -18,7 +18,7 @@ use primer_mesh::{
 };
 
 use super::{
-    replicated::{FoundReplica, Replicated},
+    replicated::{FoundReplica, Replicated, Waiter},
     replicator::DELETED,
 };
 use crate::{
@@ -128,17 +128,19 @@ impl QueueState {
     /// `messages` messages are counted if copies are missing.
     pub(crate) fn await_copies(&mut self, inner: &Inner, messages: u64) -> Option<Arc<Confirmation>> {
         let replicated = self.replicated.as_mut().filter(|_| inner.replicator.is_on())?;
-        let copied = Confirmation::of(1);
-        replicated.replica.await_copies((Arc::clone(&copied), messages));
-        replicated.replica.prune_waiters(|(waiter, _)| Arc::strong_count(waiter) > 1);
+        let waiter = Waiter::new(inner.clock.now_ms(), messages);
+        let copied = Arc::clone(&waiter.confirmation);
+        replicated.replica.await_copies(waiter);
+        replicated.replica.prune_waiters(|waiter| Arc::strong_count(&waiter.confirmation) > 1);
         Some(copied)
     }
 
     /// Returns the confirmation that all reachable nodes know the groups and the done messages.
     pub(crate) fn await_summary(&mut self, inner: &Inner) -> Option<Arc<Confirmation>> {
         let replicated = self.replicated.as_mut().filter(|_| inner.replicator.is_on())?;
-        let known = Confirmation::of(1);
-        replicated.replica.await_summary((Arc::clone(&known), 0));
+        let waiter = Waiter::new(inner.clock.now_ms(), 0);
+        let known = Arc::clone(&waiter.confirmation);
+        replicated.replica.await_summary(waiter);
         Some(known)
     }
 

@@ -25,8 +25,19 @@ use crate::{
 /// Approximate memory of a replica for each message, in bytes.
 pub(crate) const DOT_BYTES: usize = 96;
 
-/// Waiting publisher, with the number of messages.
-pub(super) type Waiter = (Arc<Confirmation>, u64);
+/// Publisher or command that waits for other nodes.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(super) confirmation: Arc<Confirmation>,
+    pub(super) messages: u64,
+    pub(super) since_ms: u64,
+}
+
+impl Waiter {
+    pub(super) fn new(now_ms: u64, messages: u64) -> Self {
+        Self { confirmation: Confirmation::of(1), messages, since_ms: now_ms }
+    }
+}
 
 /// Replica as found in the store.
 #[derive(Debug, Default)]
@@ -172,6 +183,6 @@ impl Replicated {
 /// A deleted queue needs no copies.
 impl Drop for Replicated {
     fn drop(&mut self) {
-        self.replica.take_waiters().for_each(|(waiter, _)| waiter.confirm(Ok(())));
+        self.replica.take_waiters().for_each(|waiter| waiter.confirmation.confirm(Ok(())));
     }
 }

@@ -90,7 +90,10 @@ impl Node {
         for queue in inner.registry.all() {
             queue.with(inner, |state, now_ms| {
                 let Some(replicated) = &mut state.replicated else { return };
-                replicated.replica.take_waiters().for_each(|(waiter, _)| waiter.confirm(Err(Refused::Stopping)));
+                replicated
+                    .replica
+                    .take_waiters()
+                    .for_each(|waiter| waiter.confirmation.confirm(Err(Refused::Stopping)));
                 if inner.is_stopping() {
                     return;
                 }

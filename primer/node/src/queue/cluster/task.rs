@@ -12,7 +12,7 @@ use primer_core::{
     queue::{Mode, Role},
 };
 use primer_mesh::{
-    limits::TURN_MS,
+    limits::{SLOW_MS, TURN_MS},
     queue::wire::{Packet, Part},
     replica::View,
     stall::StallDetector,
@@ -20,7 +20,7 @@ use primer_mesh::{
 
 use super::{
     outbox::Outbox,
-    replicated::{Holds, Replicated, Unsynced},
+    replicated::{Holds, Replicated, Unsynced, Waiter},
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
@@ -321,18 +321,23 @@ impl QueueState {
     fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
         let Redundancy { copies, short, .. } = self.redundancy(inner);
         let Some(Replicated { replica, view, .. }) = self.replicated.as_deref_mut() else { return };
-        while let Some(((waiter, messages), is_short)) =
+        while let Some((Waiter { confirmation, messages, .. }, is_short)) =
             replica.take_settled(now_ms, view, copies, short == Short::Wait)
         {
             if is_short && short == Short::Reject {
                 inner.drops.add(Reason::TooFewCopies, messages);
-                waiter.confirm(Err(Refused::TooFewCopies));
+                confirmation.confirm(Err(Refused::TooFewCopies));
                 continue;
             }
             if is_short {
                 inner.replicator.count_short(messages);
             }
-            waiter.confirm(Ok(()));
+            confirmation.confirm(Ok(()));
+        }
+        // The congestion window keeps the answers of a full link prompt, so only the publishers show that it is slow.
+        let late = replica.oldest_wait(now_ms).filter(|(waiter, _)| now_ms >= waiter.since_ms + SLOW_MS);
+        if let Some(((_, nodes), cluster)) = late.zip(inner.cluster()) {
+            nodes.for_each(|node| cluster.note_long_wait(node));
         }
     }
 }

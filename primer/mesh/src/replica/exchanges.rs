@@ -1,0 +1,306 @@
+//! Open exchanges of a session (MQTT 5.0, 4.3), as they follow the client from node to node.
+//!
+//! Exchanges are replaced as a whole, because a union would bring back those that have ended. The client has the state
+//! of its last connection, so the later claim wins. A claim has one writer, whose rising version orders its reports.
+//!
+//! Done messages do merge by union, and a message is done at its PUBREC. Without its PUBREL, a client never gets the
+//! message from its library, or takes a later message with the same packet identifier for a repetition. Two rules
+//! prevent both (docs/decisions/0049):
+//!
+//! - An exchange whose message is done at another node continues with the PUBREL.
+//! - A former home reports its open packet identifiers as *orphans* until a later home has *settled* them. That home
+//!   sends a PUBREL for each identifier that it has not adopted.
+//!
+//! The host keeps the exchanges of the client's last connection at this node. The parameter `served_ms` is the claim of
+//! that connection, or 0 if there was none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Dot, Replica,
+    wire::{Exchanges, SentPublish},
+};
+use crate::limits::SETTLED_ORPHANS_MAX;
+
+/// Knowledge of one node about the exchanges that a client has had with other nodes and earlier processes.
+#[derive(Debug, Default)]
+pub struct ExchangeReplica {
+    /// Exchanges of a later connection at another node.
+    later: Option<Box<Exchanges>>,
+    /// Publishes that another node has sent, and the local node has not sent again yet.
+    resumed: BTreeMap<Dot, SentPublish>,
+    /// Exchanges at QoS 2 that the followers know; `None` while the client uses no QoS 2.
+    told: Option<Box<Exchanges>>,
+    /// Version of the last report of the local exchanges.
+    version: u64,
+    restored: Option<Restored>,
+    /// Lists of orphans that other nodes have reported, and that are not settled yet.
+    orphans: Vec<Vec<u32>>,
+    /// Checksums of the lists of orphans that this home and its predecessors have settled.
+    settled: Vec<u32>,
+}
+
+/// Claim and version of the exchanges that were restored from the disk. The disk may be an old image, and a former
+/// follower may be outdated too, so each higher version is taken.
+#[derive(Debug, Clone, Copy)]
+struct Restored {
+    claim_ms: u64,
+    /// Highest version that the disk or a report has brought.
+    version: u64,
+}
+
+/// Meaning of another node's report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Learned<'r> {
+    /// The host has nothing to do.
+    Nothing,
+    /// The host stores these exchanges of a later connection.
+    Store(&'r Exchanges),
+    /// An earlier process of this node has told these exchanges, which its disk lacks. The host passes them to
+    /// [`ExchangeReplica::recover`].
+    Own(Exchanges),
+}
+
+impl ExchangeReplica {
+    /// Creates the replica from a disk whose last commit had the steady time `stored_ms`. `stored` is the last value of
+    /// [`Learned::Store`].
+    #[must_use]
+    pub fn restore(served_ms: u64, stored_ms: u64, stored: Option<Exchanges>) -> Self {
+        // The last report of that millisecond may not have reached the disk.
+        let version = version_at(stored_ms).saturating_sub(1);
+        let restored = (served_ms > 0).then_some(Restored { claim_ms: served_ms, version });
+        let mut replica = Self { restored, ..Self::default() };
+        match stored {
+            Some(later) if later.claim_ms > served_ms => replica.later = Some(Box::new(later)),
+            adopted => replica.resume(adopted.unwrap_or_default()),
+        }
+        replica
+    }
+
+    /// Returns the latest known exchanges for a report. `open` are the local ones, with their orphans. `steady_ms` is
+    /// a time that rises over a restart.
+    pub fn report(&mut self, served_ms: u64, steady_ms: u64, open: Exchanges) -> Option<Exchanges> {
+        if self.later.is_some() || served_ms == 0 {
+            return self.later.as_deref().map(|later| Exchanges { orphans: open.orphans, ..later.clone() });
+        }
+        self.version = match self.restored {
+            Some(restored) if restored.claim_ms == served_ms => restored.version,
+            _ => (self.version + 1).max(version_at(steady_ms)),
+        };
+        Some(Exchanges { claim_ms: served_ms, version: self.version, settled: self.settled.clone(), ..open })
+    }
+
+    /// Handles the exchanges in the report of another node.
+    pub fn learn(&mut self, served_ms: u64, new: Exchanges) -> Learned<'_> {
+        if let Some(restored) = &mut self.restored
+            && restored.claim_ms == new.claim_ms
+            && restored.version < new.version
+        {
+            restored.version = new.version;
+            return Learned::Own(new);
+        }
+        let known = self.later.as_deref();
+        let is_known = known.is_some_and(|known| (known.claim_ms, known.version) >= (new.claim_ms, new.version));
+        if is_known || new.claim_ms <= served_ms {
+            return Learned::Nothing;
+        }
+        // Exchanges at QoS 1 change with each message, and their loss costs only a repetition.
+        let replaces_stored = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
+        let must_store = replaces_stored || new.has_exactly_once();
+        let later = self.later.insert(Box::new(new));
+        if must_store { Learned::Store(later) } else { Learned::Nothing }
+    }
+
+    /// Takes up the publishes at QoS 2 of [`Learned::Own`] that are not among the `open` exchanges of the host.
+    pub fn recover(&mut self, open: &Exchanges, told: &Exchanges) {
+        let open = packet_ids(open);
+        let lacking = told.sent.iter().filter(|one| one.is_exactly_once && !open.contains(&one.packet_id));
+        self.resumed.extend(lacking.map(|one| (dot_of(one), one.clone())));
+    }
+
+    /// Returns true if the client has been at another node since its last connection here.
+    #[must_use]
+    pub const fn has_later(&self) -> bool {
+        self.later.is_some()
+    }
+
+    /// Makes the exchanges of a later connection the own ones, because the client has moved here. Returns them for the
+    /// host, which replaces its exchanges.
+    pub fn adopt_later(&mut self) -> Option<Exchanges> {
+        let later = *self.later.take()?;
+        self.resume(later.clone());
+        self.settle(&packet_ids(&later));
+        Some(later)
+    }
+
+    /// Records that the client has connected here.
+    pub fn handle_connect(&mut self) {
+        self.later = None;
+    }
+
+    /// Returns the publishes that the client may hold from another node.
+    pub fn resumed(&self) -> impl ExactSizeIterator<Item = &SentPublish> {
+        self.resumed.values()
+    }
+
+    /// Forgets the resumed publishes whose messages are done. The host has [taken](Self::take_done) those at QoS 2.
+    pub fn forget_done(&mut self, messages: &Replica) {
+        self.resumed.retain(|dot, _| !messages.is_done(*dot));
+    }
+
+    /// Returns the packet identifiers that are owed a PUBREL, because another node has just finished their messages.
+    pub fn take_done(&mut self, messages: &Replica) -> Vec<u32> {
+        let done = self.resumed.extract_if(.., |dot, one| one.is_exactly_once && messages.is_done(*dot));
+        done.map(|(_, one)| one.packet_id).collect()
+    }
+
+    /// Returns the packet identifier with which another node has sent a message that the host is sending now.
+    pub fn take_resumed(&mut self, dot: Dot) -> Option<u32> {
+        self.resumed.remove(&dot).map(|one| one.packet_id)
+    }
+
+    /// Records that the host is sending a packet of an exchange at QoS 2.
+    pub fn handle_exactly_once(&mut self) {
+        self.told.get_or_insert_default();
+    }
+
+    /// Returns true if the followers may have to hear of a change.
+    #[must_use]
+    pub const fn is_telling(&self) -> bool {
+        self.told.is_some()
+    }
+
+    /// Records the `open` exchanges at QoS 2 as told to the followers. Returns true if that is a change, which the host
+    /// must send.
+    pub fn note_told(&mut self, open: Exchanges) -> bool {
+        let is_news = self.told.as_deref() != Some(&open);
+        if is_news {
+            self.told = open.has_exactly_once().then(|| Box::new(open));
+        }
+        is_news
+    }
+
+    /// Returns true if a new follower has to hear of exchanges.
+    #[must_use]
+    pub fn has_exactly_once(&self) -> bool {
+        self.told.iter().chain(&self.later).any(|known| known.has_exactly_once())
+    }
+
+    /// Returns the orphans among the `open` exchanges of a former home. Returns `None` once a later home has settled
+    /// them. The resumed publishes are then forgotten, and the host forgets its exchanges.
+    pub fn check_orphans(&mut self, open: &Exchanges) -> Option<Vec<u32>> {
+        let orphans = packet_ids(open);
+        let is_settled = |later: &Exchanges| later.settled.contains(&checksum(&orphans));
+        if orphans.is_empty() || !self.later.as_deref().is_some_and(is_settled) {
+            return Some(orphans);
+        }
+        self.resumed.clear();
+        None
+    }
+
+    /// Records the orphans of a former home.
+    pub fn add_orphans(&mut self, orphans: Vec<u32>) {
+        if !orphans.is_empty() && !self.orphans.contains(&orphans) {
+            self.orphans.push(orphans);
+        }
+    }
+
+    /// Settles the recorded orphans. Returns the packet identifiers that are owed a PUBREL, unless the host uses them.
+    /// Discards the orphans unless the client was here last: the former home reports them again.
+    pub fn settle_orphans(&mut self, is_home: bool) -> BTreeSet<u32> {
+        let lists = std::mem::take(&mut self.orphans);
+        let mut owed = BTreeSet::new();
+        if !is_home || self.has_later() {
+            return owed;
+        }
+        for list in lists {
+            if self.settle(&list) {
+                owed.extend(list);
+            }
+        }
+        if let Some(restored) = self.restored.as_mut().filter(|_| !owed.is_empty()) {
+            restored.version += 1; // the followers have to take the change
+        }
+        owed.retain(|id| self.resumed.values().all(|one| one.packet_id != *id));
+        owed
+    }
+
+    fn resume(&mut self, exchanges: Exchanges) {
+        self.told = Some(Box::default());
+        self.settled = exchanges.settled;
+        self.resumed = exchanges.sent.into_iter().map(|one| (dot_of(&one), one)).collect();
+    }
+
+    /// Returns false if the list is empty, or was settled before.
+    fn settle(&mut self, orphans: &[u32]) -> bool {
+        let is_new = !orphans.is_empty() && !self.settled.contains(&checksum(orphans));
+        if is_new {
+            self.settled.push(checksum(orphans));
+            self.settled.drain(..self.settled.len().saturating_sub(SETTLED_ORPHANS_MAX));
+        }
+        is_new
+    }
+}
+
+const fn dot_of(sent: &SentPublish) -> Dot {
+    Dot { actor: sent.actor, number: sent.number }
+}
+
+/// Returns the lowest version of exchanges at a steady time. The low bits count the reports within a millisecond.
+const fn version_at(steady_ms: u64) -> u64 {
+    steady_ms << 10
+}
+
+/// Returns the packet identifiers that the client may hold for messages at QoS 2, ascending.
+fn packet_ids(exchanges: &Exchanges) -> Vec<u32> {
+    let sent = exchanges.sent.iter().filter(|one| one.is_exactly_once).map(|one| one.packet_id);
+    let ids: BTreeSet<u32> = sent.chain(exchanges.released.iter().copied()).collect();
+    ids.into_iter().collect()
+}
+
+/// Returns FNV-1a with one step for each identifier. All versions have to compute the same value.
+fn checksum(ids: &[u32]) -> u32 {
+    ids.iter().fold(0x811C_9DC5, |sum, id| (sum ^ id).wrapping_mul(0x0100_0193))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn released(claim_ms: u64, version: u64, packet_id: u32) -> Exchanges {
+        Exchanges { claim_ms, version, released: vec![packet_id], ..Exchanges::default() }
+    }
+
+    #[test]
+    fn the_later_claim_wins_and_then_the_higher_version() {
+        let mut follower = ExchangeReplica::default();
+        for (claim_ms, version, wins) in [(5, 9, false), (7, 3, true), (7, 2, false), (6, 9, false), (8, 1, true)] {
+            let is_stored = matches!(follower.learn(5, released(claim_ms, version, 1)), Learned::Store(_));
+            assert_eq!(is_stored, wins, "claim {claim_ms}, version {version}");
+        }
+    }
+
+    #[test]
+    fn a_restored_home_takes_each_higher_version_of_its_own_claim_and_overrides_none() {
+        let mut home = ExchangeReplica::restore(5, 100, None);
+        let [before, former, present] = [99, 101, 102].map(|steady_ms| released(5, version_at(steady_ms), 1));
+        assert_eq!(home.learn(5, before), Learned::Nothing);
+        assert_eq!(home.learn(5, former.clone()), Learned::Own(former));
+        assert!(home.report(5, 200, Exchanges::default()).unwrap().version < present.version);
+        assert_eq!(home.learn(5, present.clone()), Learned::Own(present.clone()));
+        assert_eq!(home.learn(5, present), Learned::Nothing);
+    }
+
+    #[test]
+    fn orphans_get_one_pubrel_and_are_then_forgotten() {
+        let open = released(0, 0, 7);
+        let mut former = ExchangeReplica::default();
+        let mut home = ExchangeReplica::default();
+        for expected in [BTreeSet::from([7]), BTreeSet::new()] {
+            home.add_orphans(former.check_orphans(&open).unwrap());
+            assert_eq!(home.settle_orphans(true), expected);
+        }
+        former.learn(1, home.report(2, 100, Exchanges::default()).unwrap());
+        assert_eq!(former.check_orphans(&open), None);
+    }
+}
