@@ -39,6 +39,8 @@ pub struct ObservedMember {
     pub candidate: Candidate,
     /// True if the node answers, or is the local one.
     pub is_steady: bool,
+    /// True if messages to or from the node wait for seconds.
+    pub is_slow: bool,
     /// True if the node only votes, and has no clients.
     pub is_witness: bool,
     /// True if the version of the node replicates queues.

@@ -149,8 +149,8 @@ pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>)
     let read = async {
         let mut reader = node.log(LOG)?.provisional().read(Start::Earliest).await?;
         while let Some(record) = reader.next().await {
-            // The offsets jump where a node has taken the vote by force. The checkers see whether a record is missing.
-            if matches!(record, Err(primer::log::LogError::Skipped { missing: 0, .. })) {
+            // The checkers see whether a record is missing that has to be there.
+            if matches!(record, Err(primer::log::LogError::Skipped { .. })) {
                 continue;
             }
             let record = record?;

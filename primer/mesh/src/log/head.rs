@@ -1,6 +1,6 @@
 //! Work of the head: gives offsets to records, stores retries once, and commits the batches that all replicas have.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use super::{
     entries::{APPENDER, GROUP, PRODUCER, TRIM},
@@ -50,6 +50,22 @@ impl Followers {
     }
 }
 
+impl Batch {
+    /// Returns true if the records of the batch are those with these numbers of an appender.
+    #[must_use]
+    pub fn is_request(&self, appender: u64, numbers: &Range<u64>) -> bool {
+        let key = appender_key(appender);
+        let entry = self.entries.iter().find(|entry| entry.key == key);
+        let receipt = entry.and_then(|entry| Receipt::decode(entry.value.clone()).ok());
+        receipt.is_some_and(|receipt| receipt.number == numbers.end)
+            && self.records.len() as u64 == numbers.end - numbers.start
+    }
+}
+
+fn appender_key(appender: u64) -> String {
+    format!("{APPENDER}{appender:x}")
+}
+
 impl Replica {
     /// Appends the records of a request that the log does not have yet. The oldest producers are forgotten when the
     /// entries take more than `entry_bytes_max` bytes.
@@ -59,7 +75,7 @@ impl Replica {
     pub fn append(&mut self, unix_ms: u64, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
         self.check_head()?;
         let unix_ms = unix_ms.max(self.end().unix_ms).max(1);
-        let appender = format!("{APPENDER}{:x}", request.appender);
+        let appender = appender_key(request.appender);
         let last = self.receipt(&appender).unwrap_or_default();
         let number = request.number.saturating_add(request.records.len() as u64);
         if number <= last.number && !request.records.is_empty() {

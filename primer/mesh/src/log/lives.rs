@@ -221,5 +221,6 @@ fn peer(member: &ObservedMember, part: &LogMember) -> LogPeer {
         is_witness: member.is_witness,
         is_draining: member.candidate.is_draining && !member.is_witness,
         is_full: member.candidate.is_full,
+        is_slow: member.is_slow,
     }
 }

@@ -62,14 +62,20 @@ impl Replica {
         if !self.is_member() {
             return None;
         }
-        let Sealer { shunned, seal, .. } = &mut self.sealer;
+        let Sealer { opened_ms, shunned, seal, .. } = &mut self.sealer;
         shunned.retain(|_, until_ms| now_ms < *until_ms);
         if let Some(Seal { asked, copied, .. }) = seal {
             let silent =
                 asked.extract_if(.., |life, (since_ms, _)| !copied.contains(life) && now_ms >= *since_ms + STALL_MS);
             shunned.extend(silent.map(|(life, _)| (life, now_ms + SHUN_MS)));
         }
-        let chain = view.chain(&self.layout, |life| !shunned.contains_key(&life));
+        // A new replica blocks the log until it has answered, so a slow node waits for its link, but not for ever.
+        let stays = |life: &Life| view.get(*life).is_some_and(|peer| !peer.is_draining);
+        let can_wait = now_ms < *opened_ms + SHUN_MS && self.layout.chain.iter().any(stays);
+        let is_slow_newcomer =
+            |life| view.get(life).is_some_and(|peer| peer.is_slow) && !self.layout.chain.contains(&life);
+        let is_left_out = |life| shunned.contains_key(&life) || can_wait && is_slow_newcomer(life);
+        let chain = view.chain(&self.layout, |life| !is_left_out(life));
         if chain.is_empty() {
             return None;
         }

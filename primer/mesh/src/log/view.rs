@@ -17,6 +17,8 @@ pub struct LogPeer {
     pub is_draining: bool,
     /// True if the disk of the node is nearly full.
     pub is_full: bool,
+    /// True if messages to or from the node wait for seconds.
+    pub is_slow: bool,
 }
 
 /// Nodes as one node sees them.

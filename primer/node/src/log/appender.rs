@@ -17,13 +17,16 @@ use primer_core::{address::Address, commit::Refused, message::Parts};
 use primer_mesh::log::wire::{Append, Receipt, Submission};
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
     copies::{self, Waiters},
     error::LogError,
-    limits::{BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, RECORD_OVERHEAD_BYTES, REQUEST_BYTES},
+    limits::{
+        BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, RECORD_OVERHEAD_BYTES,
+        REQUEST_BYTES,
+    },
     logs::Logs,
     outbox, record,
     wire::Query,
@@ -377,7 +380,14 @@ impl Appender {
         let is_behind = self.has_outbox && !outbox::catch_up(node, self).await;
         let is_unawaited = chunk.patience.is_none();
         let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
-        let sent = if is_behind { Err(LogError::Blocked) } else { self.ask(node.logs(), query).await };
+        let sent = if is_behind {
+            Err(LogError::Blocked)
+        } else if self.has_outbox && node.cluster().is_some() {
+            // The chain can be stuck on a link between two other nodes, which this node does not see.
+            timeout(OUTBOX_PATIENCE, self.ask(node.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
+        } else {
+            self.ask(node.logs(), query).await
+        };
         match sent {
             Ok((receipt, copies)) => {
                 chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked)?;
@@ -392,7 +402,11 @@ impl Appender {
             Err(_) if short == Short::Reject && copies::are_too_few(node, &self.log, 1) => Err(Refused::TooFewCopies),
             Err(_) => {
                 outbox::date(node, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
-                outbox::push(node, self, &chunk.request).await?;
+                let position = outbox::push(node, self, &chunk.request).await?;
+                let log = node.logs().catalog.borrow().named(&self.log);
+                if let Some((log, queue)) = log.zip(outbox::find(node, &self.log)).filter(|_| !is_behind) {
+                    log.state.lock().provisional.note_unanswered(&chunk.request, &queue, position);
+                }
                 Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }
         }

@@ -153,9 +153,22 @@ fn provisional_inbox(
     let writer = random();
     let progress = Progress { writer, horizon: state.committed.offset, ..progress };
     let inbox = Dealing::start(logs, log, state, group, progress.clone(), Keeper::Memory { writer });
-    let new = ProvisionalGroup { inbox: inbox.clone(), base: state.committed, progress };
+    let last = state.provisional.groups.remove(group);
+    let has_overtaken = last.as_ref().is_some_and(|last| last.has_overtaken);
+    let earlier = last.and_then(ProvisionalGroup::into_earlier);
+    let new = ProvisionalGroup { inbox: inbox.clone(), base: state.committed, progress, earlier, has_overtaken };
     state.provisional.groups.insert(group.to_owned(), new);
     Ok(inbox)
+}
+
+/// Lets a provisional group go on with the outbox in place of records that it cannot get. Returns false if the group
+/// has to wait.
+fn overtake(logs: &Logs, log: &SharedLog, group: &str) -> bool {
+    let mut state = log.state.lock();
+    let may_overtake = state.may_overtake(logs.clock.now_ms());
+    let Some(group) = state.provisional.groups.get_mut(group).filter(|_| may_overtake) else { return false };
+    group.has_overtaken = true;
+    true
 }
 
 impl Dealing {
@@ -241,8 +254,10 @@ impl Dealing {
             self.dealer.wanted().filter(|_| self.dealer.is_half_empty() && has_room && self.dealer.consumers() > 0)?;
         let logs = Arc::clone(&self.logs);
         let log = Arc::clone(&self.log);
+        let group = self.group.clone();
+        let is_provisional = matches!(self.keeper, Keeper::Memory { .. });
         let mut is_at_outbox = false;
-        if matches!(self.keeper, Keeper::Memory { .. }) {
+        if is_provisional {
             let state = self.log.state.lock();
             let known = state.provisional.groups.get(&self.group)?;
             // If the log has gone on, its new records have to come before those of the outbox.
@@ -250,13 +265,15 @@ impl Dealing {
             is_at_outbox = offset >= state.committed.offset;
         }
         Some(Box::pin(async move {
-            let fetched = if is_at_outbox {
-                Some(provisional::read_from(&logs, &log, offset).await)
-                    .filter(|rows| !rows.is_empty())
-                    .ok_or(LogError::Blocked)
-            } else {
-                logs.fetch(&log, offset).await.map(|page| page.into_iter().flat_map(Page::rows).collect())
-            };
+            let mut fetched = Err(LogError::Blocked);
+            if !is_at_outbox {
+                fetched = logs.fetch(&log, offset).await.map(|page| page.into_iter().flat_map(Page::rows).collect());
+                is_at_outbox = is_provisional && fetched == Err(LogError::Blocked) && overtake(&logs, &log, &group);
+            }
+            if is_at_outbox {
+                let rows = provisional::read_from(&logs, &log, offset).await;
+                fetched = if rows.is_empty() { Err(LogError::Blocked) } else { Ok(rows) };
+            }
             if fetched == Err(LogError::Blocked) {
                 sleep(TICK).await;
             }
@@ -280,8 +297,12 @@ impl Dealing {
             if self.dealer.wanted() != Some(offset) {
                 continue;
             }
-            let place = provisional::place_of(&record);
-            let is_done = place.as_ref().is_some_and(|place| place.done_by.contains(&self.group));
+            let place = self.log.state.lock().provisional.place_of(offset, &record);
+            // A record of the log names the groups that are done with it. One in the outbox does not.
+            let is_done = match &place {
+                Some(place) => place.done_by.contains(&self.group),
+                None => self.log.state.lock().provisional.is_done(&self.group, offset),
+            };
             if (is_done && offset >= self.replays_below) || !record::is_wanted(filter, &record) {
                 self.dealer.skip_to(offset + 1);
                 continue;

@@ -442,6 +442,9 @@ impl Driver {
             let is_whole = layout.chain.iter().all(|life| reach.view.get(*life).is_some())
                 && replica.is_open() == replica.is_member()
                 && !state.must_reconcile;
+            if state.is_blocked(now_ms) {
+                state.returned_ms = now_ms;
+            }
             state.blocked_from_ms = (!is_whole).then(|| state.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
         }
         self.publish_directory();

@@ -48,7 +48,9 @@ pub enum LogError {
     /// The record was not acknowledged.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Retention or damage has removed records. The reader continues at `next`.
+    /// Retention or damage has removed records. The reader continues at `next`. A
+    /// [provisional](super::Log::provisional) read up to an end also skips the records whose nodes have been silent for
+    /// half a minute.
     #[error("{missing} records between the offsets {wanted} and {next} are gone")]
     Skipped {
         /// Offset of the reader.

@@ -216,7 +216,8 @@ impl Member {
         loop {
             let attempt = async {
                 let log = logs.find(&group.log).await?;
-                if group.progress(&log).await?.is_some() {
+                let is_known_here = log.state.lock().groups.contains_key(&group.key());
+                if is_known_here && self.is_provisional(&log) || group.progress(&log).await?.is_some() {
                     return Ok((log, None));
                 }
                 let first = group.first_progress(&log, start).await?;
@@ -274,7 +275,8 @@ impl Member {
                 consumer = self.provisional_number;
                 self.ask_provisional(log, pull, uncreated.as_ref()).await
             } else if let Some(first) = &uncreated {
-                match self.create(log, first).await {
+                let so_far = log.state.lock().provisional.progress_in_log(&self.group.key());
+                match self.create(log, so_far.as_ref().unwrap_or(first)).await {
                     Ok(()) => uncreated = None,
                     Err(LogError::Blocked) => {}
                     Err(error) => return error,

@@ -88,7 +88,8 @@ impl Log {
         Ok(Self { filter: (filter != "#").then(|| filter.into()), ..self.clone() })
     }
 
-    /// Returns a handle whose readers and groups go on while the log is out of reach, if this node is a replica.
+    /// Returns a handle whose readers and groups go on while the log is out of reach, if this node is a replica,
+    /// or was one.
     ///
     /// They then get the bound publishes that wait in the outbox of this node, as [provisional](Record::is_provisional)
     /// records. These have no offset in the log yet. When the log has taken them, they are not delivered again, unless
@@ -149,7 +150,11 @@ impl Log {
     /// # Errors
     /// Fails if no replica answers.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
-        let end = self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?);
+        let log = self.logs().find(&self.name).await?;
+        let end = match self.logs().status_if_left_alone(&log) {
+            Some(own) if self.is_provisional && end == Start::Latest => own.end,
+            _ => self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?),
+        };
         Ok(Reader::new(self, Bookmark { log: None, start }, None, Some(end)))
     }
 

@@ -35,8 +35,17 @@ pub(super) const BEAT: Duration = Duration::from_secs(1);
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 /// Time without a whole chain after which requests fail, or go to the outbox.
 pub(super) const BLOCKED_MS: u64 = 4_000;
+/// Time beyond [`BLOCKED_MS`] after which the outbox may overtake the records that only silent nodes have. A restart
+/// or a short cut takes less.
+pub(super) const OVERTAKE_MS: u64 = 25_000;
+/// Time for which an outbox waits for its node to be a replica again, once the log is back.
+pub(super) const REJOIN_PATIENCE_MS: u64 = 10_000;
 /// Time after which a request fails, although all nodes answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// Time after which a request goes to the outbox, although all nodes answer. A chain drops a stalled replica sooner.
+pub(super) const OUTBOX_PATIENCE: Duration = Duration::from_secs(7);
+/// Time for which a node waits for the answer to one query.
+pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
 /// Time after which a command that reads answers with the records that it has. Longer than [`BLOCKED_MS`], so that a
 /// log that is out of reach gives an error.
 pub(super) const SEARCH: Duration = Duration::from_secs(5);

@@ -18,8 +18,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     appender::Appender,
-    limits::{BEAT, RETRY, TICK},
+    limits::{BEAT, REJOIN_PATIENCE_MS, RETRY, TICK},
+    logs::Logs,
     record,
+    shared_log::SharedLog,
 };
 use crate::{
     journal::Draft,
@@ -77,16 +79,19 @@ pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: im
     }
 }
 
-pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append) -> Result<(), Refused> {
+/// Adds a request, and returns its position once it is durable.
+pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
     if bytes(node, &appender.log) == 0 {
         tracing::warn!("The log {:?} is out of reach. Publishes wait in the outbox of this node", appender.log);
     }
     match get_or_add(node, &appender.log)?.push(request.encode_to_vec()).await {
-        Ok(_) => resume(node, &appender.log),
-        Err(PushError::Refused { why, .. }) => return Err(why),
-        Err(PushError::Message(_)) => return Err(Refused::RecordTooLarge),
+        Ok(receipt) => {
+            resume(node, &appender.log);
+            Ok(receipt.position())
+        }
+        Err(PushError::Refused { why, .. }) => Err(why),
+        Err(PushError::Message(_)) => Err(Refused::RecordTooLarge),
     }
-    Ok(())
 }
 
 /// Adds a request whose record in the store is part of `draft`.
@@ -147,11 +152,24 @@ async fn drain(node: &Node, appender: &Appender) -> Option<()> {
     Some(())
 }
 
+/// Returns false while the log is out of reach, or while this node is about to rejoin a short chain. The records of the
+/// whole outage would otherwise have their only copy on the node that has just failed.
+fn may_drain(logs: &Logs, log: &SharedLog) -> bool {
+    let now_ms = logs.clock.now_ms();
+    let state = log.state.lock();
+    let reach = logs.reach.borrow();
+    let was_left_out = !state.is_member && state.committed.index > 0;
+    let is_short = state.layout.chain.len() < state.layout.copies as usize;
+    let can_join = reach.view.get(reach.own).is_some();
+    let is_rejoining = was_left_out && is_short && can_join && now_ms < state.returned_ms + REJOIN_PATIENCE_MS;
+    !state.is_blocked(now_ms) && !is_rejoining
+}
+
 /// Sends the first request, joined with those that continue it. Returns their number, or `None` if that fails.
 async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
     let logs = node.logs();
     let log = logs.find(&appender.log).await.ok()?;
-    let (_, first) = requests.first().filter(|_| !log.state.lock().is_blocked(logs.clock.now_ms()))?;
+    let (_, first) = requests.first().filter(|_| may_drain(logs, &log))?;
     let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
     let mut count = 0;
     let mut bytes = 0;

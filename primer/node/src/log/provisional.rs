@@ -4,6 +4,9 @@
 //! The log keeps its one order, and takes the records later. Each record then carries its place in the outbox, so that
 //! readers and groups pass over what they have had. That knowledge is in memory. If it is lost, records come twice.
 //!
+//! The request that was under way when the outage began can be both in the outbox and in the tail of the log, where it
+//! carries no place. This node recognises it by its numbers when the log commits it.
+//!
 //! A replica stores its watermark late. After a restart, its last records can therefore be acknowledged, and still not
 //! known to be committed. They are provisional too, and come before those of the outbox.
 
@@ -57,6 +60,18 @@ pub(super) struct Provisional {
     /// End of the records that were read behind a restored tail. The log brings that tail again, and these records must
     /// follow it again, or a reader would end with an older one.
     repeated_below: u64,
+    unanswered: Option<UnansweredRequest>,
+    /// Places of the records of the last unanswered request that the log has committed, by their offsets in the log.
+    unmarked: BTreeMap<u64, ProvisionalPlace>,
+}
+
+/// Request that has gone to the outbox after the head had not answered it.
+#[derive(Debug)]
+struct UnansweredRequest {
+    appender: u64,
+    numbers: Range<u64>,
+    outbox: Weak<SharedQueue>,
+    position: Position,
 }
 
 /// Uncommitted batches that the start has found, until the log decides about them.
@@ -75,6 +90,23 @@ pub(super) struct ProvisionalGroup {
     /// End of the log at which the dealer has begun. It is outdated once the log has gone on.
     pub(super) base: Mark,
     pub(super) progress: Progress,
+    /// Progress of the last outdated dealer that had reached the outbox.
+    pub(super) earlier: Option<Progress>,
+    /// True if the group has passed over records of the log that it could not get.
+    pub(super) has_overtaken: bool,
+}
+
+impl ProvisionalGroup {
+    /// Returns true if the group has acknowledged the record at a provisional offset.
+    fn has_done(&self, offset: u64) -> bool {
+        let has_done = |progress: &Progress| offset < progress.next && progress.pending.binary_search(&offset).is_err();
+        has_done(&self.progress) || self.earlier.as_ref().is_some_and(has_done)
+    }
+
+    /// Returns the furthest progress that has reached the provisional records, for the next dealer.
+    pub(super) fn into_earlier(self) -> Option<Progress> {
+        self.earlier.into_iter().chain([self.progress]).filter(|one| is_offset(one.next)).max_by_key(|one| one.next)
+    }
 }
 
 /// Records of the outbox.
@@ -104,9 +136,9 @@ impl SeenRecords {
         Some(Self { outbox, offsets: first..end })
     }
 
-    /// Returns true if a record of the log is one of these.
-    pub(super) fn has(&self, encoded: &Bytes) -> bool {
-        place_of(encoded).is_some_and(|place| place.outbox == self.outbox && self.offsets.contains(&place.offset))
+    /// Returns true if the record of the log that has had this [place](Provisional::place_of) is one of these.
+    pub(super) fn has(&self, place: &ProvisionalPlace) -> bool {
+        place.outbox == self.outbox && self.offsets.contains(&place.offset)
     }
 }
 
@@ -119,6 +151,56 @@ impl Provisional {
     /// Forgets the restored tail once the replica has committed or discarded it.
     pub(super) fn follow(&mut self, replica: &Replica) {
         self.tail.take_if(|tail| tail.committed != replica.committed() || tail.committed == replica.end());
+    }
+
+    /// Records that a request is in the outbox, although the head may have taken it.
+    pub(super) fn note_unanswered(&mut self, request: &Append, outbox: &Queue, position: Position) {
+        let numbers = request.number..request.number + request.records.len() as u64;
+        let outbox = Arc::downgrade(outbox.shared_queue());
+        self.unanswered = Some(UnansweredRequest { appender: request.appender, numbers, outbox, position });
+    }
+
+    /// Finds the places of an unanswered request that the log has taken after all. That is possible only now, while
+    /// the request is in the outbox: a later dealer passes over its offsets as if they were done.
+    pub(super) fn handle_commit(&mut self, batch: &Batch) {
+        let Some(request) = self.unanswered.take_if(|one| batch.is_request(one.appender, &one.numbers)) else { return };
+        let Some((_, outbox)) = self.outbox.as_ref().filter(|(read, _)| read.ptr_eq(&request.outbox)) else { return };
+        let offsets = (batch.first()..batch.end.offset).zip(offset_of(request.position)..);
+        self.unmarked =
+            offsets.filter_map(|(in_log, in_outbox)| Some((in_log, self.place(*outbox, in_outbox)?))).collect();
+    }
+
+    /// Forgets all offsets of the log, because the replica gets another history.
+    pub(super) fn reset(&mut self) {
+        self.unmarked.clear();
+    }
+
+    /// Returns the place that the record at an offset of the log has had in an outbox with provisional readers.
+    pub(super) fn place_of(&self, offset: u64, encoded: &Bytes) -> Option<ProvisionalPlace> {
+        let marked = ProvisionalOnly::decode(encoded.clone()).ok()?.provisional;
+        marked.or_else(|| self.unmarked.get(&offset).cloned())
+    }
+
+    /// Returns the place of the record at a provisional offset; `None` if the record has to come again.
+    fn place(&self, outbox: u64, offset: u64) -> Option<ProvisionalPlace> {
+        let groups = self.groups.iter().filter(|(_, group)| group.has_done(offset));
+        let done_by = groups.map(|(key, _)| key.clone()).collect();
+        (offset >= self.repeated_below).then_some(ProvisionalPlace { outbox, offset, done_by })
+    }
+
+    /// Returns true if a record of the outbox need not be dealt to a group again.
+    pub(super) fn is_done(&self, group: &str, offset: u64) -> bool {
+        offset >= self.repeated_below.max(OUTBOX_OFFSETS_FROM)
+            && self.groups.get(group).is_some_and(|group| group.has_done(offset))
+    }
+
+    /// Returns what a group that has begun during an outage has done with the records of the log itself.
+    pub(super) fn progress_in_log(&self, group: &str) -> Option<Progress> {
+        let ProvisionalGroup { base, progress, .. } = self.groups.get(group).filter(|group| !group.has_overtaken)?;
+        let mut progress = Progress { next: progress.next.min(base.offset), horizon: base.offset, ..progress.clone() };
+        progress.pending.retain(|offset| *offset < base.offset);
+        progress.tried.retain(|tried| tried.offset < base.offset);
+        Some(progress)
     }
 
     /// Returns the records of the restored tail from a provisional offset on.
@@ -154,13 +236,9 @@ impl Provisional {
     /// Takes the bytes from `room`. Records without room get no place, and come twice.
     pub(super) fn mark(&self, queue: &Queue, position: Position, request: &mut Append, room: &mut usize) {
         let Some(outbox) = self.known_number_of(queue) else { return };
-        let records = (offset_of(position)..).zip(&mut request.records);
-        for (offset, one) in records.filter(|(offset, _)| *offset >= self.repeated_below) {
-            let has_done =
-                |progress: &Progress| offset < progress.next && progress.pending.binary_search(&offset).is_err();
-            let groups = self.groups.iter().filter(|(_, group)| has_done(&group.progress));
-            let done_by = groups.map(|(key, _)| key.clone()).collect();
-            let place = ProvisionalOnly { provisional: Some(ProvisionalPlace { outbox, offset, done_by }) };
+        for (offset, one) in (offset_of(position)..).zip(&mut request.records) {
+            let Some(place) = self.place(outbox, offset) else { continue };
+            let place = ProvisionalOnly { provisional: Some(place) };
             let Some(left) = room.checked_sub(place.encoded_len()) else { return };
             *room = left;
             // Encoded messages that are joined decode as one message.
@@ -171,11 +249,6 @@ impl Provisional {
 
 pub(super) const fn is_offset(offset: u64) -> bool {
     offset >= PROVISIONAL_OFFSETS_FROM
-}
-
-/// Returns the place that a record of the log has had in an outbox with provisional readers.
-pub(super) fn place_of(encoded: &Bytes) -> Option<ProvisionalPlace> {
-    ProvisionalOnly::decode(encoded.clone()).ok()?.provisional
 }
 
 /// Returns all provisional records so far, for a reader that wants only later ones.

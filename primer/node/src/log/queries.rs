@@ -14,12 +14,13 @@ use tokio::{
 use super::{
     dealing,
     error::LogError,
-    limits::{BEAT, PATIENCE, RETRY, TICK},
+    limits::{ANSWER_PATIENCE, BEAT, PATIENCE, RETRY, TICK},
     logs::{Input, Logs},
     shared_log::SharedLog,
     wire::{Answer, Frame, Query, Status, fault},
 };
 use crate::{
+    clock::millis,
     cluster::{Encoded, NodeId, Request, Responder},
     node::Node,
     system::random,
@@ -78,7 +79,8 @@ impl Logs {
                         .await
                         .is_ok();
                 if is_known && [0, logs.reach.borrow().start].contains(&start) {
-                    logs.send(Frame { to: from, number, answer: Some(logs.answer(query).await), ..Frame::default() });
+                    let answer = Some(logs.answer(query).await);
+                    logs.send_patiently(Frame { to: from, number, answer, ..Frame::default() }).await;
                 }
             });
         } else {
@@ -90,6 +92,14 @@ impl Logs {
     pub(super) fn send(&self, frame: Frame) -> bool {
         let node = self.reach.borrow().nodes.get(&frame.to).copied();
         node.is_some_and(|node| self.send_to(node, frame))
+    }
+
+    /// Sends an answer, also after a silence of the asker. That node may still hear this one, and would wait in vain.
+    async fn send_patiently(&self, frame: Frame) {
+        let until_ms = self.clock.now_ms() + millis(ANSWER_PATIENCE);
+        while !self.send(frame.clone()) && self.clock.now_ms() < until_ms {
+            sleep(TICK).await;
+        }
     }
 
     pub(super) fn send_to(&self, to: NodeId, mut frame: Frame) -> bool {
@@ -125,9 +135,10 @@ impl Logs {
         let is_gone = |reach: &Reach| {
             reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start
         };
+        let answer = timeout(ANSWER_PATIENCE, answer);
         tokio::select! {
             biased;
-            answer = timeout(PATIENCE / 2, answer) => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
+            answer = answer => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
             () = reach.wait_for(is_gone) => None,
         }
     }
@@ -174,6 +185,13 @@ impl Logs {
             }
         }
         Err(LogError::Blocked)
+    }
+
+    /// Returns the local status of a former replica that reaches no present one. Its end may be weeks old.
+    pub(super) fn status_if_left_alone(&self, log: &SharedLog) -> Option<Status> {
+        let state = log.state.lock();
+        let is_left_alone = !state.is_member && !state.must_reconcile && state.is_provisional(self.clock.now_ms());
+        is_left_alone.then(|| state.status())
     }
 
     /// Returns the status of one node.

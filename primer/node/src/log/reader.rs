@@ -8,6 +8,7 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::address::Start;
+use primer_mesh::log::wire::Bytes;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -217,7 +218,10 @@ impl Logs {
             (Start::Last, _) => return Err(LogError::NoOffset),
             (Start::Latest, _) => return Ok(self.status(log).await?.end),
             (_, Start::Time(unix_ms)) => unix_ms,
-            _ => return Ok(self.status(log).await?.first),
+            _ => match self.status_if_left_alone(log) {
+                Some(own) => return Ok(own.first),
+                None => return Ok(self.status(log).await?.first),
+            },
         };
         let Status { first, end: mut found, .. } = self.status(log).await?;
         for life in self.sources(log) {
@@ -400,7 +404,7 @@ impl Reading {
                 continue;
             }
             let fetched = match end {
-                Some(_) => self.logs.fetch_existing(&self.log, offset).await.map(Some),
+                Some(end) => self.fetch_below(offset, end).await.map(Some),
                 None => self.logs.fetch(&self.log, offset).await,
             };
             match fetched {
@@ -414,7 +418,7 @@ impl Reading {
                         *offset < last
                             && *unix_ms >= since_unix_ms
                             && record::is_wanted(self.filter.as_deref(), encoded)
-                            && !self.seen.as_ref().is_some_and(|seen| seen.has(encoded))
+                            && !self.has_seen(*offset, encoded)
                     });
                     room.send(Ok(self.charged(rows.filter_map(Record::decode).collect(), Some(offset))));
                 }
@@ -423,7 +427,14 @@ impl Reading {
                     offset = next;
                     room.send(Err(skipped));
                 }
-                Err(LogError::Blocked) if end.is_none() => sleep(TICK).await,
+                Err(LogError::Blocked) if end.is_none() => {
+                    let overtaking =
+                        if self.may_overtake() { self.next_provisional(since_unix_ms).await } else { None };
+                    match overtaking {
+                        Some(records) => room.send(Ok(records)),
+                        None => sleep(TICK).await,
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -433,6 +444,31 @@ impl Reading {
             && pages.send(Ok(records)).await.is_ok()
         {}
         Ok(())
+    }
+
+    /// Returns records for a read with an end. A provisional one skips those that have been out of reach for long.
+    async fn fetch_below(&self, offset: u64, end: u64) -> Result<Page, LogError> {
+        if !self.may_overtake() {
+            return self.logs.fetch_existing(&self.log, offset).await;
+        }
+        let own = self.log.state.lock().status();
+        let next = own.next_held(offset).unwrap_or(end);
+        match self.logs.fetch(&self.log, offset).await {
+            Err(LogError::Blocked) if next > offset => {
+                Err(LogError::Skipped { wanted: offset, next, missing: own.count(offset, next) })
+            }
+            fetched => fetched?.ok_or(LogError::Blocked),
+        }
+    }
+
+    fn may_overtake(&self) -> bool {
+        self.is_provisional && self.log.state.lock().may_overtake(self.logs.clock.now_ms())
+    }
+
+    /// Returns true if the reader has had a record of the log as a provisional one.
+    fn has_seen(&self, offset: u64, encoded: &Bytes) -> bool {
+        let Some(seen) = &self.seen else { return false };
+        self.log.state.lock().provisional.place_of(offset, encoded).is_some_and(|place| seen.has(&place))
     }
 
     /// Returns the offset to go on at. A follower that has read in a history that has lost goes back to the fork.
@@ -446,10 +482,11 @@ impl Reading {
     /// Returns true if the reader has all records of the log that can be had now, and goes on with the outbox.
     fn is_at_outbox(&self, offset: u64) -> bool {
         let state = self.log.state.lock();
-        let has_all_of_replica = state.is_member && offset == state.committed.offset;
-        // The chain may have gone on without this node. The outbox must not overtake what it has appended there.
-        let has_all = has_all_of_replica || offset >= state.committed.offset.max(state.appended_end);
-        self.is_provisional && state.is_provisional(self.logs.clock.now_ms()) && has_all
+        let now_ms = self.logs.clock.now_ms();
+        // The chain may have left this node out, and have taken its records before those of the outbox.
+        let lacks_own_records = !state.is_member && offset < state.appended_end;
+        let has_all = offset >= state.committed.offset && (!lacks_own_records || state.may_overtake(now_ms));
+        self.is_provisional && state.is_provisional(now_ms) && has_all
     }
 
     /// Returns the next records of the outbox; `None` if there are none now.

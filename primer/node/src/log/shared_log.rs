@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::{
     definition::LogDefinition,
     last::LastIndexes,
-    limits::{BLOCK_BYTES, RECORD_OVERHEAD_BYTES},
+    limits::{BLOCK_BYTES, OVERTAKE_MS, RECORD_OVERHEAD_BYTES},
     provisional::Provisional,
     wire::{Answer, GroupStatus, Page, Pull, Span, Status},
 };
@@ -45,6 +45,8 @@ pub(super) struct LogState {
     pub(super) has_caught_up: bool,
     /// Time from which requests fail, while a replica does not answer or the range is sealed.
     pub(super) blocked_from_ms: Option<u64>,
+    /// End of the last outage, or the present time during one; 0 without any.
+    pub(super) returned_ms: u64,
     /// True while no node of the chain answers.
     pub(super) is_cut_off: bool,
     /// Offset behind the last record that the log has taken from this process.
@@ -104,6 +106,7 @@ pub(super) fn rows<'b>(batches: impl Iterator<Item = &'b Batch>) -> impl Iterato
 impl LogState {
     pub(super) fn add(&mut self, batches: Vec<Batch>) {
         for batch in batches.into_iter().filter(|batch| !batch.records.is_empty()) {
+            self.provisional.handle_commit(&batch);
             self.recent_bytes += bytes_of(&batch);
             self.recent.push_back(Batch { entries: Vec::new(), ..batch });
         }
@@ -119,6 +122,7 @@ impl LogState {
     /// Forgets the records in memory and the trim point, because the replica has been emptied.
     pub(super) fn reset(&mut self) {
         self.release(u64::MAX);
+        self.provisional.reset();
         self.first = 0;
         self.first_unix_ms = None;
     }
@@ -135,6 +139,12 @@ impl LogState {
     pub(super) fn is_provisional(&self, now_ms: u64) -> bool {
         let was_replica = self.committed.index > 0;
         (self.is_member || was_replica && self.is_cut_off) && self.is_blocked(now_ms)
+    }
+
+    /// Returns true if the outbox may overtake older records that only silent nodes have. They may be gone for good,
+    /// and must not stop readers and groups for ever.
+    pub(super) fn may_overtake(&self, now_ms: u64) -> bool {
+        self.is_provisional(now_ms) && self.is_blocked(now_ms.saturating_sub(OVERTAKE_MS))
     }
 
     /// Takes over the state of the replica. Returns true if anything has changed.

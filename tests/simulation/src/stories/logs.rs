@@ -19,13 +19,13 @@ use crate::{
     world::{Connection, Observers, SECOND, World, software::LOG},
 };
 
-fn two_nodes_with_a_log() -> World {
+pub(super) fn two_nodes_with_a_log() -> World {
     let mut world = World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     world
 }
 
-fn append(world: &mut World, at: usize, numbers: impl Iterator<Item = Number>) {
+pub(super) fn append(world: &mut World, at: usize, numbers: impl Iterator<Item = Number>) {
     let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
     for number in numbers {
         publisher.send(&wire::publish(Version::V5, "n/x", number.to_string().as_bytes()).qos(1, number).build());
@@ -33,7 +33,7 @@ fn append(world: &mut World, at: usize, numbers: impl Iterator<Item = Number>) {
     }
 }
 
-fn numbers(world: &mut World, at: usize) -> Vec<Number> {
+pub(super) fn numbers(world: &mut World, at: usize) -> Vec<Number> {
     let mut read = world.spawn(at, read_log);
     let (records, error) = world.until("the records", |_| read.try_recv().ok());
     assert_eq!(error, None);
@@ -178,14 +178,14 @@ fn a_log_with_too_few_copies_obeys_short() {
 }
 
 /// Subscribes, and leaves the SUBACK to [`take_all`], because records may come before it.
-fn subscribe(world: &mut World, at: usize, id: &str, filter: &str) -> Connection {
+pub(super) fn subscribe(world: &mut World, at: usize, id: &str, filter: &str) -> Connection {
     let mut client = world.connect(at, persistent(id), &[]);
     client.send(&wire::subscribe(Version::V5, 1, &[(filter, 1)]));
     client
 }
 
 /// Acknowledges and returns all messages of the next seconds.
-fn take_all(world: &mut World, client: &mut Connection, seconds: u64) -> Vec<Publish> {
+pub(super) fn take_all(world: &mut World, client: &mut Connection, seconds: u64) -> Vec<Publish> {
     let mut messages = Vec::new();
     for _ in 0..seconds * SECOND {
         world.step();
@@ -198,12 +198,12 @@ fn take_all(world: &mut World, client: &mut Connection, seconds: u64) -> Vec<Pub
     messages
 }
 
-fn numbers_of(messages: &[Publish]) -> Vec<Number> {
+pub(super) fn numbers_of(messages: &[Publish]) -> Vec<Number> {
     messages.iter().map(|message| number_in(&message.payload)).collect()
 }
 
 /// Returns the node that is the only voter.
-fn voter(world: &World) -> usize {
+pub(super) fn voter(world: &World) -> usize {
     let (voters, _) = world.with(0, primer::Node::voters);
     world.all().find(|at| voters[0].node == format!("node{at}")).unwrap()
 }
@@ -283,8 +283,7 @@ fn subscriptions_that_begin_without_the_first_box_start_where_they_say() {
     world.run(10 * SECOND);
     append(world, first, 4..=4);
     assert_eq!(numbers_of(&take_all(world, &mut from_now, 2)), [4]);
-    // Only the records of the outbox tell the head that they are done.
-    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [1, 4]);
+    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [4]);
 }
 
 /// Regression: the two replicas had different records under the same offsets for good, and no alarm said so.

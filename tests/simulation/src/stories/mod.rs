@@ -8,6 +8,7 @@ mod groups;
 mod leaving;
 mod logs;
 mod merges;
+mod outages;
 mod sickness;
 mod take_overs;
 mod upgrade;

@@ -1,0 +1,123 @@
+//! A log on two boxes whose first box dies at a bad moment: before the second one is a replica again, or during an
+//! append.
+
+use primer_harness::wire::{self, Version};
+
+use super::logs::{append, numbers, numbers_of, subscribe, take_all, two_nodes_with_a_log, voter};
+use crate::world::{SECOND, software::LOG};
+
+/// Regression: the voter died before the other box was back in the chain. That box could not read its own records.
+#[test]
+fn a_box_that_the_chain_has_left_out_reads_what_it_has() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let second = 1 - first;
+    append(world, second, 1..=1);
+    world.cut_off(second);
+    world.run(SECOND + SECOND / 2);
+    // Long enough to learn of the new chain, and too short to join it.
+    world.heal();
+    world.run(SECOND);
+    world.cut_power(first);
+    append(world, second, 2..=2);
+    assert_eq!(numbers(world, second), [1, 2]);
+}
+
+/// Regression: the first box came back for a moment, as a chain of one. The outbox of the second box emptied itself
+/// into that chain, and the records of the whole outage died with the first box.
+#[test]
+fn an_outbox_keeps_its_records_until_its_box_is_back_in_the_chain() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let second = 1 - first;
+    append(world, second, 1..=1);
+    world.cut_off(second);
+    world.run(2 * SECOND);
+    world.cut_power(first);
+    world.heal();
+    append(world, second, 2..=4);
+    world.boot(first);
+    world.run(SECOND);
+    world.cut_power(first);
+    world.machines[first].replace_box();
+    world.boot(first);
+    world.run(15 * SECOND);
+    assert_eq!(numbers(world, second), [1, 2, 3, 4]);
+}
+
+/// Regression: the second box answered too late while the merge filled a thin link. The chain then left it out for 30
+/// s, although the link was free again.
+#[test]
+fn a_box_joins_the_chain_as_soon_as_its_link_is_free() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let second = 1 - first;
+    world.cut_off(second);
+    let mut camera = world.connect(first, wire::connect(Version::V5, ""), &[]);
+    for number in 0..100 {
+        camera.send(&wire::publish(Version::V5, &format!("image/{number}"), &[0; 4000]).retain().build());
+    }
+    world.run(4 * SECOND);
+    world.heal();
+    world.slow_down();
+    world.run(8 * SECOND);
+    world.heal();
+    world.run(5 * SECOND);
+    append(world, first, 1..=3);
+    world.cut_power(first);
+    world.run(5 * SECOND);
+    assert_eq!(numbers(world, second), [1, 2, 3]);
+}
+
+/// Regression: the first box died before the second one had fetched the records of a cut. Readers and groups there
+/// waited for these records for ever, and got nothing new.
+#[test]
+fn readers_and_groups_do_not_wait_for_ever_for_records_that_only_a_dead_box_has() {
+    for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
+        let world = &mut two_nodes_with_a_log();
+        let first = voter(world);
+        let second = 1 - first;
+        let mut client = subscribe(world, second, "reader", filter);
+        take_all(world, &mut client, 1);
+        world.cut_off(second);
+        let mut camera = world.connect(first, wire::connect(Version::V5, ""), &[]);
+        for pid in 1..=20 {
+            camera.send(&wire::publish(Version::V5, "n/x", format!("{:<50000}", 1).as_bytes()).qos(1, pid).build());
+        }
+        world.run(2 * SECOND + SECOND / 2);
+        world.heal();
+        world.network.lock().links.bandwidth = Some(1_000);
+        world.run(4 * SECOND);
+        world.cut_power(first);
+        append(world, second, 2..=2);
+        let got = numbers_of(&take_all(world, &mut client, 40));
+        assert!(got.len() < 20 && got.last() == Some(&2), "{filter}: {got:?}");
+        assert_eq!(numbers(world, second).last(), Some(&2), "a read up to the end");
+    }
+}
+
+/// Regression: the record was in the tail of the surviving head, and in its outbox. A reader got it a second time when
+/// the log was back, after newer records.
+#[test]
+fn a_record_that_is_under_way_when_the_first_box_dies_comes_once() {
+    for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
+        let world = &mut two_nodes_with_a_log();
+        let first = voter(world);
+        let second = 1 - first;
+        // A voter that stops cleanly would pass its vote on. One whose disk hangs only drops out of the chain.
+        world.machines[first].set_disk_hangs(true);
+        append(world, second, 1..=1);
+        world.machines[first].set_disk_hangs(false);
+        world.run(10 * SECOND);
+        let mut client = subscribe(world, second, "reader", filter);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [1], "{filter}");
+        assert!(world.with(second, |node| node.log(LOG).unwrap().is_head()));
+
+        world.kill(first);
+        append(world, second, 2..=4);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [2, 3, 4], "{filter}");
+        world.boot(first);
+        append(world, second, 5..=5);
+        assert_eq!(numbers_of(&take_all(world, &mut client, 10)), [5], "{filter}, with the first box");
+    }
+}
