@@ -15,12 +15,19 @@ const FOLLOWER_LAG: u64 = SECOND / 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
+    /// The node's disk is lost while the cluster was short of copies.
+    DiskLost,
     /// A disk is lost that may have had the only copy of what the node acknowledged: its own, or that of another node
     /// while its own took no writes.
     OnlyCopy,
-    /// The disk of any node is lost while the cluster was short of copies. That disk may have been the whole chain of
-    /// the log, and its node may have published the wills of this one.
-    OnlyCopyElsewhere,
+    /// The same for what the node has taken in while its disk hung. The acknowledgement may come much later.
+    OnlyCopyDuringHang,
+    /// The disk of any node is lost while the cluster was short of copies, and may have been the whole chain of the
+    /// log.
+    OnlyReplica,
+    /// The cluster was short of copies from the end of a connection until the loss of a disk. The node of that disk may
+    /// have published the will at any time in between.
+    OnlyCopyOfWill,
     /// Two nodes have failed: one has lost its disk, and the other has not written the copies of its last moments.
     Unwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
@@ -76,23 +83,30 @@ impl Exemptions {
     }
 
     fn add_loss(&mut self, schedule: &Schedule, loss: &Spell) {
-        let steps = only_copy(schedule, loss);
+        let short = short_of_copies(schedule, loss);
+        let kept_until = if loss.fault == Fault::OldImage { loss.steps.start } else { 0 };
+        let steps = short.start.max(kept_until)..short.end;
+        self.add(Reason::DiskLost, loss.node, steps.clone());
         self.add(Reason::OnlyCopy, loss.node, steps.clone());
         for node in 0..schedule.nodes {
-            self.add(Reason::OnlyCopyElsewhere, node, steps.clone());
+            self.add(Reason::OnlyCopyOfWill, node, short.clone());
+            self.add(Reason::OnlyReplica, node, steps.clone());
         }
-        for sick in schedule.spells.iter().filter(|spell| spell.fault.refuses_writes()) {
+        let stops_writing = |fault: Fault| fault.refuses_writes() || fault == Fault::DiskHangs;
+        for sick in schedule.spells.iter().filter(|spell| stops_writing(spell.fault)) {
             let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
-            self.add(Reason::OnlyCopy, sick.node, both);
+            let reason = if sick.fault == Fault::DiskHangs { Reason::OnlyCopyDuringHang } else { Reason::OnlyCopy };
+            self.add(reason, sick.node, both);
         }
+        let lost_at = loss.steps_off().start;
         for other in schedule.spells.iter().filter(|spell| *spell != loss) {
-            let stops_writing_at = match other.fault {
-                fault if fault.refuses_writes() || fault == Fault::DiskHangs => other.steps.start,
-                _ if other.steps_off().is_empty() => continue,
-                _ => other.steps_off().start,
+            let stops_at = match other.steps_off() {
+                _ if stops_writing(other.fault) => other.steps.start,
+                off if off.is_empty() => continue,
+                off => off.start,
             };
-            if steps.contains(&stops_writing_at) {
-                let last_moments = stops_writing_at.saturating_sub(FOLLOWER_LAG)..stops_writing_at + 1;
+            if steps.contains(&stops_at) || stops_at >= lost_at {
+                let last_moments = stops_at.saturating_sub(FOLLOWER_LAG)..stops_at.min(lost_at) + 1;
                 (0..schedule.nodes).for_each(|node| self.add(Reason::Unwritten, node, last_moments.clone()));
             }
         }
@@ -120,11 +134,10 @@ fn until_recovered(spell: &Spell) -> Option<Range<u64>> {
 }
 
 /// Returns the time before the loss of a disk in which other faults have kept the cluster from copying.
-fn only_copy(schedule: &Schedule, loss: &Spell) -> Range<u64> {
+fn short_of_copies(schedule: &Schedule, loss: &Spell) -> Range<u64> {
     let lost_at = loss.steps_off().start;
-    let kept_until = if loss.fault == Fault::OldImage { loss.steps.start } else { 0 };
     if schedule.nodes == 1 {
-        return kept_until..lost_at + 1;
+        return loss.steps.start..lost_at + 1;
     }
     let others = schedule.spells.iter().filter(|spell| *spell != loss);
     let mut hindrances: Vec<Range<u64>> = others.filter_map(until_recovered).collect();
@@ -136,7 +149,7 @@ fn only_copy(schedule: &Schedule, loss: &Spell) -> Range<u64> {
         }
     }
     // The connections of the node's clients end one step after the node, and their wills count from then on.
-    if since < lost_at { since.max(kept_until)..lost_at + 2 } else { 0..0 }
+    if since < lost_at { since..lost_at + 2 } else { 0..0 }
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.
@@ -145,7 +158,14 @@ fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Range<u64> {
     let is_asleep = |spell: &&Spell| spell.fault == Fault::Sleep && spell.steps.contains(&failing.steps.start);
     let sleeps = schedule.spells.iter().filter(|spell| spell.hits(failing.node)).filter(is_asleep);
     let since = sleeps.map(|sleep| sleep.steps.start).fold(failing.steps.start, u64::min);
-    let steps = since..failing.steps.end + RECOVERY;
+    // The disk may fail again before the store has recovered, or the node may sleep through that time.
+    let delays = |spell: &&Spell| spell.fault.refuses_writes() || spell.fault == Fault::Sleep;
+    let mut steps = since..failing.steps.end + RECOVERY;
+    for next in schedule.spells.iter().filter(|spell| spell.node == failing.node).filter(delays) {
+        if steps.contains(&next.steps.start) {
+            steps.end = steps.end.max(next.steps.end + RECOVERY);
+        }
+    }
     if restarts(schedule, failing.node).any(|off| steps.contains(&off.start)) { steps } else { 0..0 }
 }
 
@@ -154,7 +174,10 @@ fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Vec<Range<u64>> {
     let boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
     let until_met = |boot: u64| {
         let met_at = (boot..wrong.steps.end).find(|step| !is_alone(schedule, wrong.node, *step));
-        let known_at = met_at.unwrap_or(wrong.steps.end);
+        // A node that starts on a hung disk meets nobody, and does not look at its clock.
+        let is_hung = |spell: &&Spell| spell.fault == Fault::DiskHangs && spell.hits(wrong.node);
+        let hangs = schedule.spells.iter().filter(is_hung).filter(|hang| hang.steps.contains(&boot));
+        let known_at = hangs.map(|hang| hang.steps.end).fold(met_at.unwrap_or(wrong.steps.end), u64::max);
         // A node dials once a second.
         (known_at > boot).then_some(boot..known_at + SECOND)
     };

@@ -8,6 +8,7 @@ use std::{
 };
 
 use primer::cluster::{FEATURE_LEVEL, LOST_MS};
+use serde_json::json;
 
 use crate::{
     checks::{self, Evidence},
@@ -72,7 +73,20 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
     if let Some(at) = world.all().find(|at| world.machines[*at].process.is_none() && !is_dead(*at)) {
         return [("answers", format!("node{at} does not start"))].into();
     }
+    promote_without_majority(world);
     settle(world, &mut load, &Exemptions::of(schedule))
+}
+
+/// Does what the guide tells an operator once two of three voters are gone: one for good, and one with its damaged
+/// store.
+fn promote_without_majority(world: &mut World) {
+    let is_damaged =
+        |at: &usize| world.machines[*at].disk.snapshot().names.keys().any(|name| name.contains(".damaged"));
+    let (damaged, sound): (Vec<usize>, Vec<usize>) = world.running().into_iter().partition(is_damaged);
+    // If only two of three nodes run now, the third never returns.
+    if let ([_], [survivor], 3) = (&damaged[..], &sound[..], world.machines.len()) {
+        world.command(*survivor, "cluster", &json!({"command": "promote", "accept_loss": true}));
+    }
 }
 
 /// Does what hurts most around the start of each fault.

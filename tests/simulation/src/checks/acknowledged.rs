@@ -39,6 +39,7 @@ pub(super) fn owed<'r>(evidence: &Evidence<'r>) -> impl Iterator<Item = &'r Sent
     let exemptions = evidence.exemptions;
     evidence.load.numbers.all().iter().filter(move |sent| {
         sent.acknowledged_at.is_some_and(|step| !exemptions.covers(Reason::OnlyCopy, sent.node, step))
+            && !exemptions.covers(Reason::OnlyCopyDuringHang, sent.node, sent.sent_at)
             && !exemptions.covers(Reason::Unwritten, sent.node, sent.sent_at)
     })
 }
@@ -49,7 +50,7 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let is_with_group =
         |sent: &Sent| subscribers.iter().any(|one| one.role.filter == GROUP && one.got.contains(&sent.number));
     let had_one_replica = |sent: &&Sent| {
-        sent.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(Reason::OnlyCopyElsewhere, sent.node, step))
+        sent.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(Reason::OnlyReplica, sent.node, step))
     };
     let owed_to_log: &[&Sent] = &owed.iter().copied().filter(|sent| !had_one_replica(sent)).collect::<Vec<_>>();
     for subscriber in subscribers {
@@ -62,9 +63,13 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
         if subscriber.role.filter == GROUP {
             has_all("the share group", owed, is_with_group)?;
         } else {
-            has_all(&format!("the client `{}`", subscriber.role.name), owed, |sent| {
-                subscriber.got.contains(&sent.number)
-            })?;
+            // The client has the message. Its PUBREL is lost with a home whose followers are out of reach.
+            let lacks_only_release = |number| {
+                let mut interrupted = subscriber.interrupted.iter().filter(|one| one.number == number);
+                interrupted.any(|one| evidence.exemptions.covers(Reason::DiskLost, one.node, one.step))
+            };
+            let has = |sent: &Sent| subscriber.got.contains(&sent.number) || lacks_only_release(sent.number);
+            has_all(&format!("the client `{}`", subscriber.role.name), owed, has)?;
         }
     }
     if !evidence.workloads.contains(&Workload::Log) {

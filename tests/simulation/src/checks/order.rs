@@ -32,7 +32,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
 
 /// Returns the arrivals until the subscriber has moved to a node that may have lacked older messages.
 fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -> &'s [Number] {
-    let exempt = subscriber.moves.iter().find(|one| evidence.exemptions.covers(Reason::Behind, one.node, one.step));
+    let is_behind = |node, step| evidence.exemptions.covers(Reason::Behind, node, step);
+    let exempt = subscriber.moves.iter().find(|one| one.steps.clone().any(|step| is_behind(one.node, step)));
     &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |one| one.arrivals)]
 }
 

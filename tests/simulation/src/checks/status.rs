@@ -42,7 +42,12 @@ fn beats_pass(watchers: &[Watcher], from: usize, to: usize) -> Verdict {
     for &beat in unheard.filter(|beat| has_listened(**beat)) {
         let says_connected = |at: usize, other| {
             let is_connected = |look: &Look| look.listed.get(&other).is_some_and(|said| *said != Said::Away);
-            looks(&watchers[at], beat - SECOND..=beat + UNDISTURBED).is_some_and(|all| all.iter().all(is_connected))
+            // A beat can wait for as long as the link is reported as slow.
+            let is_slow = |look: &&Look| look.listed.get(&other) == Some(&Said::Slow);
+            let later = watchers[at].looks.iter().filter(|look| look.step >= beat);
+            let slow = later.skip_while(|look| !is_slow(look) && look.step < beat + DELAY).take_while(is_slow);
+            let until = slow.last().map_or(beat, |look| look.step) + UNDISTURBED;
+            looks(&watchers[at], beat - SECOND..=until).is_some_and(|all| all.iter().all(is_connected))
         };
         if says_connected(from, to) && says_connected(to, from) {
             let when = seconds(beat);

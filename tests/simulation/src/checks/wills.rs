@@ -9,7 +9,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
             |reason| will.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(reason, will.node, step));
         // The node may have lost its disk, with the CONNECT, before the client has noticed.
         let is_connect_lost = evidence.exemptions.covers(Reason::OnlyCopy, will.node, will.sent_at);
-        is_connect_lost || covers(Reason::WillInMemory) || covers(Reason::OnlyCopyElsewhere)
+        is_connect_lost || covers(Reason::WillInMemory) || covers(Reason::OnlyCopyOfWill)
     };
     let wills = acknowledged::owed(evidence).filter(|sent| sent.publisher.is_none() && !is_exempt(sent));
     acknowledged::has_arrived_everywhere(evidence, &wills.collect::<Vec<_>>())

@@ -32,7 +32,7 @@ pub(crate) struct Client {
     connection: Option<Connection>,
     /// Node of the last connection.
     pub(crate) node: usize,
-    dialed_at: u64,
+    pub(crate) dialed_at: u64,
     is_connected: bool,
     unreleased: BTreeMap<u16, Publish>,
 }
@@ -50,6 +50,11 @@ impl Client {
     /// Returns true if the client neither has a connection nor waits for a CONNACK.
     pub(crate) const fn is_idle(&self) -> bool {
         self.connection.is_none()
+    }
+
+    /// Returns the messages at QoS 2 that wait for their PUBREL.
+    pub(crate) fn unreleased(&self) -> impl Iterator<Item = &Publish> {
+        self.unreleased.values()
     }
 
     pub(crate) fn send(&mut self, packet: &[u8]) {

@@ -1,6 +1,6 @@
 //! Clients that have to get the numbered messages. Each subscribes once, before the first fault.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use primer_harness::wire::{self, Connect, Version};
 
@@ -66,7 +66,8 @@ pub(crate) fn persistent(id: &str) -> Connect {
 /// A change to another node.
 pub(crate) struct Move {
     pub(crate) node: usize,
-    pub(crate) step: u64,
+    /// Steps from the CONNECT to the CONNACK.
+    pub(crate) steps: RangeInclusive<u64>,
     /// Number of the messages that had arrived before.
     pub(crate) arrivals: usize,
 }
@@ -82,7 +83,15 @@ pub(crate) struct Subscriber {
     pub(crate) moves: Vec<Move>,
     /// Step at which the broker has last closed the connection.
     pub(crate) closed_at: Option<u64>,
+    pub(crate) interrupted: Vec<Interrupted>,
     repetitions_at_qos_2: usize,
+}
+
+/// Message at QoS 2 whose PUBLISH had arrived, and whose PUBREL had not, when a node closed the connection.
+pub(crate) struct Interrupted {
+    pub(crate) number: Number,
+    pub(crate) node: usize,
+    pub(crate) step: u64,
 }
 
 impl Subscriber {
@@ -107,6 +116,7 @@ impl Subscriber {
             lost_session: None,
             moves: Vec::new(),
             closed_at: None,
+            interrupted: Vec::new(),
             repetitions_at_qos_2: 0,
         }
     }
@@ -114,7 +124,7 @@ impl Subscriber {
     fn reconnect(&mut self, world: &World, node: usize) {
         // A subscriber that was away has got nothing at its first node.
         if node != self.client.node && self.role.habit != Habit::Away {
-            self.moves.push(Move { node, step: world.steps, arrivals: self.arrivals.len() });
+            self.moves.push(Move { node, steps: world.steps..=world.steps, arrivals: self.arrivals.len() });
         }
         self.client.dial(world, node, persistent(self.role.name));
     }
@@ -125,6 +135,12 @@ impl Subscriber {
                 Event::Connected { session_present: false } => {
                     self.lost_session.get_or_insert((self.client.node, now));
                 }
+                Event::Connected { session_present: true } => {
+                    if let Some(last) = self.moves.last_mut().filter(|last| *last.steps.end() == self.client.dialed_at)
+                    {
+                        last.steps = self.client.dialed_at..=now;
+                    }
+                }
                 Event::Message(message) => {
                     let number = number_in(&message.payload);
                     if self.got.insert(number) {
@@ -133,8 +149,13 @@ impl Subscriber {
                         self.repetitions_at_qos_2 += 1;
                     }
                 }
-                Event::Closed => self.closed_at = Some(now),
-                _ => {}
+                Event::Closed => {
+                    self.closed_at = Some(now);
+                    let numbers = self.client.unreleased().map(|message| number_in(&message.payload));
+                    let node = self.client.node;
+                    self.interrupted.extend(numbers.map(|number| Interrupted { number, node, step: now }));
+                }
+                Event::Answer { .. } => {}
             }
         }
     }

@@ -26,6 +26,8 @@ pub(crate) enum Said {
     Well,
     /// Connected, with a trouble of its disk or its link.
     Troubled,
+    /// Connected, and messages wait for seconds.
+    Slow,
     /// Silent or lost.
     Away,
 }
@@ -99,13 +101,16 @@ fn status(world: &World, node: &Node) -> BTreeMap<usize, Said> {
     let mut listed = BTreeMap::new();
     for peer in node.cluster().unwrap().peers() {
         let Some(at) = world.machines.iter().position(|machine| machine.id == peer.id) else { continue };
-        let has_bad_link = peer.link.as_ref().is_some_and(|link| link.is_unsteady || link.is_slow);
-        let is_troubled = has_bad_link || peer.member.is_full || peer.member.is_unwritable;
+        let is_unsteady = peer.link.as_ref().is_some_and(|link| link.is_unsteady);
         let is_connected = peer.is_steady() && peer.link.as_ref().is_none_or(|link| !link.is_syncing);
-        let said = match (is_connected, is_troubled) {
-            (false, _) => Said::Away,
-            (true, true) => Said::Troubled,
-            (true, false) => Said::Well,
+        let said = if !is_connected {
+            Said::Away
+        } else if peer.link.as_ref().is_some_and(|link| link.is_slow) {
+            Said::Slow
+        } else if is_unsteady || peer.member.is_full || peer.member.is_unwritable {
+            Said::Troubled
+        } else {
+            Said::Well
         };
         listed.insert(at, said);
     }
