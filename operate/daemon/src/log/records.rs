@@ -276,7 +276,7 @@ fn row(csv: &CsvExport, record: &Value) -> anyhow::Result<Vec<u8>> {
 fn tell_gap(page: &Value) {
     match page["skipped"].as_u64() {
         Some(0) => eprintln!("primer: the offsets jump where the log has gone on without a lost disk"),
-        Some(count) => eprintln!("primer: {count} records are gone, by retention or damage"),
+        Some(count) => eprintln!("primer: {count} records are missing: removed, damaged, or at a node out of reach"),
         None => {}
     }
 }
