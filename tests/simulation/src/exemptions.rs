@@ -36,6 +36,9 @@ pub(crate) enum Reason {
     TimeUnknown,
     /// The node may lack messages that other nodes have, so a client that moves there can get newer ones first.
     Behind,
+    /// The node's disk took no writes, so only other nodes have what was published at it. It was cut off before it had
+    /// fetched these messages, and its clients got newer ones first.
+    OwnMessagesElsewhere,
     /// The node has closed connections, because it has stopped or because its disk has failed.
     ConnectionsEnded,
     /// The node is off for good. The others cannot tell that from a cut, behind which clients may be connected, and
@@ -72,6 +75,11 @@ impl Exemptions {
                 all.add(Reason::MayHaveClients, node, spell.steps_off());
             }
             let Some(steps) = until_recovered(spell) else { continue };
+            let runs_alone =
+                |step| is_alone(schedule, node, step) && !restarts(schedule, node).any(|off| off.contains(&step));
+            if stops_writing(spell.fault) && steps.clone().any(runs_alone) {
+                all.add(Reason::OwnMessagesElsewhere, node, spell.steps.clone());
+            }
             for node in 0..schedule.nodes {
                 all.add(Reason::Behind, node, steps.clone());
                 if spell.hits(node) && (spell.fault.refuses_writes() || !spell.steps_off().is_empty()) {
@@ -92,7 +100,6 @@ impl Exemptions {
             self.add(Reason::OnlyCopyOfWill, node, short.clone());
             self.add(Reason::OnlyReplica, node, steps.clone());
         }
-        let stops_writing = |fault: Fault| fault.refuses_writes() || fault == Fault::DiskHangs;
         for sick in schedule.spells.iter().filter(|spell| stops_writing(spell.fault)) {
             let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
             let reason = if sick.fault == Fault::DiskHangs { Reason::OnlyCopyDuringHang } else { Reason::OnlyCopy };
@@ -120,6 +127,10 @@ impl Exemptions {
     pub(crate) fn covers(&self, reason: Reason, node: usize, step: u64) -> bool {
         self.0.iter().any(|one| one.reason == reason && one.node == node && one.steps.contains(&step))
     }
+}
+
+fn stops_writing(fault: Fault) -> bool {
+    fault.refuses_writes() || fault == Fault::DiskHangs
 }
 
 /// Returns the time in which a spell can keep nodes from copying, with the recovery; `None` if it cannot.
@@ -174,8 +185,8 @@ fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Vec<Range<u64>> {
     let boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
     let until_met = |boot: u64| {
         let met_at = (boot..wrong.steps.end).find(|step| !is_alone(schedule, wrong.node, *step));
-        // A node that starts on a hung disk meets nobody, and does not look at its clock.
-        let is_hung = |spell: &&Spell| spell.fault == Fault::DiskHangs && spell.hits(wrong.node);
+        // A node that starts on a hung disk, or is frozen at once, meets nobody and does not look at its clock.
+        let is_hung = |spell: &&Spell| matches!(spell.fault, Fault::DiskHangs | Fault::Sleep) && spell.hits(wrong.node);
         let hangs = schedule.spells.iter().filter(is_hung).filter(|hang| hang.steps.contains(&boot));
         let known_at = hangs.map(|hang| hang.steps.end).fold(met_at.unwrap_or(wrong.steps.end), u64::max);
         // A node dials once a second.

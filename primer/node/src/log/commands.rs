@@ -14,7 +14,7 @@ use super::{
     definition::LogDefinition,
     error::LogError,
     handle::Log,
-    limits::{BEAT, SEARCH},
+    limits::{BEAT, RETRY, SEARCH},
     provisional::{self, SeenRecords},
     reader::{Bookmark, Reader},
     record::Record,
@@ -236,18 +236,20 @@ async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
     if is_last && log.filter.is_some() {
         return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
     }
-    let mut next = log.offset_of(from).await?;
-    if waits {
-        // If no record comes in time, the page is empty.
-        let _ = timeout(BEAT, log.resume_after(at(next), seen.clone()).next()).await;
-    }
-    let end = log.offset_of(to).await?.min(log.offset_of(Start::Latest).await?);
+    // The first page of a caller has no token yet, and has to tell of the provisional records.
+    let end = log.provisional().offset_up_to_end(to).await?;
+    let mut next = match from {
+        Start::Latest => log.provisional().offset_up_to_end(from).await?,
+        _ => log.offset_of(from).await?,
+    };
     if is_last {
         next = next.max(end.saturating_sub(shown.records_max as u64));
     }
-    let mut reader = Reader::new(log, at(next), seen.clone(), Some(end));
+    // A reader without an end keeps its place before records that are out of reach, and gets them when they return.
+    let follows = waits && to == Start::Latest;
+    let mut reader = Reader::new(log, at(next), seen.clone(), (!follows).then_some(end));
     let mut skipped = None;
-    let deadline = Instant::now() + SEARCH;
+    let mut deadline = Instant::now() + if follows { BEAT } else { SEARCH };
     while shown.records.len() < shown.records_max && Instant::now() < deadline {
         match timeout_at(deadline, reader.next()).await {
             Ok(None) | Err(_) => {
@@ -267,9 +269,13 @@ async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
                 }
                 next = next.max(reader.position().unwrap_or(0));
                 seen = reader.seen().cloned();
+                if follows {
+                    deadline = deadline.min(Instant::now() + RETRY);
+                }
             }
         }
     }
+    let end = end.max(reader.position().unwrap_or(0));
     let Shown { records, hidden, .. } = shown;
     let has_provisional = shared.state.lock().is_provisional(log.logs().clock.now_ms());
     let token = token.map(|_| seen.as_ref().map_or_else(|| "earliest".to_owned(), SeenRecords::to_token));

@@ -74,6 +74,7 @@ impl Driver {
                 let is_committed = |batch: &Batch| batch.end.index <= replica.checkpoint.committed.index;
                 let (committed, tail) = replica.batches.iter().cloned().partition(is_committed);
                 let mut state = log.state.lock();
+                state.restored_end = replica.checkpoint.committed.offset;
                 state.add(committed);
                 state.provisional.restore_tail(replica.checkpoint.committed, tail);
             } else if !standing.voter.decided.voters.is_empty() {

@@ -150,12 +150,19 @@ impl Log {
     /// # Errors
     /// Fails if no replica answers.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
+        let end = self.offset_up_to_end(end).await?;
+        Ok(Reader::new(self, Bookmark { log: None, start }, None, Some(end)))
+    }
+
+    /// Returns the offset for `position`, or the present end of the log if that is earlier. A provisional handle at a
+    /// node that is left alone takes the end that this node knows.
+    pub(super) async fn offset_up_to_end(&self, position: Start) -> Result<u64, LogError> {
         let log = self.logs().find(&self.name).await?;
         let end = match self.logs().status_if_left_alone(&log) {
-            Some(own) if self.is_provisional && end == Start::Latest => own.end,
-            _ => self.offset_of(end).await?.min(self.offset_of(Start::Latest).await?),
+            Some(own) if self.is_provisional => own.end,
+            _ => self.offset_of(Start::Latest).await?,
         };
-        Ok(Reader::new(self, Bookmark { log: None, start }, None, Some(end)))
+        if position == Start::Latest { Ok(end) } else { Ok(self.offset_of(position).await?.min(end)) }
     }
 
     /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.

@@ -121,7 +121,12 @@ impl Comparison<'_> {
         if offset < theirs.first || theirs.next_held(offset) != Some(offset) {
             // Records in a gap that both histories have are older than the fork.
             let mut new_gaps = theirs.gaps.iter().filter(|gap| !own.gaps.contains(gap));
-            return Some(offset >= theirs.end || new_gaps.any(|gap| (gap.first..gap.end).contains(&offset)));
+            let is_in_new_gap = new_gaps.any(|gap| (gap.first..gap.end).contains(&offset));
+            // The replica may not have fetched the last real records before their only disk went back. Readers may have
+            // had them, so a record that this process has taken must not fill their place.
+            let has_nothing_to_compare = theirs.next_held(offset).is_none_or(|next| next >= own.end);
+            let is_taken_on_image = offset >= self.log.state.lock().restored_end;
+            return Some(offset >= theirs.end || is_in_new_gap || has_nothing_to_compare && is_taken_on_image);
         }
         let of_log = self.their_page(offset).await?;
         let of_node = self.log.read(offset).await.ok()??;

@@ -52,6 +52,8 @@ pub(super) struct LogState {
     /// Offset behind the last record that the log has taken from this process.
     pub(super) appended_end: u64,
     pub(super) committed: Mark,
+    /// Offset behind the records that the start of this process has found.
+    pub(super) restored_end: u64,
     /// Index of the last batch, committed or not.
     pub(super) last_index: u64,
     /// Trim point, and the part of it that the log has committed.

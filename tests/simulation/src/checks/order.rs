@@ -19,7 +19,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         let role = subscriber.role;
         let is_republished = matches!(role.workload, Workload::Rule | Workload::Bridge);
         if !is_republished && !role.filter.starts_with("$share/") {
-            in_order(numbers, role.name, before_exempt_move(evidence, subscriber).iter().copied())?;
+            let arrivals = before_exempt_move(evidence, subscriber).iter().copied();
+            in_order(numbers, role.name, arrivals.filter(|number| !may_come_late(evidence, *number)))?;
         }
     }
     for (at, state) in &evidence.survey.nodes {
@@ -35,6 +36,11 @@ fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -
     let is_behind = |node, step| evidence.exemptions.covers(Reason::Behind, node, step);
     let exempt = subscriber.moves.iter().find(|one| one.steps.clone().any(|step| is_behind(one.node, step)));
     &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |one| one.arrivals)]
+}
+
+fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
+    let sent = evidence.load.numbers.get(number);
+    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::OwnMessagesElsewhere, sent.node, sent.sent_at))
 }
 
 fn in_order(numbers: &Numbers, who: &str, arrivals: impl Iterator<Item = Number>) -> Verdict {
