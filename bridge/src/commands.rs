@@ -37,6 +37,10 @@ const PASSWORD_EXTENSION: &str = "password";
 pub(crate) struct BridgeCommands(pub(crate) Weak<Registry>);
 
 impl Commands for BridgeCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listBridges", "listAlarms", "getBridge"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, _: usize) -> Carrying<'c> {
         Box::pin(async move { carry_out(&*self.0.upgrade().ok_or("the broker is stopping")?, command, fields).await })
     }
@@ -83,6 +87,10 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
         }
         ("testBridge", _) => return Ok(json!({"name": name, "steps": trial::run(&*find(registry, &name)?).await})),
         _ => return show(registry, &name).await,
+    }
+    if matches!(command, "createBridge" | "resumeBridge") {
+        primer_broker::restored::release_bridge(registry.node(), &name).map_err(|error| error.to_string())?;
+        registry.tick(&mut registry.state.lock());
     }
     if !registry.node().sync().await {
         return Err("it was done, and the disk did not take it: it does not outlive this process".to_owned());

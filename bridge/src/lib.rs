@@ -42,4 +42,5 @@ pub use self::{
     definition::{
         Addresses, Body, BridgeDefinition, DefinitionError, Lazy, Mapping, MqttVersion, Overflow, Size, Time,
     },
+    registry::entry_without_secrets,
 };

@@ -142,8 +142,16 @@ impl Plan {
 
     /// Returns the remote topic and the highest QoS of a message in the outbox. A topic without a mapping stays.
     pub(crate) fn map_out<'t>(&self, name: &'t str) -> (Cow<'t, str>, QoS) {
-        let route = self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name));
-        route.map_or((Cow::Borrowed(name), QoS::AtLeastOnce), |route| (route.map.apply(name), route.qos))
+        self.route_out(name).map_or((Cow::Borrowed(name), QoS::AtLeastOnce), |route| (route.map.apply(name), route.qos))
+    }
+
+    /// Returns true if a wildcard has made the remote topic of a message begin with `$`.
+    pub(crate) fn is_escape_out(&self, name: &str, remote: &str) -> bool {
+        remote.starts_with('$') && self.route_out(name).is_some_and(|route| route.map.is_escape(remote))
+    }
+
+    fn route_out(&self, name: &str) -> Option<&Route> {
+        self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name))
     }
 
     /// Returns the local topic of a message of the remote; `None` if the message is not wanted.
@@ -152,11 +160,11 @@ impl Plan {
     pub(crate) fn map_in<'t>(&self, name: &'t str, original: Option<&'t str>) -> Option<(Cow<'t, str>, bool)> {
         if let Some(route) = self.inward.iter().find(|route| route.names(name)) {
             let name = original.unwrap_or(name);
-            return (!route.excepts(name)).then(|| (route.map.apply(name), true));
+            return route.map_in(name).filter(|_| !route.excepts(name));
         }
         // EMQX delivers the messages of a queue under any topic, so the mappings of queues come last.
         let found = self.inward.iter().filter(|route| route.takes(name)).min_by_key(|route| route.is_queue);
-        found.map(|route| (route.map.apply(name), route.is_queue))
+        found?.map_in(name)
     }
 
     /// Returns the lane and the priority of a mapping; `None` stands for the main lane.
@@ -399,6 +407,13 @@ impl Route {
 
     fn takes(&self, name: &str) -> bool {
         self.map.matches(name) && !self.excepts(name)
+    }
+
+    /// Maps a topic of the remote like [`Plan::map_in`]. A message of a queue may go to the local queue of that name.
+    fn map_in<'t>(&self, name: &'t str) -> Option<(Cow<'t, str>, bool)> {
+        let local = self.map.apply(name);
+        let is_named = !self.map.is_escape(&local) || self.names(&local);
+        is_named.then_some((local, self.is_queue))
     }
 
     fn excepts(&self, name: &str) -> bool {

@@ -315,3 +315,17 @@ fn put(table: &Table, name: &str, entry: Option<&Entry>) -> Result<(), String> {
     let json = entry.map(serde_json::to_vec).transpose().map_err(|error| error.to_string())?;
     table.set(name, json.as_deref()).map(drop).map_err(|error| error.to_string())
 }
+
+/// Returns an entry of the store's tables without the secrets of a bridge; `None` if it is no bridge's definition.
+#[must_use]
+pub fn entry_without_secrets(table: &str, key: &str, value: &[u8]) -> Option<Vec<u8>> {
+    if table != TABLE || key.contains('/') {
+        return None;
+    }
+    let redact = |Entry { keys, by }| {
+        let definition: BridgeDefinition = serde_json::from_value(keys.into()).ok()?;
+        serde_json::to_vec(&Entry { keys: definition.without_secrets().to_keys(), by }).ok()
+    };
+    // The secrets of a definition that this version cannot read may be anywhere.
+    Some(serde_json::from_slice(value).ok().and_then(redact).unwrap_or_else(|| b"null".to_vec()))
+}

@@ -112,6 +112,7 @@ impl Report {
                 .into_values()
                 .flat_map(|link| link.problems.into_values())
                 .chain(denials(supervisor))
+                .chain(supervisor.hold_reason())
                 .collect(),
             ..BridgeStatus::default()
         };

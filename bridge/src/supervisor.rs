@@ -51,6 +51,8 @@ pub(crate) struct Supervisor {
     pub(crate) presence: Presence,
     /// True if the configuration of this node defines the bridge.
     is_local: bool,
+    /// True if the definition has `***` in place of its secrets.
+    lacks_secrets: bool,
     /// Consumer that is active at the node that runs the bridge.
     candidate: Option<Consumer>,
     runners: Vec<JoinHandle<()>>,
@@ -89,6 +91,7 @@ impl Supervisor {
             outlet,
             presence,
             is_local,
+            lacks_secrets: false,
             candidate,
             runners,
             syncing,
@@ -98,6 +101,9 @@ impl Supervisor {
             retries_at: Vec::new(),
         };
         supervisor.apply(plan, is_local)?;
+        if let Some(why) = supervisor.hold_reason() {
+            tracing::warn!("Bridge {name}: {why}");
+        }
         Ok(supervisor)
     }
 
@@ -127,6 +133,7 @@ impl Supervisor {
             .is_some_and(|(old, new)| old.group.name() == new.group.name());
         self.candidate.take_if(|candidate| !is_same_group || candidate.is_deleted());
         self.is_local = is_local;
+        self.lacks_secrets = definition.lacks_secrets();
         self.is_synced = false;
         self.applied_at = Instant::now();
         bridge.orders.send_modify(|orders| (orders.plan, orders.lanes) = (plan, lanes.into()));
@@ -158,7 +165,7 @@ impl Supervisor {
         let is_elected = self.is_elected(&plan);
         let wish = match () {
             () if !plan.definition.enabled => Wish::Rest(Phase::Disabled),
-            () if self.bridge.recall(PAUSED) => Wish::Rest(Phase::Paused),
+            () if self.bridge.recall(PAUSED) || self.hold_reason().is_some() => Wish::Rest(Phase::Paused),
             () if !is_elected => Wish::Rest(Phase::Standby),
             () => Wish::Run,
         };
@@ -192,6 +199,18 @@ impl Supervisor {
             self.presence.is_connected &= self.is_any_candidate_elsewhere();
         }
         self.bridge.outlet.is_connected.store(self.presence.is_connected, Ordering::Relaxed);
+    }
+
+    /// Returns the reason why a bridge that comes from a dump must not connect yet.
+    pub(crate) fn hold_reason(&self) -> Option<String> {
+        let name = &self.bridge.name;
+        if self.lacks_secrets {
+            return Some(format!(
+                "it is paused, because a dump has left out its secrets: `primer bridge update {name}`"
+            ));
+        }
+        let is_held = primer_broker::restored::holds_bridge(self.bridge.broker.node(), name);
+        is_held.then(|| format!("it is paused after a restore from a dump: `primer bridge resume {name}` connects it"))
     }
 
     /// Returns true if this node publishes the state of the bridge.

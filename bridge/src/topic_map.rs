@@ -2,7 +2,13 @@
 
 use std::borrow::Cow;
 
-use primer_core::topic;
+use primer_core::{
+    address::{DELAYED, QUEUE},
+    topic,
+};
+
+/// Beginnings of the names of dead letters, of outboxes, and of the queues of rules.
+const OWN_QUEUES: [&str; 3] = ["$", "bridge/", "rules/"];
 
 /// A filter, and the pattern for the topics that the filter matches.
 ///
@@ -13,6 +19,8 @@ pub(crate) struct TopicMap {
     filter: String,
     /// Levels of the pattern; `None` if topics stay unchanged.
     to: Option<Vec<Vec<Piece>>>,
+    /// Filter for the results, from the levels that the operator has written out.
+    results: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +36,10 @@ impl TopicMap {
     /// # Errors
     /// The pattern is no topic, or names a wildcard that the filter lacks.
     pub(crate) fn new(filter: &str, to: Option<&str>) -> Result<Self, String> {
-        let Some(to) = to.filter(|to| *to != filter) else { return Ok(Self { filter: filter.to_owned(), to: None }) };
+        let results = results_of(to.unwrap_or(filter));
+        let Some(to) = to.filter(|to| *to != filter) else {
+            return Ok(Self { filter: filter.to_owned(), to: None, results });
+        };
         let wildcards = filter.split('/').filter(|level| matches!(*level, "+" | "#")).count();
         let plain = to.split('/').map(|level| if matches!(level, "+" | "#") { "x" } else { level });
         topic::check_topic(&plain.collect::<Vec<_>>().join("/")).map_err(|error| match error {
@@ -44,7 +55,7 @@ impl TopicMap {
         if levels.iter().flatten().any(|piece| matches!(piece, Piece::Match(index) if *index >= wildcards)) {
             return Err(format!("{to:?} uses more wildcards than the {wildcards} of {filter:?}"));
         }
-        Ok(Self { filter: filter.to_owned(), to: Some(levels) })
+        Ok(Self { filter: filter.to_owned(), to: Some(levels), results })
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
@@ -72,12 +83,39 @@ impl TopicMap {
         if (1..=topic::TOPIC_BYTES_MAX).contains(&mapped.len()) { Cow::Owned(mapped) } else { Cow::Borrowed(name) }
     }
 
+    /// Returns true if a result begins with a `$` that the mapping does not have, also behind a delay, or names one of
+    /// the broker's own queues that the mapping does not. Such a topic would reach queues, logs, twins or outboxes that
+    /// the operator has not named.
+    pub(crate) fn is_escape(&self, mapped: &str) -> bool {
+        let (topic, filter) = match undelayed(mapped) {
+            Some(topic) if topic::matches(&self.results, mapped) => (topic, undelayed(&self.results).unwrap_or("#")),
+            _ => (mapped, &*self.results),
+        };
+        let is_own_queue = |name: &str| {
+            name.strip_prefix(QUEUE).is_some_and(|queue| OWN_QUEUES.iter().any(|prefix| queue.starts_with(prefix)))
+        };
+        topic.starts_with('$') && !topic::matches(filter, topic) || is_own_queue(topic) && !is_own_queue(filter)
+    }
+
     /// Returns the text that a wildcard has matched.
     fn capture<'t>(&self, name: &'t str, index: usize) -> Option<&'t str> {
         let mut wildcards = self.filter.split('/').enumerate().filter(|(_, level)| matches!(*level, "+" | "#"));
         let (depth, wildcard) = wildcards.nth(index)?;
         if wildcard == "#" { name.splitn(depth + 1, '/').nth(depth) } else { name.split('/').nth(depth) }
     }
+}
+
+/// Returns a pattern with `#` in place of its first level with a wildcard, and of all later levels.
+fn results_of(pattern: &str) -> String {
+    let is_text = |level: &&str| {
+        !matches!(*level, "+" | "#") && pieces(level).iter().all(|piece| matches!(piece, Piece::Text(_)))
+    };
+    pattern.split('/').take_while(is_text).chain(["#"]).collect::<Vec<_>>().join("/")
+}
+
+/// Returns what follows `$delayed/SECONDS/`.
+fn undelayed(name: &str) -> Option<&str> {
+    Some(name.strip_prefix(DELAYED)?.split_once('/')?.1)
 }
 
 /// Splits a level into texts and `{NUMBER}`.
@@ -114,6 +152,28 @@ mod tests {
             ("do/#", "$queue/jobs", "do/x", "$queue/jobs"),
         ] {
             assert_eq!(TopicMap::new(filter, Some(to)).unwrap().apply(name), mapped, "{filter} to {to}");
+        }
+    }
+
+    #[test]
+    fn only_the_mapping_can_give_a_result_its_dollar() {
+        for (filter, to, name, is_escape) in [
+            ("down/#", "#", "down/$queue/jobs", true),
+            ("down/+/+", "{1}{2}/x", "down//$log", true),
+            ("down/#", "$delayed/5/#", "down/$queue/jobs", true),
+            ("down/#", "$delayed/#", "down/5/$queue/jobs", true),
+            ("#", "#", "$aws/things/pump/shadow/update", true),
+            ("down/#", "$queue/#", "down/bridge/other", true),
+            ("down/#", "$queue/#", "down/$dead/jobs", true),
+            ("down/#", "$queue/bridge/other", "down/x", false),
+            ("down/#", "#", "down/a/$b", false),
+            ("down/#", "$delayed/5/#", "down/lamp", false),
+            ("down/+", "$queue/{1}", "down/jobs", false),
+            ("down/#", "$delayed/5/$queue/jobs", "down/x", false),
+            ("$SYS/#", "$SYS/#", "$SYS/broker/uptime", false),
+        ] {
+            let map = TopicMap::new(filter, Some(to)).unwrap();
+            assert_eq!(map.is_escape(&map.apply(name)), is_escape, "{name} by {filter} to {to}");
         }
     }
 

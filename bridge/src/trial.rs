@@ -65,7 +65,9 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
         .find(|link| link.phase == Phase::Connected && link.address == endpoint.shown)
         .cloned();
     let own = bridge.client_id(plan, 0);
-    let is_in_use = bridge.outlet.is_connected.load(Ordering::Relaxed);
+    // The original of a restored broker may have the session.
+    let is_in_use = bridge.outlet.is_connected.load(Ordering::Relaxed)
+        || primer_broker::restored::holds_bridge(bridge.broker.node(), &bridge.name);
     let (client_id, keeps_session) =
         if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
     steps.push(match live {

@@ -138,8 +138,11 @@ impl Kind {
             Self::Claims => every(given, &list, claim).map(Value::Texts),
             Self::Quotas => every(given, &list, |one| one.parse::<Quota>().ok().map(|_| one.into())).map(Value::Texts),
             Self::Password => text(given).map(secret),
-            Self::Secret => text(given).filter(|text| cluster::Secret::new(text).is_ok()).map(secret),
-            Self::Join => text(given).filter(|text| text.parse::<cluster::Invitation>().is_ok()).map(secret),
+            Self::Secret => cluster_secret(text(given), |text| cluster::Secret::new(text).ok())?.map(secret),
+            Self::Join => {
+                let secret_of = |text: &str| Some(text.parse::<cluster::Invitation>().ok()?.secret);
+                cluster_secret(text(given), secret_of)?.map(secret)
+            }
             Self::Users => every(given, &list, user).map(Value::Users),
             Self::Certificates => certificates(given, folder).map(Value::Certificates),
             Self::Mode => mode(given).map(Value::Mode),
@@ -275,6 +278,15 @@ impl Kind {
             },
         }
     }
+}
+
+/// Returns a text if `secret_of` finds the secret of a cluster in it. Fails for a secret from the documentation.
+fn cluster_secret(
+    text: Option<&str>,
+    secret_of: impl Fn(&str) -> Option<cluster::Secret>,
+) -> Result<Option<&str>, String> {
+    let Some(secret) = text.and_then(secret_of) else { return Ok(None) };
+    secret.check_unpublished().map(|()| text).map_err(|error| error.to_string())
 }
 
 /// Returns true if the text is a TOML array and not an IPv6 address in brackets.

@@ -165,7 +165,8 @@ mod tests {
             "devices-ca.key",
         ];
         let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
-        let machine = machine.file("primer.toml", &uncommented);
+        // The broker refuses the secret that the sample shows.
+        let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
         let settings = machine.load(&Flags::default()).unwrap();
         assert_eq!(settings.effective.listeners().count(), Transport::ALL.len());
         for (name, entry) in settings.effective.entries() {

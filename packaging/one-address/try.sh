@@ -24,13 +24,14 @@ at device ip link add lan up type bridge
 at device ip address add 10.0.0.1/24 dev lan
 at device ip link set lo up
 sed "s,/usr/bin,$work," "$here/keepalived.conf" >"$work/keepalived.conf"
+secret=$(od -An -N16 -tx1 /dev/urandom | tr -d " ")
 for host in 5 6; do
     ip netns add "$prefix-$host"
     at device ip link add "port$host" up master lan type veth peer name eth0 netns "$prefix-$host"
     at $host ip address add "10.0.0.$host/24" dev eth0
     for link in lo eth0; do at $host ip link set $link up; done
     start $host "$work/primer" serve --bind 0.0.0.0 --node "box$host" \
-        --join a-secret-for-one-short-trial@10.0.0.5,10.0.0.6
+        --join "$secret@10.0.0.5,10.0.0.6"
     start $host keepalived -nlP -f "$work/keepalived.conf" -p "$work/$host.pid" -r "$work/$host-vrrp.pid"
 done
 start device haproxy -f "$here/haproxy.cfg"

@@ -307,6 +307,13 @@ impl BridgeDefinition {
         keys
     }
 
+    /// Returns true for a copy [without secrets](Self::without_secrets) of a definition that had some.
+    pub(crate) fn lacks_secrets(&self) -> bool {
+        let mut secrets = self.password.iter().chain(&self.sas_key).chain(self.headers.values());
+        let mut urls = self.address.0.iter().chain(&self.proxy);
+        secrets.any(|secret| secret == HIDDEN) || urls.any(|url| url.contains(HIDDEN) && *url == shown_url(url))
+    }
+
     /// Returns a copy for output, without passwords, keys, values of headers, queries of URLs and paths of HTTP.
     #[must_use]
     pub fn without_secrets(&self) -> Self {

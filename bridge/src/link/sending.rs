@@ -245,6 +245,8 @@ impl Link<'_> {
             Err(Obstacle::Expired)
         } else if mark.is_some_and(|mark| mark.has_passed(self.terms.name)) {
             Err(Obstacle::Looped)
+        } else if self.plan.is_escape_out(delivery.topic(), topic) {
+            Err(Obstacle::Never("reserved_topic", format!("a wildcard must not make a topic begin with $: {topic:?}")))
         } else if self.memory.poison.is_denied(now, delivery) {
             Err(Obstacle::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
         } else {

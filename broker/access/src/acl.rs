@@ -37,7 +37,10 @@ mod filters;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use primer_core::topic::{self, TopicError};
+use primer_core::{
+    scope::Scope,
+    topic::{self, TopicError},
+};
 
 use self::filters::Filters;
 use crate::limits::{FILE_BYTES_MAX, RULE_LEVELS_MAX};
@@ -376,6 +379,15 @@ impl Acl {
         self.undenied(client, filter).min(if is_allowed { Reading::All } else { Reading::Some })
     }
 
+    /// Returns the topics of `filter` that this client may read. The scope says nothing about other topics.
+    #[must_use]
+    pub fn scope(&self, client: Client<'_>, filter: &str) -> Scope {
+        let mut scope = Scope::default();
+        self.push_denials(client, filter, &mut scope);
+        self.push_grants(client, filter, &mut scope);
+        scope
+    }
+
     /// Returns true if this client may receive messages with this topic.
     #[must_use]
     pub fn may_read(&self, client: Client<'_>, topic: &str) -> bool {
@@ -417,6 +429,21 @@ impl Acl {
         let is_any_denied =
             rules().any(|rules| rules.deny.overlap(filter)) || denies().any(|it| filter::overlap(&it, filter));
         if is_any_denied { Reading::Some } else { Reading::All }
+    }
+
+    /// Appends the rules that deny topics of `filter`.
+    pub(crate) fn push_denials(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
+        let plain = self.rules_of(client).flat_map(|rules| rules.deny.all());
+        let of_patterns = self.patterns_of(client).filter_map(|it| it.deny(client)).map(Cow::into_owned);
+        plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(false, it));
+    }
+
+    /// Appends the rules that let the client read topics of `filter`.
+    pub(crate) fn push_grants(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
+        let plain = self.rules_of(client).flat_map(|rules| rules.read.all());
+        let patterns = self.patterns_of(client);
+        let of_patterns = patterns.filter_map(|it| it.grant(client, Right::Read, filter)).map(Cow::into_owned);
+        plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(true, it));
     }
 
     /// Returns true if a `deny` matches the topic.

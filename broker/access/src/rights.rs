@@ -6,7 +6,7 @@
 //! 4. The ACL file decides, unless the rules of the grant are complete. Without a file, a grant with rules denies, and
 //!    a grant without rules leaves the decision to the caller.
 
-use primer_core::topic;
+use primer_core::{scope::Scope, topic};
 
 use crate::{
     acl::{Acl, Client, Reading, filter},
@@ -65,6 +65,26 @@ impl Rights<'_> {
         Some(self.acl.map_or(reading, |acl| reading.min(acl.undenied(self.client, filter))))
     }
 
+    /// Returns the topics of `filter` that the client may read, like [`Acl::scope`]. `None` also for a superuser.
+    #[must_use]
+    pub fn scope(&self, filter: &str) -> Option<Scope> {
+        if self.grant.is_superuser {
+            return None;
+        }
+        let Some(rules) = &self.grant.rules else { return self.acl.map(|acl| acl.scope(self.client, filter)) };
+        let mut scope = Scope::default();
+        if let Some(acl) = self.acl {
+            acl.push_denials(self.client, filter, &mut scope);
+        }
+        for rule in rules.iter().filter(|rule| is_about_deliveries(rule) && filter::overlap(&rule.topic, filter)) {
+            scope.push(rule.allows, &rule.topic);
+        }
+        if let Some(acl) = self.fallback() {
+            acl.push_grants(self.client, filter, &mut scope);
+        }
+        Some(scope)
+    }
+
     /// Returns the part of the grant that denies a subscription, or a publish at QoS 0 without the retain flag. `None`
     /// if the ACL file is responsible for the denial.
     #[must_use]
@@ -118,9 +138,13 @@ fn matches_publish(rule: &GrantRule, topic: &str, qos: u8, retain: bool) -> bool
         && topic::matches(&rule.topic, topic)
 }
 
-/// `allow eq a/#` lets the messages of the subscription through. `deny eq #` forbids only the subscription.
 fn matches_delivery(rule: &GrantRule, topic: &str) -> bool {
-    rule.action != Operation::Publish && (rule.allows || !is_for_one_filter(rule)) && topic::matches(&rule.topic, topic)
+    is_about_deliveries(rule) && topic::matches(&rule.topic, topic)
+}
+
+/// `allow eq a/#` lets the messages of the subscription through. `deny eq #` forbids only the subscription.
+fn is_about_deliveries(rule: &GrantRule) -> bool {
+    rule.action != Operation::Publish && (rule.allows || !is_for_one_filter(rule))
 }
 
 #[cfg(test)]

@@ -187,6 +187,7 @@ impl Broker {
         }
         let wills = open_journal(&hub)?;
         hub.loops.restore(&hub.plane.node);
+        hub.audit.start(&hub.plane.node);
         hub.plane.node.run()?;
         for (name, definition) in &hub.options.logs {
             hub.plane.node.define_log(name, definition.clone())?;
@@ -364,6 +365,8 @@ impl Broker {
         self.hub.pulls.forget(u64::MAX);
         last.await;
         self.hub.loops.save(&self.hub.plane.node, true);
+        self.hub.audit.end_series(&self.hub.plane.node);
+        self.hub.audit.save(&self.hub.plane.node).await;
         self.hub.plane.node.flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             // Other nodes take over later what is not handed over in time.

@@ -28,6 +28,7 @@ use serde_json::{Value, json};
 use crate::{
     access::Identity,
     hub::Hub,
+    inspect::model::AuditKind,
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publish::batch::Publication,
     session::{SharedSession, direct::Direct},
@@ -35,6 +36,9 @@ use crate::{
 
 /// Maximum bytes of a PUBLISH beside topic, properties and payload: fixed header and lengths.
 const FRAME_BYTES_MAX: usize = 16;
+
+/// Fields of a command that name what it changes. None of them has a secret.
+const OBJECTS: [&str; 9] = ["id", "name", "key", "who", "client", "node", "group", "level", "role"];
 
 /// Returns the handler that a topic names.
 fn handler(hub: &Hub, topic: &str) -> Option<Arc<dyn Commands>> {
@@ -73,7 +77,9 @@ pub(crate) fn take_in(
         let rights = || Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone() }) as Arc<dyn Caller>;
         let caller = hub.decider.restricts(&identity).then(rights);
         let answers = face::execute(&*commands, caller, &body, CONTROL_RESPONSE_BYTES_MAX).await;
-        answers.iter().for_each(|answer| note_change(&hub, &identity, answer));
+        if audit(&hub, &identity, &*commands, &body, &answers) {
+            hub.audit.save(&hub.plane.node).await;
+        }
         if answering.direct.has_room().await {
             answering.send(&answers);
         }
@@ -100,17 +106,29 @@ impl std::fmt::Debug for Rights {
     }
 }
 
-/// Beginnings of the commands that change nothing.
-const READING: [&str; 10] = ["dryRun", "get", "list", "stat", "browse", "history", "trace", "heals", "read", "why"];
-
-/// Records a successful change as an incident.
-fn note_change(hub: &Hub, identity: &Identity, answer: &Value) {
-    let Some(command) = answer["command"].as_str().filter(|_| answer.get("error").is_none()) else { return };
-    if !READING.iter().any(|word| command.starts_with(word)) {
-        let object = ["name", "id", "key", "who"].iter().find_map(|field| answer["data"][field].as_str());
-        let detail = format!("{command} {}", object.unwrap_or_default());
-        hub.note_change(identity, command, detail.trim_end());
+/// Records the commands of a request that change anything. Returns false if none has succeeded.
+fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], answers: &[Value]) -> bool {
+    let is_audited =
+        |answer: &Value| answer["command"].as_str().is_some_and(|name| !commands.unaudited().contains(&name));
+    if !answers.iter().any(is_audited) {
+        return false;
     }
+    let request: Value = serde_json::from_slice(body).unwrap_or_default();
+    let mut has_change = false;
+    for (index, answer) in answers.iter().enumerate().filter(|(_, answer)| is_audited(answer)) {
+        let asked = &request["commands"][index];
+        let command = answer["command"].as_str().unwrap_or_default();
+        let devices = asked["devices"].as_array().into_iter().flatten();
+        let objects = std::iter::once(asked).chain(devices).flat_map(|object| OBJECTS.map(|field| &object[field]));
+        let what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
+        if answer.get("error").is_some() {
+            hub.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
+        } else {
+            hub.note_change(identity, command, &what);
+            has_change = true;
+        }
+    }
+    has_change
 }
 
 /// Destination of the answer.

@@ -124,8 +124,17 @@ impl DevicePort {
         steps: &mut usize,
         mut take: impl FnMut(&RetainedMessage) -> bool,
     ) -> RetainedPage {
-        let mut take =
-            |message| take(&RetainedMessage { message, qos: 1, kept: None, stamp: None, publisher: None, unix_s: 0 });
+        let mut take = |message| {
+            take(&RetainedMessage {
+                message,
+                qos: 1,
+                kept: None,
+                deposit: None,
+                stamp: None,
+                publisher: None,
+                unix_s: 0,
+            })
+        };
         self.service().map_or(RetainedPage::End, |service| service.look_up(filter, after, steps, &mut take))
     }
 

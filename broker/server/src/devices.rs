@@ -133,11 +133,11 @@ impl DeviceHost {
     /// # Errors
     /// The ban is too long, or there are too many bans. Nothing has changed.
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-        crate::heavy::run(true, || bans::set(&self.0, kind, who, ban))
+        crate::heavy::run(true, || bans::enforcing::set(&self.0, kind, who, ban))
     }
 
     /// Disconnects the clients that other nodes have banned. `known` counts their changes between the calls.
     pub fn follow_bans(&self, known: &mut u64) {
-        bans::follow_cluster(&self.0, known);
+        bans::enforcing::follow_cluster(&self.0, known);
     }
 }

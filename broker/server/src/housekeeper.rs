@@ -79,8 +79,13 @@ async fn run(hub: Arc<Hub>) {
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
-            bans::follow_cluster(&hub, &mut ban_changes);
+            bans::enforcing::follow_cluster(&hub, &mut ban_changes);
+            if hub.audit.tidy(&hub.plane.node) {
+                let hub = Arc::clone(&hub);
+                tokio::spawn(async move { hub.audit.save(&hub.plane.node).await });
+            }
             hub.quotas.tidy(batch.now_ms);
+            hub.parties.delayed.release(batch.now_ms);
             hub.pulls.forget(batch.now_ms);
             hub.watch.end_leases(batch.now_ms);
             relief::relieve(&hub).await;

@@ -27,12 +27,13 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::{
-    access::{self, Authenticator, Decider, Identity},
+    access::{self, Authenticator, Decider, Identity, without_secret},
     cluster::{replication::Replication, retained_notes::RetainedNotes},
     device_port::DevicePort,
     inspect::{
+        audit::Audit,
         incidents::{Event, Incidents},
-        model::{Kind, cut},
+        model::{AuditEntry, AuditKind, Kind, cut},
         watch::Watch,
     },
     limits::CONTROL_TASKS_MAX,
@@ -67,15 +68,6 @@ pub(crate) struct Later {
     pub(crate) kept: Option<StoredMessage>,
     /// Identity of the publisher, if its rights are checked when the message is due.
     pub(crate) by: Option<Arc<Identity>>,
-}
-
-impl Later {
-    /// Returns true if the publisher still has the right to publish the message.
-    pub(crate) fn is_allowed(&self, hub: &Hub) -> bool {
-        self.by.as_ref().is_none_or(|by| {
-            hub.may_stay(by) && hub.decider.may_publish(by, self.message.topic(), self.qos, self.retain)
-        })
-    }
 }
 
 /// Task of the housekeeper at a set time.
@@ -131,6 +123,7 @@ pub(crate) struct Hub {
     pub(crate) secret: [u8; 32],
     pub(crate) denials: Denials,
     pub(crate) incidents: Incidents,
+    pub(crate) audit: Audit,
     pub(crate) watch: Watch,
     /// Expiry of each listener's certificate, in seconds since 1970.
     pub(crate) certificates: Mutex<BTreeMap<String, i64>>,
@@ -187,6 +180,7 @@ impl Hub {
             secret,
             denials: Denials::default(),
             incidents: Incidents::default(),
+            audit: Audit::default(),
             watch: Watch::default(),
             certificates: Mutex::default(),
             ticked_at_ms: AtomicU64::new(0),
@@ -236,9 +230,35 @@ impl Hub {
         let now_ms = self.plane.clock.now_ms();
         self.incidents.note(now_ms, || self.plane.clock.unix_ms(), event);
         self.watch.tell_event(now_ms, event);
+        if let Some(identity) = event.identity.filter(|_| event.is_denial()) {
+            let what = format!("{} {}", event.detail, cut(event.topic));
+            self.audit_as(AuditKind::Refusal, identity, event.reason, what.trim_end());
+        }
     }
 
-    /// Records a change in the log and as an incident.
+    /// Adds an entry to the audit trail. The next sweep makes it durable.
+    pub(crate) fn audit(&self, kind: AuditKind, by: &Identity, what: &str) {
+        self.audit_as(kind, by, cut(what), what);
+    }
+
+    fn audit_as(&self, kind: AuditKind, by: &Identity, reason: &str, what: &str) {
+        // Only a refusal shows a name that is not proven, which may be a secret in the wrong field.
+        let user = if kind == AuditKind::Refusal { by.username.as_deref().map(without_secret) } else { by.proven() };
+        let rest = if cut(what).len() < what.len() { "…" } else { "" };
+        let entry = AuditEntry {
+            unix_ms: self.plane.clock.unix_ms(),
+            kind,
+            node: cut(&self.node_name()).to_owned(),
+            user: user.map(|name| cut(name).to_owned()),
+            client: cut(&by.client_id).to_owned(),
+            from: by.peer.ip().to_canonical(),
+            what: format!("{}{rest}", cut(what)),
+            count: 1,
+        };
+        self.audit.note(&self.plane.node, reason, entry);
+    }
+
+    /// Records a change in the log, in the audit trail, and as an incident.
     pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
         tracing::info!(
             "Change by {:?} from {}: {}",
@@ -247,6 +267,7 @@ impl Hub {
             cut(what).escape_debug()
         );
         self.note(&Event::of(Kind::Change, by, reason, &what));
+        self.audit(AuditKind::Change, by, what);
     }
 
     /// Returns the result of opening the store.

@@ -46,6 +46,7 @@ mod publish;
 mod pulls;
 mod quotas;
 mod restore;
+pub mod restored;
 pub mod schema;
 mod session;
 mod sys;

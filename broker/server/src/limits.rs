@@ -142,6 +142,12 @@ pub(crate) const SESSION_BYTES: usize = 1024;
 /// Bytes charged for a subscription in addition to its filter.
 pub(crate) const SUBSCRIPTION_BYTES: usize = 192;
 
+/// Bytes charged for the route of a subscription in a cluster, in addition to its texts: the row and its indexes.
+pub(crate) const ROUTE_BYTES: usize = 512;
+
+/// Number of times that a node holds the filter and the scope of a route.
+pub(crate) const ROUTE_COPIES: usize = 3;
+
 /// Bytes charged for each level of a filter: its node in the trie.
 pub(crate) const LEVEL_BYTES: usize = 128;
 
@@ -338,3 +344,22 @@ pub(crate) const WAITING_WILLS_BYTES_MAX: usize = 4 << 20;
 /// Bytes by which a retained message may exceed the stored one while the disk of a node in a cluster takes no writes.
 /// Such a message is not charged to this node, so it must not grow without bounds.
 pub(crate) const UNSTORED_GROWTH_BYTES_MAX: usize = 1024;
+
+/// Maximum number of entries of each kind in the audit trail: about 1 MB.
+pub(crate) const AUDIT_ENTRIES_MAX: usize = 5_000;
+
+/// Number of entries that stay when there were too many. Each removal looks at all entries.
+pub(crate) const AUDIT_ENTRIES_KEPT: usize = 4_500;
+
+/// Time for which repeated sign-ins and refusals share an entry, in milliseconds. A device with a wrong password then
+/// costs two writes an hour.
+pub(crate) const AUDIT_REPEAT_MS: u64 = 3_600_000;
+
+/// Maximum number of new entries for sign-ins, and for refusals, within [`AUDIT_REPEAT_MS`]. The rest is counted.
+pub(crate) const AUDIT_SERIES_MAX: usize = 500;
+
+/// Maximum number of these entries for one address.
+pub(crate) const AUDIT_SERIES_OF_ADDRESS_MAX: usize = 50;
+
+/// Time for which the answer to a change waits for its entry in the audit trail to be durable.
+pub(crate) const AUDIT_PATIENCE: Duration = Duration::from_secs(2);

@@ -183,6 +183,7 @@ impl Found {
                 qos,
                 kept: Some(kept),
                 stamp: schema::retained_stamp(&own.note).map(Box::new),
+                deposit: None,
             };
             match hub.plane.retained.publish(&hub.plane.budget, new, true) {
                 Ok(published) => {

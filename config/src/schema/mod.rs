@@ -71,7 +71,11 @@ mod tests {
                 Default::Nothing { example, .. } => {
                     let value = toml::de::DeValue::parse(example).unwrap_or_else(|why| panic!("{name}: {why}"));
                     let read = key.kind.read(Given::Toml(value.get_ref()), "".as_ref());
-                    read.unwrap_or_else(|why| panic!("{name}: {why}"));
+                    if matches!(&*name, "cluster.join" | "cluster.secret") {
+                        assert!(read.unwrap_err().contains("published example"), "{name}");
+                    } else {
+                        read.unwrap_or_else(|why| panic!("{name}: {why}"));
+                    }
                 }
             }
             assert!(key.doc.ends_with('.') && key.doc.len() <= 240, "{name}: {}", key.doc);

@@ -50,6 +50,10 @@ const SPARE: usize = 4_096;
 pub(crate) struct Taker(pub(crate) Weak<Shared>);
 
 impl Commands for Taker {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listRules", "getScript", "stats", "history", "dryRun", "listResting", "trace", "getState"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let shared = self.0.upgrade().ok_or("the rules of this node have ended")?;

@@ -26,6 +26,8 @@ pub(crate) enum Cluster {
     Status(Only),
     /// Let the running broker join a cluster.
     Join(Join),
+    /// Give all nodes a new secret, without a stop.
+    Rotate(Only),
     /// Let the running broker leave its cluster. The other nodes forget it.
     Leave(Only),
     /// Remove a lost node for good. The node is refused if it is switched on again.
@@ -75,9 +77,10 @@ pub(crate) struct Only {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Join {
-    /// Secret and address of the cluster, as `primer cluster create` prints them.
+    /// Secret and address of the cluster, as `primer cluster create` prints them. A broker that was restored from a
+    /// dump needs none to join the cluster of its configuration.
     #[arg(value_name = "SECRET@HOST")]
-    invitation: String,
+    invitation: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -138,6 +141,7 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
         Cluster::Join(Join { invitation, target }) => tell(&target, "join", &json!({"join": invitation}), |_| {
             "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
         }),
+        Cluster::Rotate(Only { target }) => tell(&target, "rotate", &json!({}), rotated),
         Cluster::Leave(Only { target }) => tell(&target, "leave", &json!({}), |data| {
             let rest = match data["is_configured"].as_bool() {
                 Some(true) => "; remove the secret from its configuration, or it joins again at the next start",
@@ -168,6 +172,16 @@ fn created(data: &Value) -> String {
     };
     let join = text(&data["join"]);
     format!("Start each other node with this line. Whoever has it can join:\n\n  primer serve --join {join}\n{kept}")
+}
+
+fn rotated(data: &Value) -> String {
+    let mut shown = "The cluster has a new secret. Members with a data directory need no change.\n".to_owned();
+    if data["absent"].get(0).is_some() {
+        let absent = joined(&data["absent"], ", ");
+        shown.push_str(&format!("These nodes accept the old secret until they reach another member: {absent}\n"));
+    }
+    shown.push_str(&created(data));
+    shown
 }
 
 fn nodes(data: &Value) -> &[Value] {
@@ -222,6 +236,10 @@ fn status(data: &Value) -> String {
                 "too few answer: start them, or if their data is gone, `primer cluster promote --accept-loss`\n",
             );
         }
+    }
+    for (node, address) in nodes(data).iter().filter_map(|node| Some((node, node["copy_at"].as_str()?))) {
+        let [name, address] = [text(&node["name"]), address].map(plain);
+        shown.push_str(&format!("\ntwo machines run as {name}, the second one at {address}: stop the copy\n"));
     }
     for pair in data["blocked"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let [from, to] = ["from", "to"].map(|end| plain(text(&pair[end])));

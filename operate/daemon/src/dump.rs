@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use primer_broker::journal;
-use primer_dump::{Dumped, Packed, Progress, Restored, Source};
+use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 
 use crate::{
     data::{budget, budget_bytes, leave_to_owner},
@@ -31,6 +31,10 @@ pub(crate) struct Dump {
     /// Compress with gzip; implied if the name of FILE ends in .gz.
     #[arg(long)]
     compress: bool,
+    /// Include the identity of the node, the secret of its cluster, and the passwords of bridges. Whoever has such a
+    /// dump can take the place of the node.
+    #[arg(long)]
+    with_secrets: bool,
     /// Output file; `-` for standard output.
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
@@ -48,6 +52,10 @@ pub(crate) struct Restore {
     /// appended.
     #[arg(long)]
     merge: bool,
+    /// Let the broker connect to its cluster and to the remotes of its bridges at its start. Otherwise it waits for
+    /// `primer cluster join` or `primer bridge resume`, because the original may still be running.
+    #[arg(long)]
+    connect: bool,
     /// Maximum size of the data directory [default: 4G, or half of the free space if that is less]. Existing files in
     /// the directory count as free space.
     #[arg(long, value_parser = budget, env = "PRIMER_DISK_LIMIT")]
@@ -59,11 +67,14 @@ pub(crate) struct Restore {
 
 /// Writes a dump. A file gets its name only when it is complete.
 pub(crate) fn dump(arguments: Dump) -> anyhow::Result<ExitCode> {
-    let Dump { directory, compress, file } = arguments;
+    let Dump { directory, compress, with_secrets, file } = arguments;
+    let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(primer_bridge::entry_without_secrets) };
     let mut reading = primer_dump::open(&directory, Some(Box::new(probe::ask_unchanged)))?;
     let mut shown = Shown::new("dumped");
     let mut write = |out: &mut dyn Write| {
-        primer_dump::dump(&directory, &mut reading, env!("CARGO_PKG_VERSION"), out, &mut |done| shown.show(done))
+        primer_dump::dump(&directory, &mut reading, env!("CARGO_PKG_VERSION"), secrets, out, &mut |done| {
+            shown.show(done);
+        })
     };
     let dumped = if file == Path::new("-") {
         let mut out = Packed::new(io::stdout(), compress);
@@ -123,7 +134,7 @@ fn judge(dumped: &Dumped) -> ExitCode {
 
 /// Creates a data directory from a dump.
 pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
-    let Restore { directory, merge, disk_limit, file } = arguments;
+    let Restore { directory, merge, connect, disk_limit, file } = arguments;
     let budget_bytes = disk_limit.unwrap_or_else(|| budget_bytes(&directory));
     let store = journal::Options { budget_bytes, ..journal::Options::default() };
     let what = primer_dump::Restore {
@@ -131,6 +142,8 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
         store,
         probe: Some(Box::new(probe::ask_unchanged)),
         merge,
+        holds: !connect,
+        redact: primer_bridge::entry_without_secrets,
     };
     let source =
         if file == Path::new("-") { Source::Stream(Box::new(io::stdin())) } else { Source::File(file.clone()) };
@@ -139,6 +152,9 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     leave_to_owner(&directory);
     let restored = restored.with_context(|| format!("{}: nothing was restored", file.display()))?;
     shown.end(&restored.progress);
+    if shown.is_terminal && !connect {
+        eprintln!("the broker will stay alone until `primer cluster join`, or `primer bridge resume NAME`");
+    }
     if shown.is_terminal && merge {
         let Restored { sessions_kept, queues_kept, tables_kept, rows_kept, messages_kept, .. } = restored;
         let Restored { sessions_replaced, tables_replaced, rows_replaced, queues_united, .. } = restored;

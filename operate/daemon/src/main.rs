@@ -69,6 +69,8 @@ enum Command {
     Top(Box<inspect::top::Top>),
     /// Explain why a client does not get a message. Exits with 0 if the message would arrive.
     Why(Box<inspect::why::Why>),
+    /// Show who has changed what, who has signed in, and who was refused.
+    Audit(Box<inspect::audit::Audit>),
     /// Print the packets from and to one client.
     Trace(Box<inspect::trace::Trace>),
     /// Manage, append to and read the logs of a running broker. Without a command, show or change its log level.
@@ -123,6 +125,7 @@ fn main() -> ExitCode {
         Command::Store(what) => store::run(what),
         Command::Top(arguments) => control::unless_unread(inspect::top::run(&arguments)),
         Command::Why(arguments) => control::unless_unread(inspect::why::run(&arguments)),
+        Command::Audit(arguments) => control::unless_unread(inspect::audit::run(&arguments)),
         Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
         Command::Log(arguments) => control::unless_unread(log::run(*arguments).map(|()| ExitCode::SUCCESS)),
         Command::Dashboard(arguments) => http::dashboard(&arguments),

@@ -34,6 +34,18 @@ pub struct Dumped {
     pub files_damaged: u64,
 }
 
+/// Function of table, key and value that returns a value without its secrets, or `None` if the value has none.
+pub type Redact = fn(&str, &str, &[u8]) -> Option<Vec<u8>>;
+
+/// Treatment of the node's identity, of the cluster's secret, and of passwords.
+#[derive(Debug, Clone, Copy)]
+pub enum Secrets {
+    /// The dump has them all, and can take the place of the node.
+    Included,
+    /// The dump has nothing about the node's cluster. The function removes the secrets of other components.
+    LeftOut(Redact),
+}
+
 /// Checks that a directory contains a store.
 ///
 /// # Errors
@@ -64,6 +76,7 @@ pub fn dump(
     directory: &Path,
     reading: &mut Reading,
     program: &str,
+    secrets: Secrets,
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<Dumped, DumpError> {
@@ -71,7 +84,7 @@ pub fn dump(
     writer.begin(program, reading.report().incarnation);
     let state = reading.state();
     let deadlines = Deadlines::of(state);
-    let mut left_out = writer.sessions(state) + writer.queues(state) + writer.tables(state);
+    let mut left_out = writer.sessions(state) + writer.queues(state) + writer.tables(state, secrets);
     let mut gathering = Gathering::default();
     let visited = reading.visit(&mut |state, stored| {
         if writer.error.is_none() {
@@ -159,9 +172,14 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes all tables. Returns the number of invalid entries.
-    fn tables(&mut self, state: &StoreState) -> u64 {
+    fn tables(&mut self, state: &StoreState, secrets: Secrets) -> u64 {
         let mut left_out = 0;
-        for (table, nonsense) in tables::tables(state) {
+        for (mut table, nonsense) in tables::tables_without_hold(state) {
+            match secrets {
+                Secrets::Included => {}
+                Secrets::LeftOut(_) if primer_broker::cluster::is_membership_table(&table.name) => continue,
+                Secrets::LeftOut(redact) => table.redact(redact),
+            }
             left_out += nonsense;
             self.done.tables += 1;
             self.write(&Line::Table(table));

@@ -32,7 +32,7 @@ use std::{io, path::PathBuf};
 use primer::journal::{FolderError, OpenError};
 
 pub use self::{
-    dump::{Dumped, dump, look_for, open},
+    dump::{Dumped, Redact, Secrets, dump, look_for, open},
     foreign::RetainedDump,
     keyed::count_row_records,
     pack::{Packed, unpack},

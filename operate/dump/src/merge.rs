@@ -83,7 +83,7 @@ pub(super) fn merge(
     for (table, nonsense) in tables::tables(existing.state()) {
         restored.left_out += nonsense;
         if inward.has_table(&table.name) {
-            restored.tables_replaced += 1;
+            restored.tables_replaced += u64::from(!table.is_hold());
         } else if inward.check_table(&table).is_ok() {
             restored.tables_kept += 1;
             inward.table(&table)?;

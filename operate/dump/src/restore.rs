@@ -15,7 +15,7 @@ use primer::{
 };
 
 use super::{
-    DumpError, Progress,
+    DumpError, Progress, Redact,
     format::{Header, Line},
     inward::{Inward, Wrong},
     keyed,
@@ -54,6 +54,10 @@ pub struct Restore {
     pub probe: Option<Probe>,
     /// True to keep existing data with names that the dump does not have. Queues of the same name are united.
     pub merge: bool,
+    /// True if the broker is to connect to no cluster and to no remote until an operator says so.
+    pub holds: bool,
+    /// Function with which dumps leave out secrets. A merge keeps a value of which the dump has that form.
+    pub redact: Redact,
 }
 
 impl std::fmt::Debug for Restore {
@@ -120,7 +124,7 @@ fn unreadable(source: std::io::Error) -> DumpError {
 
 fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
     let (mut lines, header) = Lines::begin(input)?;
-    let Restore { directory, store, probe, merge } = what;
+    let Restore { directory, store, probe, merge, holds, redact } = what;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory, probe)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
     let look = || Reading::open(Arc::clone(&folder)).map_err(opened);
@@ -137,7 +141,10 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     let building = Building::begin(&directory).map_err(failed)?;
     let mut inward = Inward::new(new_store(&building, &store, &header, &existing).map_err(opened)?, merge);
     let mut import = LogImport::new(Arc::clone(&folder));
-    while let Some(line) = lines.next()? {
+    while let Some(mut line) = lines.next()? {
+        if let Line::Table(table) = &mut line {
+            table.keep_secrets(existing.state(), redact);
+        }
         let taken = take(line, &there, &mut inward, &mut import)?;
         let number = lines.number;
         taken.map_err(|Wrong { says, expected }| {
@@ -150,6 +157,9 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     restored.progress = lines.progress;
     restored.left_out += lines.left_out;
     logs::write(&mut import, true)?;
+    if holds && !inward.has_table(primer_broker::restored::TABLE) {
+        inward.table(&tables::Table::hold())?;
+    }
     let found =
         if merge { merge::merge(&mut existing, &there, &mut inward, &mut restored)? } else { FoundBatches::default() };
     let mut old_logs = found.into_logs(existing.state(), &folder).map_err(failed)?;
@@ -197,7 +207,7 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
         queues += 1;
         says_something |= queue.says_something() || nonsense > 0;
     }
-    let tables = tables::tables(existing.state()).count() as u64;
+    let tables = tables::tables_without_hold(existing.state()).count() as u64;
     let mut found = FoundRows::default();
     let mut records = 0;
     let mut rows = 0;

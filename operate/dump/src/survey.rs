@@ -235,7 +235,7 @@ impl Survey {
 
     fn take_tables(&mut self, state: &StoreState, tables_max: usize, by_entries: bool) {
         let mut all = Vec::new();
-        for (table, nonsense) in tables::tables(state) {
+        for (table, nonsense) in tables::tables_without_hold(state) {
             self.records_damaged += nonsense;
             let name = table.name.to_string();
             let entries = table.entries.len() as u64;

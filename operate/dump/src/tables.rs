@@ -6,10 +6,11 @@ use primer::{
     journal::{Change, QueueState, StoreState, read_table_name, table_name},
     limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
+use primer_broker::restored;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DumpError,
+    DumpError, Redact,
     format::Base64,
     inward::{Inward, Wrong, wrong},
 };
@@ -35,6 +36,37 @@ pub(super) struct Entry<'a> {
 }
 
 impl Table<'_> {
+    /// Returns the table that keeps a restored broker from connecting.
+    pub(super) fn hold() -> Self {
+        let held = Entry { key: restored::HELD.into(), value: Base64(b"1".into()) };
+        Self { name: restored::TABLE.into(), entries: vec![held] }
+    }
+
+    pub(super) fn is_hold(&self) -> bool {
+        self.name == restored::TABLE
+    }
+
+    pub(super) fn redact(&mut self, redact: Redact) {
+        for Entry { key, value } in &mut self.entries {
+            if let Some(redacted) = redact(&self.name, key, &value.0) {
+                value.0 = redacted.into();
+            }
+        }
+    }
+
+    /// Takes the values of a store in place of their redacted forms.
+    pub(super) fn keep_secrets(&mut self, state: &StoreState, redact: Redact) {
+        let Some((_, existing)) = state.queues().find(|(_, one)| read_table_name(&one.name) == Some(&self.name)) else {
+            return;
+        };
+        for Entry { key, value } in &mut self.entries {
+            let whole = existing.entries.get(key.as_bytes());
+            if let Some(whole) = whole.filter(|whole| redact(&self.name, key, whole).as_deref() == Some(&value.0)) {
+                value.0 = whole.to_vec().into();
+            }
+        }
+    }
+
     /// Returns the bytes of all keys and values.
     pub(super) fn bytes(&self) -> usize {
         self.entries.iter().map(|Entry { key, value }| key.len() + value.0.len()).sum()
@@ -45,6 +77,11 @@ impl Table<'_> {
 /// the broker creates a table on first use.
 pub(super) fn tables(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
     state.queues().filter(|(_, queue)| !queue.entries.is_empty()).filter_map(|(_, queue)| table_of(queue))
+}
+
+/// Returns the tables of a store that have data. The hold of an earlier restore is none.
+pub(super) fn tables_without_hold(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
+    tables(state).filter(|(table, _)| !table.is_hold())
 }
 
 /// Reads a table. Entries beyond the limits count as invalid: a dump with such entries could not be restored.

@@ -141,7 +141,11 @@ pub(crate) async fn route(
         Access::Metrics | Access::Open => return Ok(next.run(request).await),
     };
     let caller = Caller::of(&app, request.headers(), peer.address).await?;
-    caller.require(role)?;
+    let path = percent_decode_str(request.uri().path().trim_start_matches("/api/v5")).decode_utf8_lossy();
+    let what = format!("{} {path}", request.method());
+    let refused =
+        |_: &ApiError| app.console.note_refusal(&caller.actor, &format!("{what} needs the role {}", role.name()));
+    caller.require(role).inspect_err(refused)?;
     peer.is_known.store(true, Relaxed);
     request.extensions_mut().insert(caller.clone());
     if request.method().is_safe() {
@@ -161,19 +165,16 @@ pub(crate) async fn route(
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     let change = tokio::spawn(async move {
-        let path = request.uri().path();
-        let what = format!(
-            "{} {}",
-            request.method(),
-            percent_decode_str(path.trim_start_matches("/api/v5")).decode_utf8_lossy()
-        );
         let response = next.run(request).await;
         match response.extensions().get() {
-            _ if response.status().is_client_error() => {}
             Some(Audit::Nothing) => {}
+            _ if response.status().is_client_error() => {
+                app.console.note_refusal(&caller.actor, &format!("failed: {what}"));
+            }
             Some(Audit::Detail(detail)) => app.console.note_change(&caller.actor, &format!("{what} {detail}")),
             None => app.console.note_change(&caller.actor, &what),
         }
+        app.console.save_audit().await;
         drop(permit);
         response
     });

@@ -190,10 +190,10 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Trims the oldest tenth of the unleased messages, to free memory for other sessions. A queue that rejects new
-    /// messages keeps all messages.
-    pub fn thin_out(&mut self) {
+    /// messages keeps all messages. Returns the number of trimmed messages.
+    pub fn thin_out(&mut self) -> usize {
         if self.bounds.overflow == OverflowPolicy::Reject {
-            return;
+            return 0;
         }
         let ready = self.len() - self.leased_count;
         let trimmed = (0..ready.div_ceil(10)).take_while(|_| self.pop_ready()).count();
@@ -201,6 +201,7 @@ impl<T: Item> Backlog<T> {
             self.note_dropped().overflow += trimmed as u64;
         }
         give_back(&mut self.entries, BUSY_CAPACITY_MAX);
+        trimmed
     }
 
     /// Leases the oldest message that is neither leased nor expired.
@@ -367,6 +368,12 @@ impl<T: Item> Backlog<T> {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.leased_bytes + self.ready_bytes + self.stored_bytes()
+    }
+
+    /// Returns the bytes of the leased messages.
+    #[must_use]
+    pub const fn leased_bytes(&self) -> usize {
+        self.leased_bytes
     }
 
     /// Returns true if a message is waiting to be leased.

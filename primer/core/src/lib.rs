@@ -23,6 +23,7 @@ pub mod readable;
 pub mod recent;
 pub mod retained_topics;
 pub mod row;
+pub mod scope;
 pub mod text;
 pub mod topic;
 pub mod trie;

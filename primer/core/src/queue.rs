@@ -39,6 +39,7 @@ use std::collections::BTreeMap;
 
 pub use self::{
     dedupe::Dedupe,
+    dedupe::id_of_user,
     end_lease::{Receipt, Stale},
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     peek::{Peeked, Standing},
@@ -465,7 +466,8 @@ impl<T: Content> Queue<T> {
     /// Returns the bytes of memory that the messages take.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>()
+        let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.bytes);
+        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>() + of_ids
     }
 
     /// Returns the counters.

@@ -3,7 +3,10 @@
 //! The sender numbers its messages and sends those without an answer again on every new connection. A message names the
 //! unanswered one before it. A receiver that lacks that message ignores the later one, so that no gap can appear.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use crate::{
     id::NodeId,
@@ -13,6 +16,35 @@ use crate::{
 
 /// Answer of the node that received a message: accepted, or refused with a reason code of MQTT 5.0.
 pub type Answer = Result<(), u8>;
+
+/// Answer to a message, with the share groups that have not taken it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reply {
+    /// Result for the rest of the audience.
+    pub answer: Answer,
+    /// Groups for which the sender has to find another node, each with the reason code of its refusal.
+    pub returned: Vec<(Arc<str>, u8)>,
+}
+
+impl Reply {
+    /// Creates the reply from the answers of the share groups, in the order of the audience, and the answer for
+    /// everything else.
+    #[must_use]
+    pub fn new(audience: &Audience, answer: Answer, of_groups: impl IntoIterator<Item = Answer>) -> Self {
+        let mut refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, one)| Some((group, one.err()?)));
+        if audience.is_one_group() {
+            // Older nodes send nothing else, and read the answer alone.
+            return refusals.next().map_or(answer, |(_, code)| Err(code)).into();
+        }
+        Self { answer, returned: refusals.map(|(group, code)| (Arc::clone(group), code)).collect() }
+    }
+}
+
+impl From<Answer> for Reply {
+    fn from(answer: Answer) -> Self {
+        Self { answer, returned: Vec::new() }
+    }
+}
 
 /// Refusal of a message for share groups that have no members at the receiver any more: "No matching subscribers"
 /// (MQTT 5.0, 2.4).
@@ -41,11 +73,13 @@ pub struct Forward<C> {
 pub struct Parcel<C> {
     /// Length of the message in bytes.
     pub bytes: usize,
-    /// Subscribers at the receiver that get the message: one share group, or all other subscribers.
+    /// Subscribers at the receiver that get the message.
     pub audience: Audience,
+    /// Topic of a message for share groups, for the choice of another member; empty for other messages.
+    pub topic: Box<str>,
     /// Topic and content.
     pub content: C,
-    /// Nodes that had no member of the share group for this message, or have refused it.
+    /// Nodes that had no member of the share groups for this message, or have refused it.
     pub tried: Vec<NodeId>,
     /// Last refusal by one of these nodes. The publisher gets the refusal if no other node takes the message.
     pub refusal: Option<u8>,
@@ -55,8 +89,14 @@ pub struct Parcel<C> {
 
 impl<C> Parcel<C> {
     /// Creates a message that no node has got yet.
-    pub const fn new(bytes: usize, audience: Audience, content: C) -> Self {
-        Self { bytes, audience, content, tried: Vec::new(), refusal: None, may_use_reserve: false }
+    pub fn new(bytes: usize, audience: Audience, content: C) -> Self {
+        let topic = Box::default();
+        Self { bytes, audience, topic, content, tried: Vec::new(), refusal: None, may_use_reserve: false }
+    }
+
+    /// Returns the bytes that count against [`OUTGOING_BYTES_MAX`].
+    fn charge(&self) -> usize {
+        PARCEL_BYTES + self.bytes + self.audience.bytes()
     }
 }
 
@@ -101,7 +141,7 @@ impl<C: Clone> Outgoing<C> {
         }
         let after = self.waiting.back().map_or(0, |(number, _)| *number);
         self.last += 1;
-        self.bytes += parcel.bytes + PARCEL_BYTES;
+        self.bytes += parcel.charge();
         let number = self.last;
         let audience = parcel.audience.clone();
         let content = parcel.content.clone();
@@ -130,8 +170,19 @@ impl<C: Clone> Outgoing<C> {
     /// Removes and returns a message that was answered; `None` if the message was answered before.
     pub fn answered(&mut self, number: u64) -> Option<Parcel<C>> {
         let (_, parcel) = self.waiting.remove(self.place(number)?)?;
-        self.bytes -= parcel.bytes + PARCEL_BYTES;
+        self.bytes -= parcel.charge();
         Some(parcel)
+    }
+
+    /// Leaves only `groups` in the audience of an unanswered message. Removes a message that has no audience left.
+    pub fn keep_groups(&mut self, number: u64, groups: Vec<Arc<str>>) {
+        let Some((_, parcel)) = self.place(number).and_then(|place| self.waiting.get_mut(place)) else { return };
+        self.bytes -= parcel.charge();
+        parcel.audience.groups = groups;
+        self.bytes += parcel.charge();
+        if parcel.audience.groups.is_empty() && !parcel.audience.has_subscribers {
+            self.answered(number);
+        }
     }
 
     /// Returns an unanswered message.
@@ -168,12 +219,12 @@ impl<C: Clone> Outgoing<C> {
 }
 
 /// Action of the receiver for a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Arrival {
     /// Process the message, and answer.
     New,
     /// Repeat this answer.
-    Answered(Answer),
+    Answered(Reply),
     /// Nothing. The message is being processed, or an earlier one is missing.
     Ignored,
 }
@@ -183,8 +234,8 @@ pub enum Arrival {
 pub struct Incoming {
     last: u64,
     processing: BTreeSet<u64>,
-    /// Reasons of refusals that the sender may not know yet.
-    refused: BTreeMap<u64, u8>,
+    /// Refusals, in whole or in part, that the sender may not know yet.
+    refused: BTreeMap<u64, Reply>,
 }
 
 impl Incoming {
@@ -195,8 +246,8 @@ impl Incoming {
         if number <= self.last {
             return match self.refused.get(&number) {
                 _ if self.processing.contains(&number) => Arrival::Ignored,
-                Some(why) => Arrival::Answered(Err(*why)),
-                None => Arrival::Answered(Ok(())),
+                Some(reply) => Arrival::Answered(reply.clone()),
+                None => Arrival::Answered(Ok(()).into()),
             };
         }
         if after > self.last {
@@ -208,12 +259,12 @@ impl Incoming {
     }
 
     /// Records the answer to a message. Returns false if the message is not being processed.
-    pub fn answer(&mut self, number: u64, answer: Answer) -> bool {
+    pub fn answer(&mut self, number: u64, reply: &Reply) -> bool {
         if !self.processing.remove(&number) {
             return false;
         }
-        if let Err(why) = answer {
-            self.refused.insert(number, why);
+        if reply.answer.is_err() || !reply.returned.is_empty() {
+            self.refused.insert(number, reply.clone());
         }
         true
     }
@@ -236,13 +287,15 @@ mod tests {
         assert_eq!(incoming.receive(&c), Arrival::Ignored, "the second is missing");
         // The connection is lost before any answer: everything is sent again.
         let again: Vec<_> = outgoing.unanswered().collect();
-        assert_eq!(again, [a.clone(), b.clone(), c]);
+        assert_eq!(again, [a.clone(), b.clone(), c.clone()]);
         let arrivals: Vec<Arrival> = again.iter().map(|forward| incoming.receive(forward)).collect();
         assert_eq!(arrivals, [Arrival::Ignored, Arrival::New, Arrival::New], "the first is being processed");
-        assert!(incoming.answer(b.number, Err(0x97)) && incoming.answer(a.number, Ok(())));
-        assert!(!incoming.answer(a.number, Ok(())), "one answer is enough");
-        assert_eq!(incoming.receive(&a), Arrival::Answered(Ok(())));
-        assert_eq!(incoming.receive(&b), Arrival::Answered(Err(0x97)));
+        let [accepted, refused] = [Ok(()), Err(0x97)].map(Reply::from);
+        let in_part = Reply { answer: Ok(()), returned: vec![("$share/g/#".into(), NO_MEMBERS)] };
+        assert!(incoming.answer(b.number, &refused) && incoming.answer(a.number, &accepted));
+        assert!(!incoming.answer(a.number, &accepted), "one answer is enough");
+        assert!(incoming.answer(c.number, &in_part));
+        assert_eq!([a, b, c].map(|one| incoming.receive(&one)), [accepted, refused, in_part].map(Arrival::Answered));
     }
 
     #[test]
@@ -251,7 +304,7 @@ mod tests {
         let mut incoming = Incoming::default();
         let first = push(&mut outgoing, 'a');
         incoming.receive(&first);
-        incoming.answer(first.number, Err(0x97));
+        incoming.answer(first.number, &Err(0x97).into());
         assert!(outgoing.answered(first.number).is_some() && outgoing.answered(first.number).is_none());
         let second = push(&mut outgoing, 'b');
         assert_eq!((second.after, second.oldest), (0, 2));

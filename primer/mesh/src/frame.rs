@@ -2,7 +2,7 @@
 
 use crate::{
     feed::{Batch, Difference, Known},
-    forwards::{Answer, Forward},
+    forwards::{Forward, Reply},
     id::{NodeId, Origin},
     routes::Audience,
 };
@@ -74,7 +74,7 @@ pub enum Frame<V, C> {
         /// Number of the last message.
         last: u64,
         /// Result at the receiver.
-        answer: Answer,
+        reply: Reply,
     },
     /// Message that needs no answer and is not repeated (QoS 0).
     Live(Audience, C),

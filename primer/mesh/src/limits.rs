@@ -10,8 +10,12 @@ pub const FORGET_EVERY_MS: u64 = 3600 * 1000;
 /// each connection would otherwise fill the memory of all nodes.
 pub const DELETION_BYTES_MAX: usize = 32 << 20;
 
-/// Bytes of deletions that stay when there were too many. Forgetting many at once saves the disk a write for each.
-pub const DELETION_BYTES_LOW: usize = 31 << 20;
+/// Divisor of a node's memory limit for the bytes of its deletions. The store has a copy of each in memory as well.
+pub const DELETIONS_MEMORY_PART: usize = 32;
+
+/// Divisor for the room that is made when there are too many deletions. Forgetting many at once saves the disk a write
+/// for each.
+pub const DELETIONS_SPARE_PART: usize = 32;
 
 /// Bytes that a remembered deletion counts for beside its key.
 pub const DELETION_OVERHEAD_BYTES: usize = 256;
@@ -26,6 +30,10 @@ pub const DIFFERENCE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of routes of a node. Above this number, levels of filters are replaced by `+`, so that a node with a
 /// million subscriptions does not fill the memory of all others.
 pub const ROUTES_MAX: usize = 10_000;
+
+/// Maximum bytes of the scopes in one route: about 100 devices with a rule each. Each change sends all of them. A route
+/// with more gets all messages of its filter, and its node finds out who may read them.
+pub const READERS_BYTES_MAX: usize = 8 << 10;
 
 /// Maximum size of the unanswered messages for one node, in bytes: 16 MiB. A node that has stopped answering does not
 /// fill the memory of the others.

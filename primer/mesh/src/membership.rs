@@ -45,6 +45,8 @@ pub struct ObservedMember {
     pub is_witness: bool,
     /// True if the version of the node replicates queues.
     pub has_queues: bool,
+    /// True if sessions at the node may belong to users.
+    pub has_users: bool,
     /// Part of the node in logs; `None` until its life is durable, and for an older version.
     pub logs: Option<LogMember>,
 }

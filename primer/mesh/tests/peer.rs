@@ -7,6 +7,7 @@ mod peer;
 use primer_mesh::{
     frame::Frame,
     mesh::{ConnectionId, Mesh, Output, Value},
+    routes::Reach,
     wire::Encoder,
 };
 use proptest::prelude::*;
@@ -34,7 +35,7 @@ fn conversation() -> Vec<u8> {
     for step in 0..20 {
         let now_ms = 1_000 + step * 50;
         frames(&mut one).into_iter().for_each(|frame| other.handle_frame(now_ms, CONNECTION, frame));
-        other.publish("a/b", step % 2 == 0, 1, &Text(vec![2]));
+        other.publish("a/b", &Reach::default(), step % 2 == 0, 1, &Text(vec![2]));
         other.write(now_ms, &[step as u8 % 3], Text(vec![3; 40]));
         for frame in frames(&mut other) {
             encoder.push(now_ms, &frame);

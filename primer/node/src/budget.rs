@@ -2,7 +2,10 @@
 //!
 //! The budget only counts. Its users decide what to do when the budget is spent.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 /// Share of one owner, as a multiple of the free bytes.
 const SHARE: usize = 4;
@@ -75,10 +78,52 @@ impl Budget {
         stored > room.saturating_sub(stored).saturating_mul(SHARE as u64)
     }
 
+    /// Returns true if an owner of `own` of some kind of thing has its share, when `left` more of them fit.
+    #[must_use]
+    pub const fn has_share(own: usize, left: usize) -> bool {
+        own > left.saturating_mul(SHARE)
+    }
+
+    /// Returns the bytes that still fit until the node [lacks room to keep](Self::lacks_room_to_keep) messages.
+    #[must_use]
+    pub fn room_to_keep(&self) -> usize {
+        let free = self.limit.saturating_sub(self.used());
+        // Each further byte also takes `SHARE` bytes from the share.
+        free.saturating_mul(SHARE).saturating_sub(self.kept.load(Ordering::Relaxed)) / (SHARE + 1)
+    }
+
+    /// Returns the bytes that still fit until the node [lacks disk to keep](Self::lacks_disk_to_keep) messages.
+    #[must_use]
+    pub fn disk_to_keep(&self, taken: u64, room: u64) -> usize {
+        let stored = taken.min(self.stored.load(Ordering::Relaxed) as u64);
+        let share = room / (SHARE as u64 + 1) * SHARE as u64;
+        usize::try_from(share.saturating_sub(stored)).unwrap_or(usize::MAX)
+    }
+
     /// Returns true if the node should accept no further data.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         self.used() >= self.limit
+    }
+}
+
+/// Amount that counts against a budget until the deposit is dropped.
+#[derive(Debug)]
+pub struct Deposit(Arc<Budget>, Charge);
+
+impl Deposit {
+    /// Charges an amount to a budget.
+    #[must_use]
+    pub fn new(budget: &Arc<Budget>, amount: usize) -> Self {
+        let mut charge = Charge::default();
+        charge.set(budget, amount);
+        Self(Arc::clone(budget), charge)
+    }
+}
+
+impl Drop for Deposit {
+    fn drop(&mut self) {
+        self.1.set(&self.0, 0);
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
 pub use primer_core::queue::name;
 
 pub use crate::{
-    budget::{Budget, Charge},
+    budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{Carrying, Commands, execute, refuse},
     delayed::DelayedStore,

@@ -38,6 +38,8 @@ impl Node {
     /// # Panics
     /// Panics outside of a tokio runtime.
     pub fn join(&self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
+        // Without a face, nothing stores the retained messages.
+        self.inner.saved_rows.lock().drop_history();
         let cluster = self.prepare_to_join(options, transport);
         self.run_cluster();
         cluster
@@ -50,7 +52,7 @@ impl Node {
         let redundancy = options.redundancy;
         let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
         // First, so that no task finds the cluster without its rows, or without a view.
-        cluster.restore_rows(&self.inner.saved_rows);
+        cluster.restore_rows(&self.inner.saved_rows, self.inner.budget.limit());
         self.inner.join(cluster.clone());
         cluster.begin();
         self.replicate_queues(&cluster, redundancy);

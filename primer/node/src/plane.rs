@@ -1,30 +1,11 @@
 //! Node as a face uses it: with the subscriptions of network clients, retained messages and delayed messages.
 
-use std::{borrow::Cow, sync::Arc};
-
-use primer_core::trie::TrieError;
+use std::sync::Arc;
 
 use crate::{
-    budget::Budget,
-    clock::Clock,
-    cluster::Confirmation,
-    delayed::DelayedStore,
-    drops::Drops,
-    journal::Journal,
-    node::Node,
-    retained_store::RetainedStore,
-    routes::{Routes, SubscriberKey},
+    budget::Budget, clock::Clock, delayed::DelayedStore, drops::Drops, journal::Journal, node::Node,
+    retained_store::RetainedStore, routes::Routes,
 };
-
-/// Returns the changed filters, each as one text.
-fn common<'f>(filters: &[(&'f str, Option<&'f str>)], has_changed: impl Iterator<Item = bool>) -> Vec<Cow<'f, str>> {
-    let changed = filters.iter().zip(has_changed).filter(|(_, changed)| *changed);
-    let whole = |(filter, group): &(&'f str, Option<&'f str>)| match group {
-        Some(group) => Cow::Owned(format!("$share/{group}/{filter}")),
-        None => Cow::Borrowed(*filter),
-    };
-    changed.map(|(filter, _)| whole(filter)).collect()
-}
 
 /// Limits of a node.
 #[derive(Debug, Clone)]
@@ -76,45 +57,6 @@ impl<S, D> Plane<S, D> {
             drops: Arc::clone(&queues.inner.drops),
             node: queues,
         }
-    }
-
-    /// Adds subscriptions of one subscriber, as [`Routes::subscribe`] does, and tells the other nodes of the cluster.
-    /// Also returns what the answer to the subscriber has to wait for.
-    pub fn subscribe<'f>(
-        &self,
-        key: SubscriberKey,
-        subscriptions: Vec<(&'f str, Option<&'f str>, S)>,
-    ) -> (Vec<Result<bool, TrieError>>, Option<Arc<Confirmation>>) {
-        let Some(cluster) = self.node.cluster() else {
-            return (self.routes.subscribe(key, subscriptions.into_iter()), None);
-        };
-        let filters: Vec<_> = subscriptions.iter().map(|(filter, group, _)| (*filter, *group)).collect();
-        let answers = self.routes.subscribe(key, subscriptions.into_iter());
-        let is_new = answers.iter().map(|answer| *answer == Ok(true));
-        let confirmation = cluster.subscribe(common(&filters, is_new).iter().map(|filter| &**filter));
-        (answers, confirmation)
-    }
-
-    /// Tells the other nodes about subscriptions that were made before the node joined its cluster. The filters include
-    /// `$share/GROUP/`.
-    pub fn announce<'f>(&self, filters: impl Iterator<Item = &'f str>) {
-        if let Some(cluster) = self.node.cluster() {
-            // No acknowledgement depends on the confirmation.
-            let _ = cluster.subscribe(filters);
-        }
-    }
-
-    /// Removes subscriptions of one subscriber, as [`Routes::unsubscribe`] does, and tells the other nodes.
-    pub fn unsubscribe<'f>(
-        &self,
-        key: SubscriberKey,
-        filters: impl Iterator<Item = (&'f str, Option<&'f str>)>,
-    ) -> Vec<bool> {
-        let Some(cluster) = self.node.cluster() else { return self.routes.unsubscribe(key, filters) };
-        let filters: Vec<_> = filters.collect();
-        let existed = self.routes.unsubscribe(key, filters.iter().copied());
-        cluster.unsubscribe(common(&filters, existed.iter().copied()).iter().map(|filter| &**filter));
-        existed
     }
 
     /// Returns the durable store; `None` for a node in memory.

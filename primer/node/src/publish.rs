@@ -13,7 +13,7 @@ use primer_core::{
 
 use crate::{
     calls,
-    cluster::{Arrived, Confirmation, Forwarded, Receivers},
+    cluster::{Arrived, Confirmation, Forwarded, Reach, Receivers},
     drops::Reason,
     ingress::{Admission, Product},
     log_port::PreparedRecord,
@@ -25,8 +25,8 @@ use crate::{
 
 /// Server for a network protocol, which has subscribers of its own.
 pub trait Face: Send + Sync + std::fmt::Debug {
-    /// Publishes messages of the host program to the subscribers of the face and to its retained store. Adds changes
-    /// for the store to `along`, if given.
+    /// Publishes messages of the host program to the subscribers of the face, to its retained store, and to other
+    /// nodes. Adds changes for the store to `along`, if given.
     ///
     /// # Errors
     /// Returns the first refusal of a destination.
@@ -229,7 +229,8 @@ impl Node {
         let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
         let mut reached = false;
         let mut wakers = Vec::new();
-        let cluster = self.cluster().filter(|cluster| cluster.has_routes());
+        // A face sends the messages to other nodes by itself, because it knows which share groups it has served.
+        let cluster = self.cluster().filter(|cluster| cluster.has_routes() && inner.face().is_none());
         for (message, sent) in messages {
             if is_answer(message) {
                 reached |= calls::deliver(inner, message);
@@ -239,7 +240,7 @@ impl Node {
             if let Some(cluster) = cluster {
                 let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
                 if let (Some(Receivers::Awaited(sent)), Some(along)) =
-                    (cluster.publish(&[forwarded], &mut wakers).pop(), &mut along)
+                    (cluster.publish(&[forwarded], &Reach::default(), &mut wakers).pop(), &mut along)
                 {
                     along.confirmations.push(sent);
                 }

@@ -11,7 +11,7 @@ use primer_core::{
 };
 
 use crate::{
-    budget::{Budget, Charge},
+    budget::{Budget, Charge, Deposit},
     cluster::Stamp,
     journal,
 };
@@ -34,6 +34,17 @@ pub struct RetainedMessage {
     pub publisher: Option<Arc<str>>,
     /// Time of the publish in seconds since 1970; 0 if unknown.
     pub unix_s: u32,
+    /// Charge to the user who has published the message at this node, since its start.
+    pub deposit: Option<Arc<Deposit>>,
+}
+
+impl RetainedMessage {
+    /// Returns the approximate bytes that a message takes in the store.
+    #[must_use]
+    pub fn cost_of(message: &Message) -> usize {
+        let deadline = if message.expires_at_ms() == NEVER_MS { 0 } else { ENTRY_OVERHEAD_BYTES };
+        message.len() + 2 * message.topic().len() + ENTRY_OVERHEAD_BYTES + deadline
+    }
 }
 
 /// Result of publishing a retained message.
@@ -282,12 +293,7 @@ impl RetainedState {
 }
 
 fn cost(kept: &RetainedMessage) -> usize {
-    let deadline = if kept.message.expires_at_ms() == NEVER_MS { 0 } else { ENTRY_OVERHEAD_BYTES };
-    kept.message.len()
-        + 2 * kept.message.topic().len()
-        + ENTRY_OVERHEAD_BYTES
-        + deadline
-        + kept.publisher.as_deref().map_or(0, str::len)
+    RetainedMessage::cost_of(&kept.message) + kept.publisher.as_deref().map_or(0, str::len)
 }
 
 #[cfg(test)]
@@ -306,7 +312,11 @@ mod tests {
         message: Message,
         kept: Option<journal::StoredMessage>,
     ) -> Result<Published, Refused> {
-        store.publish(budget, RetainedMessage { message, qos: 0, kept, stamp: None, publisher: None, unix_s: 0 }, false)
+        store.publish(
+            budget,
+            RetainedMessage { message, qos: 0, kept, deposit: None, stamp: None, publisher: None, unix_s: 0 },
+            false,
+        )
     }
 
     /// Regression: deadlines of replaced, deleted and refused messages stayed, and no limit covered them.

@@ -11,6 +11,8 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
+use crate::bridge::fixture::{Edge, reader};
+
 fn url(remote: &Broker) -> String {
     format!("mqtt://{}", remote.addr())
 }
@@ -234,4 +236,22 @@ fn an_imported_bridge_runs_against_mosquitto() {
     eventually("the state is 1", || state.recv().text() == "1");
     drop(edge);
     assert_next(&mut there, "site/online", "0");
+}
+
+/// Regression: the remote reached the local queues through a mapping to `#`, and a local client those of the remote.
+#[test]
+fn a_wildcard_never_makes_a_topic_begin_with_a_dollar() {
+    let far = Broker::start();
+    let edge = Edge::to(far.port(), "in = [{ topic = 'down/#', to = '#' }]\nout = [{ topic = 'up/#', to = '#' }]");
+    edge.await_status("state", "connected");
+    for (from, to, prefix) in [(far.addr(), edge.addr(), "down"), (edge.addr(), far.addr(), "up")] {
+        let mut readers = ["$queue/jobs", "plain"].map(|filter| reader(to, filter));
+        let mut publisher = Client::v5(from, "");
+        eventually("the bridge has subscribed", || publisher.publish(&format!("{prefix}/a"), "", 1) == 0);
+        for topic in ["$queue/jobs", "plain"] {
+            publisher.publish(&format!("{prefix}/{topic}"), "x", 1);
+        }
+        readers[1].recv();
+        readers[0].expect_no_publish_before_ping();
+    }
 }

@@ -7,7 +7,7 @@ use std::{
     process::Output,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -105,6 +105,8 @@ struct Ways {
     cut: [AtomicBool; 2],
     /// Speed in kilobytes per second; 0 for no limit.
     speed: AtomicU32,
+    /// Bytes that have passed in both directions.
+    passed: AtomicUsize,
     is_over: AtomicBool,
 }
 
@@ -147,6 +149,11 @@ impl Relay {
         self.ways.speed.store(speed, Ordering::Relaxed);
     }
 
+    /// Returns the bytes that have passed in both directions.
+    pub(crate) fn passed(&self) -> usize {
+        self.ways.passed.load(Ordering::Relaxed)
+    }
+
     /// Lets all bytes pass again.
     pub(crate) fn heal(&self) {
         self.ways.cut.iter().for_each(|cut| cut.store(false, Ordering::Relaxed));
@@ -173,6 +180,7 @@ fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
         match from.read(&mut buffer[..room]) {
             Ok(0) => break,
             Ok(len) if to.write_all(&buffer[..len]).is_ok() => {
+                ways.passed.fetch_add(len, Ordering::Relaxed);
                 thread::sleep(Duration::from_micros((len as u64 * 1_000).checked_div(speed.into()).unwrap_or(0)));
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}

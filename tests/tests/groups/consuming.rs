@@ -139,6 +139,7 @@ fn a_session_that_is_away_holds_nothing_of_a_queue() {
     push(&broker, JOBS, &["a"]);
     assert_eq!(first.recv().text(), "a");
     first.abort();
+    let _line = broker.wait_for_line("Client first disconnected");
     push(&broker, JOBS, &["b"]);
     let mut second = worker(&broker, Version::V5, "second", JOBS, 1);
     let again = second.recv();

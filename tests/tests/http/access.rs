@@ -24,7 +24,7 @@ fn rank(method: &str, path: &str) -> usize {
     match method {
         _ if has("}/shadow") => 2,
         _ if !has("/api/") || has("/login /status /prometheus") => 0,
-        "get" if has("/config /users /keys") => 3,
+        "get" if has("/config /users /keys /audit") => 3,
         "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records }/last }/csv") => 2,
         "get" => 1,
         _ if has("/logout") => 1,
@@ -178,4 +178,25 @@ fn a_trace_shows_no_new_secret() {
         client.recv().text().contains("secret")
             && !lines.find(|line| line.contains("PUBLISH reply")).expect("the answer").contains("secret")
     );
+}
+
+/// Regression: a banned user could still sign in.
+#[test]
+fn a_ban_ends_the_sign_ins_of_a_user_and_the_audit_trail_has_all_of_it() {
+    let broker = configured(USERS, &[]);
+    let administrator = Http::as_role(&broker, "administrator");
+    let stranger = Http::of(&broker);
+    let token = stranger.expect(&login("alice", "a"), 200, &[]).json()["token"].take();
+    let alice = stranger.with(&format!("Authorization: Bearer {}", token.as_str().expect("a token")));
+    alice.expect("GET audit", 403, &[]);
+    alice.expect(r#"POST banned {"as":"clientid","who":"http_api"}"#, 200, &[]);
+    alice.expect("GET me", 200, &[]);
+    administrator.expect(r#"POST banned {"as":"username","who":"alice"}"#, 200, &[]);
+    alice.expect("GET me", 401, &["BAD_TOKEN"]);
+    stranger.expect(&login("alice", "a"), 401, &[]);
+    let entries = administrator.expect("GET audit?user=alice", 200, &[]).json()["data"].take();
+    let whats: Vec<_> = entries.as_array().expect("a list").iter().map(|entry| &entry["what"]).collect();
+    let refused = "GET /audit needs the role administrator";
+    assert_eq!(whats, ["sign-in over HTTP", "POST /banned http_api", refused, "with a password"]);
+    administrator.expect("GET audit?kind=change", 200, &["POST /banned alice"]);
 }

@@ -47,9 +47,28 @@ impl Filters {
     pub(super) fn overlap(&self, filter: &str) -> bool {
         self.0.lies(filter.split('/'), true, Lies::Overlaps)
     }
+
+    /// Returns all filters in the set.
+    pub(super) fn all(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        self.0.collect(&mut Vec::new(), &mut all);
+        all
+    }
 }
 
 impl Node {
+    /// Appends the filters below this node, which has the levels `path` above it.
+    fn collect<'n>(&'n self, path: &mut Vec<&'n str>, all: &mut Vec<String>) {
+        if self.ends {
+            all.push(path.join("/"));
+        }
+        for (level, node) in &self.next {
+            path.push(level);
+            node.collect(path, all);
+            path.pop();
+        }
+    }
+
     /// Returns true if a filter below this node has the relation `how` to the remaining levels of the other filter.
     fn lies(&self, mut levels: Split<'_, char>, is_first: bool, how: Lies) -> bool {
         let has_rest = self.next.contains_key("#");

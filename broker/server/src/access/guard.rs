@@ -24,7 +24,7 @@ use primer_core::address::rule_topic;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 use super::{
-    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Ruling, Standing, is_its, is_sys,
+    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Ruling, Scope, Standing, is_its, is_sys,
 };
 
 /// Options of a [`Guard`].
@@ -364,6 +364,10 @@ impl Decider for Guard {
     fn may_read(&self, identity: &Identity, topic: &str) -> bool {
         self.decide(identity, |rights| rights.may_read(topic), |acl| acl.may_read(client(identity), topic))
             .unwrap_or(true)
+    }
+
+    fn scope(&self, identity: &Identity, filter: &str) -> Option<Scope> {
+        self.decide(identity, |rights| rights.scope(filter), |acl| acl.scope(client(identity), filter))
     }
 
     fn restricts_reading(&self) -> bool {

@@ -12,8 +12,10 @@ pub use self::{
     guard::{AccessError, AccessOptions, Guard, Loaded},
 };
 use primer::Node;
+use primer_access::device_secret::looks_like_secret;
 pub use primer_access::{Grant, Issuer, Reading};
 use primer_core::address::Address;
+pub use primer_core::scope::Scope;
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 /// Identity of a client.
@@ -191,6 +193,12 @@ pub trait Decider: Send + Sync + 'static {
     /// Returns true if `identity` may receive messages that are published to `topic`.
     fn may_read(&self, identity: &Identity, topic: &str) -> bool;
 
+    /// Returns the topics of `filter` that `identity` may read, or more. Other nodes of a cluster then send no other
+    /// messages for the subscription. With `None`, they send all messages that match the filter.
+    fn scope(&self, _identity: &Identity, _filter: &str) -> Option<Scope> {
+        None
+    }
+
     /// Returns the rule behind a denial, for an operator. `topic` can be a filter. May take some milliseconds.
     fn explain(&self, _identity: &Identity, _topic: &str, _action: Action) -> String {
         "the program's own rules deny it".to_owned()
@@ -334,6 +342,11 @@ pub(crate) fn is_sys(topic: &str) -> bool {
 /// Returns true if bridges publish their connection state to the topic.
 pub(crate) fn is_of_bridges(topic: &str) -> bool {
     topic.strip_prefix(BRIDGES).is_some_and(|rest| !rest.is_empty())
+}
+
+/// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
+pub(crate) fn without_secret(name: &str) -> &str {
+    if looks_like_secret(name) { "(secret)" } else { name }
 }
 
 #[cfg(test)]

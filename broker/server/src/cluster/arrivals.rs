@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::{
     cluster::{
-        Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, Short, last_values::Recipient,
+        Arrived, Audience, Cluster, Confirmation, Forwarded, Reply, ReplyTo, Short, last_values::Recipient,
         replica::intake::NOT_HELD,
     },
     journal::CommitId,
@@ -42,7 +42,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
                 let needs_all_copies = hub.options.cluster.short(topic) != Short::Accept;
                 waiting.push((to, Taken { needs_all_copies, ..taken }));
             } else {
-                answers.push((to, taken.answer()));
+                answers.push((to, taken.reply(Ok(()))));
             }
         }
     }
@@ -71,9 +71,14 @@ fn is_burst(one: &Arrived, next: &Arrived) -> bool {
 }
 
 /// Result of a delivery.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct Taken {
-    refused: Option<ReasonCode>,
+    /// Answer for all but the share groups.
+    answer: Result<(), u8>,
+    /// Audience of a message for share groups.
+    audience: Option<Arc<Audience>>,
+    /// Result for each of these groups.
+    groups: Vec<GroupResult>,
     /// True if the answer waits until the message is durable.
     awaits_store: bool,
     /// True if the sender holds the message itself when this node cannot store it.
@@ -84,9 +89,45 @@ struct Taken {
     elsewhere: Vec<Arc<Confirmation>>,
 }
 
+/// Result of a delivery to a share group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GroupResult {
+    /// The reason code says why another node has to serve the group.
+    Refused(u8),
+    Accepted,
+    /// The member has the message only if the store and the further nodes accept it.
+    Pending,
+}
+
 impl Taken {
-    fn answer(&self) -> Result<(), u8> {
-        self.refused.map_or(Ok(()), |code| Err(code.0))
+    const fn new(answer: Result<(), u8>) -> Self {
+        Self {
+            answer,
+            audience: None,
+            groups: Vec::new(),
+            awaits_store: false,
+            has_stand_in: false,
+            needs_all_copies: false,
+            elsewhere: Vec::new(),
+        }
+    }
+
+    /// Returns the reply, given the result of what it has waited for. Only members of share groups wait in a message
+    /// that is for such groups, because other persistent sessions get copies that name them.
+    fn reply(&self, awaited: Result<(), u8>) -> Reply {
+        let Some(audience) = self.audience.as_ref().filter(|_| awaited.is_ok() || self.has_pending_group()) else {
+            return self.answer.and(awaited).into();
+        };
+        let answer_of = |group: &GroupResult| match *group {
+            GroupResult::Refused(code) => Err(code),
+            GroupResult::Accepted => Ok(()),
+            GroupResult::Pending => awaited,
+        };
+        Reply::new(audience, self.answer, self.groups.iter().map(answer_of))
+    }
+
+    fn has_pending_group(&self) -> bool {
+        self.groups.contains(&GroupResult::Pending)
     }
 }
 
@@ -94,8 +135,8 @@ impl Taken {
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
-    let refused = holding.answer().err().map(|why| refusal::code_of(hub, why));
-    Taken { refused, awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::default() }
+    let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(hub, why).0);
+    Taken { awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::new(answer) }
 }
 
 fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<Taken> {
@@ -106,7 +147,10 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     let publications: Vec<Publication<'_>> = publications.collect();
     let (Some(burst), Some(first)) = (Burst::new(&publications), messages.first()) else { return Vec::new() };
     batch.next_burst();
-    let mut taken: Vec<Option<Taken>> = vec![None; messages.len()];
+    let audience = (!first.audience.groups.is_empty()).then(|| Arc::new(first.audience.clone()));
+    // Another node may have members of a share group that has none here.
+    let groups = vec![GroupResult::Refused(ReasonCode::NO_MATCHING_SUBSCRIBERS.0); first.audience.groups.len()];
+    let mut taken = vec![Taken { audience, groups, ..Taken::new(Ok(())) }; messages.len()];
     let mut elsewhere = Vec::new();
     let Publication { topic, payload, qos, retain, .. } = *burst.first();
     let is_retained = retain && first.audience.has_subscribers;
@@ -115,23 +159,27 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     if is_retained {
         hub.replication.before_retained(recipients, topic);
     }
-    fanout::route(hub, batch, burst, Some(&first.audience), |index, delivered| {
-        let Some(taken) = taken.get_mut(index).filter(|_| !matches!(delivered, Delivered::Gone)) else { return };
-        let taken = taken.get_or_insert_default();
+    fanout::route(hub, batch, burst, Some(&first.audience), |index, places, delivered| {
+        let taken = &mut taken[index];
+        let mut result = GroupResult::Pending;
         match delivered {
-            Delivered::Queued(Err(why)) => taken.refused = taken.refused.or(Some(refusal::code_of(hub, why))),
+            Delivered::Gone => return,
+            Delivered::Queued(Ok(_)) => result = GroupResult::Accepted,
+            Delivered::Queued(Err(why)) => result = GroupResult::Refused(refusal::code_of(hub, why).0),
             Delivered::Stored => taken.awaits_store = true,
             Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}
         }
+        if let (GroupResult::Refused(code), []) = (result, places) {
+            taken.answer = taken.answer.and(Err(code));
+        }
+        places.iter().for_each(|place| taken.groups[*place] = result);
     });
     if is_retained {
         hub.replication.after_retained(&hub.plane.node, now_ms, recipients, topic, payload);
     }
     for (index, number) in elsewhere {
-        if let Some(Some(taken)) = taken.get_mut(index) {
-            taken.elsewhere.extend(batch.confirmation(number));
-        }
+        taken[index].elsewhere.extend(batch.confirmation(number));
     }
     if first.audience.has_subscribers && hub.plane.node.has_subscribers() {
         for index in 0..burst.len() {
@@ -140,9 +188,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         }
     }
     batch.store(hub, burst);
-    // Another node may have members of the share group.
-    let refused = (!first.audience.groups.is_empty()).then_some(ReasonCode::NO_MATCHING_SUBSCRIBERS);
-    taken.into_iter().map(|taken| taken.unwrap_or(Taken { refused, ..Taken::default() })).collect()
+    taken
 }
 
 /// Answers messages once they are durable, and once all further nodes have answered.
@@ -161,18 +207,16 @@ async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>,
     let code = |why| refusal::code_of(&hub, why).0;
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
     let answer_here = |taken: &Taken| match stored {
-        Err(why) if taken.awaits_store => {
-            taken.answer().and(Err(code(if taken.has_stand_in { NOT_HELD } else { why })))
-        }
-        _ => taken.answer(),
+        Err(why) if taken.awaits_store => Err(code(if taken.has_stand_in { NOT_HELD } else { why })),
+        _ => Ok(()),
     };
-    answers.extend(here.iter().map(|(to, taken)| (*to, answer_here(taken))));
+    answers.extend(here.iter().map(|(to, taken)| (*to, taken.reply(answer_here(taken)))));
     cluster.answer(&answers);
     for (to, taken) in further {
         let mut answer = answer_here(&taken);
-        for confirmation in taken.elsewhere {
+        for confirmation in &taken.elsewhere {
             answer = answer.and(confirmation.wait().await.map_err(code));
         }
-        cluster.answer(&[(to, answer)]);
+        cluster.answer(&[(to, taken.reply(answer))]);
     }
 }

@@ -2,10 +2,81 @@
 //!
 //! A node tells all others about each client that connects. The message waits for a node that does not answer, so that
 //! two clients that have connected during a network partition meet afterwards.
+//!
+//! A session belongs to its user. Every node knows the owner of a persistent session. For all other sessions, a node
+//! asks the nodes that have users before it lets a client in.
 
-use primer::cluster::{Cluster, Request, Stamp, replica::claim};
+use std::sync::Arc;
 
-use crate::{access::Identity, hub::Hub, schema};
+use primer::cluster::{Answer, Cluster, Request, Stamp, replica::claim};
+use tokio::{task::JoinSet, time::timeout};
+
+use crate::{access::Identity, hub::Hub, limits::MOVE_PATIENCE, schema, session::SessionState};
+
+/// Question whether the receiver has a session that the client must not take over.
+#[derive(Debug)]
+pub(super) struct MayConnect(Arc<Identity>);
+
+/// Answer to [`MayConnect`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ClientIdUse {
+    Available,
+    Anothers,
+}
+
+impl Request for MayConnect {
+    const CHANNEL: &'static str = "$cluster/owner";
+    type Answer = ClientIdUse;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        schema::identity(&self.0)
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        schema::read_identity(bytes).map(Arc::new).map(Self)
+    }
+}
+
+impl Answer for ClientIdUse {
+    fn to_code(&self) -> Option<u8> {
+        (*self == Self::Anothers).then_some(1)
+    }
+
+    fn from_code(code: Option<u8>) -> Option<Self> {
+        Some(if code == Some(1) { Self::Anothers } else { Self::Available })
+    }
+}
+
+/// Returns true if another user has a session with the client's identifier at another node. A node that does not answer
+/// in time has no say, because its users may have come here.
+pub(crate) async fn is_anothers_elsewhere(hub: &Hub, identity: &Arc<Identity>) -> bool {
+    let Some(cluster) = hub.plane.node.cluster() else { return false };
+    if hub.registry.get(&identity.client_id).is_some_and(|session| session.lock().replica.is_some()) {
+        return false;
+    }
+    let membership = cluster.membership();
+    let mut answers = JoinSet::new();
+    for member in membership.members().iter().skip(1).filter(|member| member.has_users && member.is_steady) {
+        let cluster = cluster.clone();
+        let node = member.candidate.node;
+        let question = MayConnect(Arc::clone(identity));
+        answers.spawn(async move { timeout(MOVE_PATIENCE, cluster.ask(node, &question)).await });
+    }
+    answers.join_all().await.contains(&Ok(Some(ClientIdUse::Anothers)))
+}
+
+pub(super) fn answer(hub: &Hub, MayConnect(newcomer): &MayConnect) -> ClientIdUse {
+    let session = hub.registry.get(&newcomer.client_id);
+    let is_anothers = session.is_some_and(|session| session.lock().is_anothers(hub, newcomer));
+    if is_anothers { ClientIdUse::Anothers } else { ClientIdUse::Available }
+}
+
+/// Makes the other nodes ask this one from now on, if the session belongs to a user. Its CONNACK waits until they do.
+pub(super) fn protect(cluster: &Cluster, state: &mut SessionState) {
+    if state.replica.is_none() && state.reader().is_some_and(|owner| owner.proven().is_some()) {
+        state.add_gate(cluster.set_has_users());
+    }
+}
 
 /// News that a client has connected to the sender.
 ///

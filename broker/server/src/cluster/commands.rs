@@ -3,7 +3,8 @@
 //! ```text
 //! {"command":"status"}                     all nodes as this one sees them, and pairs that do not reach each other
 //! {"command":"create"}                     begin a cluster, or repeat its invitation
-//! {"command":"join","join":"SECRET@HOST"}  join a cluster
+//! {"command":"join","join":"SECRET@HOST"}  join a cluster; without "join", the one from before a restore
+//! {"command":"rotate"}                     give all nodes a new secret
 //! {"command":"leave"}                      leave it
 //! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node
 //! {"command":"readmit","node":"ID"}        let a forgotten node in again
@@ -22,18 +23,24 @@ use primer::{
 };
 use serde_json::{Value, json};
 
-use super::{Invitation, Secret, questions, sessions::leaving};
-use crate::{hub::Hub, limits::DRAIN_PATIENCE};
+use super::{Invitation, Secret, keyring, questions, sessions::leaving};
+use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
 
 /// Handler of the commands.
 #[derive(Debug)]
 pub(crate) struct ClusterCommands(pub(crate) Weak<Hub>);
 
-const COMMANDS: &str = "status, create, join, leave, forget, readmit, ready, drain, resume, heals, promote";
+const COMMANDS: &str = "status, create, join, rotate, leave, forget, readmit, ready, drain, resume, heals, promote";
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
+const NOT_STORED: &str = "done, but the disk did not store that: check the disk";
+
 impl Commands for ClusterCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["status", "ready", "heals"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let hub = self.0.upgrade().ok_or("the broker is stopping")?;
@@ -47,11 +54,10 @@ impl Commands for ClusterCommands {
                     fields.finish()?;
                     create(&hub).await
                 }
-                "join" => {
-                    let invitation: Invitation = fields.text("join")?.parse().map_err(|error| format!("{error}"))?;
+                "join" => join(&hub, fields).await,
+                "rotate" => {
                     fields.finish()?;
-                    super::join_now(&hub, &invitation).await?;
-                    Ok(json!({"seeds": invitation.seeds}))
+                    rotate(&hub, cluster()?).await
                 }
                 "promote" => promote(&hub, fields).await,
                 "leave" => {
@@ -63,11 +69,7 @@ impl Commands for ClusterCommands {
                     fields.finish()?;
                     let done =
                         if command == "forget" { forget(cluster()?, &name) } else { readmit(cluster()?, &name) }?;
-                    if hub.plane.node.sync().await {
-                        Ok(done)
-                    } else {
-                        Err("done, but the disk did not store that: check the disk".to_owned())
-                    }
+                    if hub.plane.node.sync().await { Ok(done) } else { Err(NOT_STORED.to_owned()) }
                 }
                 "ready" => {
                     let name = fields.text_if_any("node")?;
@@ -113,12 +115,62 @@ fn only_here(hub: &Hub) -> usize {
 
 async fn create(hub: &Arc<Hub>) -> Result<Value, String> {
     if hub.plane.node.cluster().is_none() {
-        let secret = Secret::generate().map_err(|_| "the system gives no random bytes")?;
-        super::join_now(hub, &Invitation { secret, seeds: Vec::new() }).await?;
+        if super::invitation(hub).is_some() {
+            return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
+        }
+        super::join_now(hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
     }
-    let Invitation { secret, .. } = super::invitation(hub).ok_or(ALONE)?;
+    invite(hub)
+}
+
+fn new_secret() -> Result<Secret, &'static str> {
+    Secret::generate().map_err(|_| "the system gives no random bytes")
+}
+
+/// Returns the line that starts another node.
+fn invite(hub: &Hub) -> Result<Value, String> {
+    let secret = keyring::newest(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
     let invitation = Invitation { secret, seeds: vec![super::own_address(hub)] };
     Ok(json!({"join": invitation.to_string(), "is_kept": super::is_kept(hub)}))
+}
+
+async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
+    let line = fields.text_if_any("join")?;
+    fields.finish()?;
+    let invitation = match line {
+        Some(_) if hub.plane.node.cluster().is_none() && hub.options.cluster.secret.is_some() => {
+            return Err("the configuration names a cluster: join that one without a line, or remove it there".into());
+        }
+        Some(line) => {
+            let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
+            invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+            super::join_now(hub, &invitation).await?;
+            invitation
+        }
+        None => {
+            let known = super::invitation(hub).ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
+            super::rejoin(hub, &known).await?;
+            known
+        }
+    };
+    restored::release_all(&hub.plane.node).map_err(|error| error.to_string())?;
+    if hub.plane.node.sync().await { Ok(json!({"seeds": invitation.seeds})) } else { Err(NOT_STORED.to_owned()) }
+}
+
+async fn rotate(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
+    let node = &hub.plane.node;
+    let given = super::invitation(hub).ok_or(ALONE)?.secret;
+    keyring::rotate(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
+    if let Some(known) = cluster.routes_known() {
+        // A node that does not answer gets the secret when it returns.
+        let _ = known.wait().await;
+    }
+    if !node.sync().await {
+        return Err(NOT_STORED.to_owned());
+    }
+    let mut answer = invite(hub)?;
+    answer["absent"] = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
+    Ok(answer)
 }
 
 fn name_of(peer: &Peer) -> String {
@@ -150,6 +202,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "is_unwritable": peer.member.is_unwritable,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),
             "is_slow": link.is_some_and(|link| link.is_slow),
+            "copy_at": peer.copy_at,
             "feature_level": peer.member.level,
             "clock": link.and_then(|link| link.skew).map(Skew::name),
             "through": link.and_then(|link| link.through).and_then(name),

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     keys::{SECRET_CHARS_MIN, Secret},
-    transport::CLUSTER_PORT,
+    options::CLUSTER_PORT,
 };
 
 /// Secret of a cluster, and addresses of its nodes.

@@ -56,6 +56,14 @@ pub struct ShortSecret(usize);
 /// Minimum length of a secret in characters.
 pub const SECRET_CHARS_MIN: usize = 16;
 
+/// Secrets that Primer's guides and samples have shown.
+const PUBLISHED: [&str; 3] = ["a-long-random-secret", "d4uv28uefsdkybmt9tphjw3tah", "a-secret-for-one-short-trial"];
+
+/// A secret that anybody can read in Primer's documentation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this secret is the published example: `primer cluster create --offline` makes one of your own")]
+pub struct PublishedSecret;
+
 impl Secret {
     /// Checks a secret.
     ///
@@ -75,6 +83,14 @@ impl Secret {
         let mut bytes = [0; 26];
         primer::system::fill_secret(&mut bytes)?;
         Ok(Self(bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()))
+    }
+
+    /// Checks a secret that an operator has given.
+    ///
+    /// # Errors
+    /// Fails if the secret is from the documentation.
+    pub fn check_unpublished(&self) -> Result<(), PublishedSecret> {
+        if PUBLISHED.contains(&self.reveal()) { Err(PublishedSecret) } else { Ok(()) }
     }
 
     /// Returns the secret, for a line that is shown to the operator.

@@ -10,6 +10,7 @@ mod corrections;
 mod delayed;
 mod invitation;
 mod kept_wills;
+mod keyring;
 mod keys;
 pub(crate) mod older_rows;
 pub(crate) mod options;
@@ -22,7 +23,10 @@ pub(crate) mod retained_notes;
 pub(crate) mod sessions;
 mod transport;
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, Weak},
+};
 
 use primer::{
     cluster::{Cluster, Request, Responder, Transport},
@@ -31,18 +35,18 @@ use primer::{
 use serde_json::{Value, json};
 
 use self::{
+    keyring::Keyring,
     keys::NodeKey,
     questions::{MayStop, Readiness},
     transport::TlsTransport,
 };
-use crate::{hub::Hub, limits::DRAIN_PATIENCE, session::subscription_rights};
+use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
 
 pub(crate) use self::arrivals::deliver;
 pub use self::{
     invitation::{Invitation, NoInvitation, is_host},
     keys::{SECRET_CHARS_MIN, Secret, ShortSecret},
-    options::ClusterOptions,
-    transport::CLUSTER_PORT,
+    options::{CLUSTER_PORT, ClusterOptions},
 };
 pub use crate::host::host_name;
 
@@ -54,6 +58,12 @@ const KEY: &str = "key";
 const INVITATION: &str = "join";
 /// Key that only the node has that has created the cluster.
 const CREATED: &str = "created";
+
+/// Returns true for a table with the identity of a node, the secret of its cluster, or the other members.
+#[must_use]
+pub fn is_membership_table(name: &str) -> bool {
+    name.strip_prefix(TABLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+}
 
 /// Returns the invitation from the options, or from an earlier command.
 pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
@@ -82,6 +92,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         client_ids::handle(&hub, connected);
         responder.send(&());
     });
+    on(hub, |hub, question, responder| responder.send(&client_ids::answer(&hub, &question)));
     on(hub, |hub, notice, responder| match sessions::reports::handle(&hub, notice) {
         Some(carried_out) => carried_out.then(|_| responder.send(&())),
         None => responder.send(&()),
@@ -107,11 +118,18 @@ fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder<R::Answer>))
 /// connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(hub) else { return Ok(()) };
+    if restored::holds_cluster(&hub.plane.node) {
+        tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
+        return Ok(());
+    }
     let transport = match &hub.options.ports.transport {
         Some(transport) => Arc::clone(transport),
         None => announced(listen(hub, &invitation)?),
     };
     prepare(hub, &invitation, transport);
+    if keyring::newest(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
+        tracing::warn!("The secret of this cluster is a published example: run `primer cluster rotate`");
+    }
     if hub.options.cluster.is_remembered {
         let text = invitation.to_string();
         // The next commit makes the row durable.
@@ -140,7 +158,10 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
             NodeKey::read(&bytes).ok_or_else(|| io::Error::other("the new key cannot be used"))?
         }
     };
-    TlsTransport::listen(hub.options.cluster.bind, key, invitation.secret.clone())
+    keyring::forget_others(&hub.plane.node, &invitation.secret).map_err(io::Error::other)?;
+    let keyring =
+        Keyring { given: invitation.secret.clone(), hub: hub.me().as_ref().map_or_else(Weak::new, Arc::downgrade) };
+    TlsTransport::listen(hub.options.cluster.bind, key, keyring)
 }
 
 /// Logs the address of a transport that the node is going to use.
@@ -149,7 +170,7 @@ fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
     Arc::new(transport)
 }
 
-fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
+fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) -> Cluster {
     let options = &hub.options.cluster;
     let mut node = options.node.clone();
     if node.is_witness {
@@ -162,21 +183,14 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
         node.name = host_name();
     }
     let cluster = hub.plane.node.prepare_to_join(node, transport);
-    hub.replication.turn_on(cluster);
+    hub.replication.turn_on(cluster.clone());
+    cluster
 }
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
 /// with this node. If no seed answers, nothing has changed.
 async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
-    match hub.plane.node.cluster() {
-        Some(cluster) if cluster.has_ended() => {
-            return Err("this broker has left a cluster since its start: restart it, and try again".to_owned());
-        }
-        Some(_) => return Err("this broker is in a cluster already: run `primer cluster leave` first".to_owned()),
-        None => {}
-    }
-    let bind = hub.options.cluster.bind;
-    let transport = listen(hub, invitation).map_err(|error| format!("cannot listen on {bind}: {error}"))?;
+    let transport = listen_now(hub, invitation)?;
     let table = hub.plane.node.table(TABLE);
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
@@ -186,18 +200,41 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     } else {
         transport.find_any(&invitation.seeds).await?;
     }
-    prepare(hub, &known, announced(transport));
+    run_now(hub, &known, transport).await
+}
+
+/// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
+async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
+    run_now(hub, invitation, listen_now(hub, invitation)?).await
+}
+
+fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String> {
+    match hub.plane.node.cluster() {
+        Some(cluster) if cluster.has_ended() => {
+            Err("this broker has left a cluster since its start: restart it, and try again".to_owned())
+        }
+        Some(_) => Err("this broker is in a cluster already: run `primer cluster leave` first".to_owned()),
+        None => {
+            listen(hub, invitation).map_err(|error| format!("cannot listen on {}: {error}", hub.options.cluster.bind))
+        }
+    }
+}
+
+async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), String> {
+    let cluster = prepare(hub, invitation, announced(transport));
     start(hub);
-    // A filter that is subscribed to at this moment may be announced twice, and then stays until the next start.
-    for session in hub.registry.all().into_iter().filter(|session| session.lock().replica.is_none()) {
-        let filters = session.lock().subscriptions.all();
-        let is_routed = |filter: &&str| subscription_rights::is_routed(&hub.plane.node, hub.address_of(filter));
-        hub.plane.announce(filters.iter().map(|filter| &**filter).filter(is_routed));
+    for session in hub.registry.all() {
+        let mut state = session.lock();
+        state.announce_all(hub);
+        client_ids::protect(&cluster, &mut state);
     }
     retained::announce(hub);
+    restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
     hub.plane.node.run_cluster();
-    let saved = known.to_string();
-    let receipt = table.set(INVITATION, Some(saved.as_bytes())).map_err(|error| error.to_string())?;
+    // A node whose configuration has the secret must be alone again once the operator has removed it there.
+    let saved = Some(invitation.to_string()).filter(|_| hub.options.cluster.secret.is_none());
+    let table = hub.plane.node.table(TABLE);
+    let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
     let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";
     if receipt.durable().await { Ok(()) } else { Err(why.to_owned()) }
 }

@@ -8,7 +8,10 @@ use std::{
 use primer::cluster::{CopySync, LOST_MS, Short};
 use primer_core::topic;
 
-use super::{keys::Secret, transport::CLUSTER_PORT};
+use super::keys::Secret;
+
+/// Port for connections between nodes.
+pub const CLUSTER_PORT: u16 = 7883;
 
 /// Options of a broker in a cluster.
 #[derive(Debug, Clone)]

@@ -109,8 +109,10 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
     let recipients = live_recipients(hub, cluster, topic); // the routing table is locked before the notes
     let mut notes = hub.retained_notes.lock();
-    let Some((message, stamp)) = cluster.retained(topic) else { return };
     let present = hub.plane.retained.get(topic);
+    // Without a row, the other nodes have deleted the message, and have forgotten that while this node was cut off.
+    let forgotten_deletion = || Some((None, *present.as_ref()?.stamp.as_deref()?));
+    let Some((message, stamp)) = cluster.retained(topic).or_else(forgotten_deletion) else { return };
     let refused = notes.refused.remove(topic);
     let is_known = match (&message, &present) {
         (None, None) => true,

@@ -12,7 +12,7 @@ use primer::cluster::{NodeId, Opening, PeerStream, Transport};
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::{Mutex, mpsc},
     task::{AbortHandle, JoinHandle},
@@ -20,11 +20,12 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::keys::{NodeKey, PROOF_BYTES, Secret, binding_of, node_of};
+use super::{
+    keyring::Keyring,
+    keys::{NodeKey, PROOF_BYTES, Secret, binding_of, node_of},
+    options::CLUSTER_PORT,
+};
 use crate::limits::ACCEPT_PAUSE;
-
-/// Port for connections between nodes.
-pub const CLUSTER_PORT: u16 = 7883;
 
 /// Maximum number of handshakes at the same time. Above this number, a new connection ends the oldest handshake, so
 /// that idle connections of strangers do not keep the nodes out.
@@ -38,6 +39,9 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Maximum number of secrets that one dial tries. A member that has missed more rotations gets in by its own dial.
+const SECRETS_TRIED_MAX: usize = 8;
+
 /// Connections that wait to be taken over by the node.
 const ACCEPTED_MAX: usize = 16;
 
@@ -49,18 +53,18 @@ pub(super) struct TlsTransport {
     listening: JoinHandle<()>,
 }
 
-/// Key and secret for the handshakes of this node.
+/// Key and secrets for the handshakes of this node.
 #[derive(Debug)]
 struct Ends {
     key: NodeKey,
-    secret: Secret,
+    keyring: Keyring,
     /// Address on which this node listens.
     at: SocketAddr,
 }
 
 impl TlsTransport {
     /// Listens on an address. The task runs until the transport is dropped.
-    pub(super) fn listen(address: SocketAddr, key: NodeKey, secret: Secret) -> io::Result<Self> {
+    pub(super) fn listen(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind(address).or_else(|error| match address {
             // A machine without IPv6.
             SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
@@ -70,7 +74,7 @@ impl TlsTransport {
         })?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
-        let ends = Arc::new(Ends { key, secret, at: listener.local_addr()? });
+        let ends = Arc::new(Ends { key, keyring, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = tokio::spawn(run(listener, Arc::clone(&ends), sender));
         Ok(Self { ends, accepted: accepted.into(), listening })
@@ -113,8 +117,14 @@ impl Transport for TlsTransport {
 
     fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
         Box::pin(async move {
-            let stream = TcpStream::connect(with_port(address)).await?;
-            timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream)).await?
+            // A member that has missed a rotation knows only a former secret.
+            for rotations_missed in 0..SECRETS_TRIED_MAX {
+                let stream = TcpStream::connect(with_port(address)).await?;
+                if let Some(peer) = timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream, rotations_missed)).await?? {
+                    return Ok(peer);
+                }
+            }
+            Err(wrong_secret())
         })
     }
 
@@ -180,48 +190,34 @@ impl Refusals {
 }
 
 impl Ends {
-    /// Carries out the handshake of a connection that this node has opened.
-    async fn greet(&self, stream: TcpStream) -> io::Result<PeerStream> {
+    /// Carries out the handshake of a connection that this node has opened, with the newest secret or a former one.
+    /// Returns `None` if the other node does not know that secret, and there is an older one to try.
+    async fn greet(&self, stream: TcpStream, rotations_missed: usize) -> io::Result<Option<PeerStream>> {
         let (address, reached_at) = self.addresses(&stream)?;
         let name = ServerName::try_from("primer").map_err(io::Error::other)?;
         let mut stream = TlsConnector::from(Arc::clone(&self.key.client)).connect(name, stream).await?;
-        let connection = stream.get_ref().1;
-        let binding = binding_of(connection).map_err(io::Error::other)?;
-        let node = connection.peer_certificates().and_then(<[_]>::first).map(|key| node_of(key));
-        stream.write_all(&self.secret.prove(&binding, true)).await?;
+        let (node, binding) = identify(stream.get_ref().1)?;
+        let secrets = self.keyring.secrets_for(node);
+        let (secret, older) = secrets.get(rotations_missed..).and_then(<[_]>::split_first).ok_or_else(wrong_secret)?;
+        stream.write_all(&secret.prove(&binding, true)).await?;
         stream.flush().await?;
-        self.check(&mut stream, &binding, false).await?;
-        let node = node.ok_or(io::ErrorKind::InvalidData)?;
-        Ok(PeerStream { stream: Box::new(stream), node, address, reached_at })
+        match read_proof(&mut stream, std::slice::from_ref(secret), &binding, false).await {
+            Ok(_) => Ok(Some(PeerStream { stream: Box::new(stream), node, address, reached_at })),
+            Err(_) if !older.is_empty() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Carries out the handshake of a connection that another node has opened. Answers only those who know the secret.
+    /// Carries out the handshake of a connection that another node has opened. Answers only those who know a secret.
     async fn welcome(&self, stream: TcpStream) -> io::Result<PeerStream> {
         let (address, reached_at) = self.addresses(&stream)?;
         let mut stream = TlsAcceptor::from(Arc::clone(&self.key.server)).accept(stream).await?;
-        let connection = stream.get_ref().1;
-        let binding = binding_of(connection).map_err(io::Error::other)?;
-        let node = connection.peer_certificates().and_then(<[_]>::first).map(|key| node_of(key));
-        self.check(&mut stream, &binding, true).await?;
-        stream.write_all(&self.secret.prove(&binding, false)).await?;
+        let (node, binding) = identify(stream.get_ref().1)?;
+        let secrets = self.keyring.secrets_for(node);
+        let secret = read_proof(&mut stream, &secrets, &binding, true).await?;
+        stream.write_all(&secret.prove(&binding, false)).await?;
         stream.flush().await?;
-        let node = node.ok_or(io::ErrorKind::InvalidData)?;
         Ok(PeerStream { stream: Box::new(stream), node, address, reached_at })
-    }
-
-    async fn check<S: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        stream: &mut S,
-        binding: &[u8; PROOF_BYTES],
-        is_dialler: bool,
-    ) -> io::Result<()> {
-        let mut proof = [0; PROOF_BYTES];
-        let read = stream.read_exact(&mut proof).await;
-        if read.is_err() || !self.secret.is_proven(binding, is_dialler, &proof) {
-            let why = "the other node has another secret: `[cluster] secret` must be the same on all nodes";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        Ok(())
     }
 
     /// Returns the address of the other node, and the address at which other nodes reach this one over the same
@@ -235,6 +231,29 @@ impl Ends {
         let reached_at = here.map(|ip| SocketAddr::new(ip, self.at.port()).to_string());
         Ok((stream.peer_addr()?.to_string(), reached_at))
     }
+}
+
+/// Returns the node at the other end, and the value that binds proofs to the connection.
+fn identify<D>(connection: &rustls::ConnectionCommon<D>) -> io::Result<(NodeId, [u8; PROOF_BYTES])> {
+    let key = connection.peer_certificates().and_then(<[_]>::first).ok_or(io::ErrorKind::InvalidData)?;
+    Ok((node_of(key), binding_of(connection).map_err(io::Error::other)?))
+}
+
+/// Returns the secret that the other end has proven.
+async fn read_proof<'s>(
+    stream: &mut (impl AsyncRead + Unpin),
+    secrets: &'s [Secret],
+    binding: &[u8; PROOF_BYTES],
+    is_dialler: bool,
+) -> io::Result<&'s Secret> {
+    let mut proof = [0; PROOF_BYTES];
+    stream.read_exact(&mut proof).await.map_err(|_| wrong_secret())?;
+    secrets.iter().find(|secret| secret.is_proven(binding, is_dialler, &proof)).ok_or_else(wrong_secret)
+}
+
+fn wrong_secret() -> io::Error {
+    let why = "the other node has another secret: `primer cluster invite` at a member prints the present one";
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
 /// Removes the label of a network (`lan=10.0.0.5`), and adds the default port to an address without a port.
@@ -255,7 +274,8 @@ mod tests {
 
     fn start(secret: &str) -> TlsTransport {
         let key = NodeKey::read(&NodeKey::generate().unwrap()).unwrap();
-        TlsTransport::listen("127.0.0.1:0".parse().unwrap(), key, Secret::new(secret).unwrap()).unwrap()
+        let keyring = Keyring { given: Secret::new(secret).unwrap(), hub: std::sync::Weak::new() };
+        TlsTransport::listen("127.0.0.1:0".parse().unwrap(), key, keyring).unwrap()
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use tokio::{
 use super::{Actor, CLIENT_ID, Console};
 use crate::{
     access::{Attempt, Identity, Standing},
+    bans,
     front::{
         Front,
         listener::{self, Listener, Origin},
@@ -70,7 +71,8 @@ impl WebEntrance {
         listener::admit(&self.front, WebSocket::new(stream), origin);
     }
 
-    /// Returns true if a user of the broker has the password. Waits after wrong passwords; the caller limits the time.
+    /// Returns true if a user of the broker has the password, and is not banned. Waits after wrong passwords; the
+    /// caller limits the time.
     pub async fn check_password(&self, actor: &Actor, password: &str) -> bool {
         let authenticator = Arc::clone(&self.front.hub.authenticator);
         let Actor { name, peer } = actor.clone();
@@ -97,7 +99,7 @@ impl WebEntrance {
         .await
         .unwrap_or(false);
         self.end_turn(turn, actor, is_right);
-        is_right
+        is_right && self.knows_user(actor)
     }
 
     /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.
@@ -105,14 +107,14 @@ impl WebEntrance {
         self.end_turn(self.turn(actor, secret).await, actor, is_right);
     }
 
-    /// Returns true if a user still exists.
+    /// Returns true if a user still exists, and neither the user nor the address is banned.
     #[must_use]
     pub fn knows_user(&self, actor: &Actor) -> bool {
-        self.front.hub.authenticator.may_stay(&Identity {
-            is_operator: false,
-            allow_anonymous: Some(false),
-            ..actor.identity()
-        })
+        let hub = &self.front.hub;
+        // The client identifier of the API stands for all its users, so no ban applies to it.
+        let client_id = "".into();
+        let identity = Identity { client_id, is_operator: false, allow_anonymous: Some(false), ..actor.identity() };
+        hub.authenticator.may_stay(&identity) && !bans::is_banned(&hub.plane.node, &identity)
     }
 
     async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {

@@ -23,7 +23,7 @@ use crate::{
     hub::Hub,
     inspect::{
         alarms,
-        model::{Finding, ListenerRow, Overview},
+        model::{AuditEntry, AuditKind, Finding, ListenerRow, Overview},
         overview::{self, Observer},
     },
 };
@@ -160,11 +160,32 @@ impl Console {
     /// # Errors
     /// The ban is too long, or there are too many bans. Nothing has changed.
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-        bans::set(&self.hub, kind, who, ban)
+        bans::enforcing::set(&self.hub, kind, who, ban)
     }
 
-    /// Records a change in the log and as an incident.
+    /// Records a change in the log, in the audit trail, and as an incident. [`save_audit`](Self::save_audit) or the
+    /// next five seconds make the entry durable.
     pub fn note_change(&self, actor: &Actor, what: &str) {
         self.hub.note_change(&actor.identity(), "request", what);
+    }
+
+    /// Records a sign-in in the audit trail.
+    pub fn note_sign_in(&self, actor: &Actor, how: &str) {
+        self.hub.audit(AuditKind::SignIn, &actor.identity(), how);
+    }
+
+    /// Records a refusal in the audit trail.
+    pub fn note_refusal(&self, actor: &Actor, what: &str) {
+        self.hub.audit(AuditKind::Refusal, &actor.identity(), what);
+    }
+
+    /// Waits until the audit trail is durable, two seconds at most.
+    pub async fn save_audit(&self) {
+        self.hub.audit.save(&self.hub.plane.node).await;
+    }
+
+    /// Returns the entries of the audit trail for which `is_wanted` returns true, newest first. Blocks.
+    pub fn audit_entries(&self, is_wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
+        self.hub.audit.entries(&self.hub.plane.node, is_wanted)
     }
 }

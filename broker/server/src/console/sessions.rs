@@ -251,9 +251,9 @@ impl Console {
                 stored_subscription::set(hub, &session, whole, None);
                 return Err(refused(&"has too many levels"));
             }
-            rows.and_then(|rows| rows.subscribe(&session, std::iter::once((whole, value))))
+            subscribe::tell_cluster(hub, rows, &session, std::iter::once((whole, value)))
         };
-        if let Some(confirmation) = confirmation.or_else(|| hub.plane.node.cluster()?.subscribe(std::iter::empty())) {
+        if let Some(confirmation) = confirmation {
             // Absent nodes learn of the change when they return.
             let _ = confirmation.wait().await;
         }
@@ -261,7 +261,7 @@ impl Console {
         if state.has_ended() {
             // The session has ended meanwhile, perhaps without seeing the new route and charge.
             drop((state.end(hub), state));
-            subscribe::forget(hub, &session, std::iter::once(whole.into()));
+            subscribe::unroute(hub, &session, &[whole]);
             return Err(SessionError::Unknown);
         }
         if let Some(options) = options.filter(|_| !is_shared && hub.address_of(whole).is_none())

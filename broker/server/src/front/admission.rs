@@ -99,11 +99,6 @@ pub(super) fn is_device(hub: &Hub, username: &str, password: &[u8]) -> bool {
     hub.devices.service().is_some_and(|registry| registry.is_secret(secret))
 }
 
-/// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
-pub(super) fn without_secret(name: &str) -> &str {
-    if looks_like_secret(name) { "(secret)" } else { name }
-}
-
 /// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
 /// also without a name.
 pub(super) fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {

@@ -15,13 +15,13 @@ use primer_mqtt::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
-    access::{Denial, Grant, Identity, Issuer, Standing},
+    access::{Denial, Grant, Identity, Issuer, Standing, without_secret},
     bans,
-    cluster::sessions::connecting,
+    cluster::{client_ids, sessions::connecting},
     connection::Admitted,
     front::{
         Front,
-        admission::{Admission, Login, is_device, without_secret},
+        admission::{Admission, Login, is_device},
         authentication::{Exchange, Reply},
         linger::drain,
         listener::Origin,
@@ -106,7 +106,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             if hub.access_changes() != asked_at {
                 session.lock().access_changed(hub);
             }
-            bans::enforce_on(hub, &session);
+            bans::enforcing::enforce_on(hub, &session);
             Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer })
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
@@ -182,6 +182,9 @@ async fn open(
     if hub.plane.node.cluster().is_some() {
         if terms.session_expiry_s > 0 && hub.replication.is_draining() {
             return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "this node is draining: use another node"));
+        }
+        if Box::pin(client_ids::is_anothers_elsewhere(hub, identity)).await {
+            return Err(opening::ANOTHERS);
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;
     }

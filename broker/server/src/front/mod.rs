@@ -2,7 +2,7 @@
 //!
 //! [`Front`] is the state that listeners and handshakes share.
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod arrival;
 pub(crate) mod authentication;
 pub(crate) mod handshake;

@@ -13,10 +13,8 @@ use primer_mqtt::{
 };
 
 use crate::{
-    front::{
-        admission::{without_metrics, without_secret},
-        transport,
-    },
+    access::without_secret,
+    front::{admission::without_metrics, transport},
     hub::Hub,
     inspect::{
         incidents::{CONNECT_REFUSED, Event},

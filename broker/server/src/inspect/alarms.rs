@@ -67,6 +67,10 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
 
 fn of_node(peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
+    if let Some(address) = &peer.copy_at {
+        let text = format!("two machines run as the node {name}, the second one at {address}");
+        return Some(Finding::new(Fault, "node_copied", text, "stop the one whose data directory is a copy"));
+    }
     if !peer.is_steady() {
         let text = format!("the node {name} does not answer");
         return Some(Finding::new(Warning, "node", text, "see `primer cluster status`"));

@@ -4,6 +4,7 @@
 //! {"command":"getOverview","sort":"in","filter":"plc","limit":100}   all fields are optional
 //! {"command":"why","client":"ID","topic":"TOPIC"}                    the topic is optional
 //! {"command":"listIncidents","client":"ID","kind":"drop","limit":9}  all fields are optional
+//! {"command":"listAudit","user":"NAME","kind":"change","skip":0,"limit":9}   all fields are optional
 //! {"command":"trace","client":"ID","topic":"TOPIC","trace":7}        repeat with the number from the first answer
 //! {"command":"disconnect","client":"ID"}
 //! ```
@@ -24,13 +25,13 @@ use primer_mqtt::ReasonCode;
 use serde_json::{Value, json};
 
 use super::{
-    model::{Kind, Sort, Traced, cut},
+    model::{AuditEntry, AuditKind, Kind, Sort, Traced, cut},
     overview::Observer,
     why,
 };
 use crate::{hub::Hub, limits::TRACES_MAX};
 
-const COMMANDS: &str = "getOverview, why, listIncidents, trace, disconnect";
+const COMMANDS: &str = "getOverview, why, listIncidents, listAudit, trace, disconnect";
 /// Default and maximum number of rows of a list.
 const ROWS: (usize, usize) = (100, 1_000);
 /// Maximum number of similar topics in an answer.
@@ -45,6 +46,10 @@ pub(crate) struct BrokerCommands {
 }
 
 impl Commands for BrokerCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["getOverview", "why", "listIncidents", "listAudit", "trace"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let hub = self.hub.upgrade().ok_or("the broker is stopping")?;
@@ -74,6 +79,7 @@ impl Commands for BrokerCommands {
                     });
                     Ok(json!({"incidents": last.iter().take(limit).map(|one| &one.incident).collect::<Vec<_>>()}))
                 }
+                "listAudit" => list_audit(hub, fields).await,
                 "disconnect" => {
                     let client = fields.text("client")?;
                     fields.finish()?;
@@ -123,6 +129,21 @@ impl BrokerCommands {
             taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
         Ok(json!(Traced { trace, lines, left_out: taken.left_out, similar }))
     }
+}
+
+async fn list_audit(hub: Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
+    let kind = fields.any("kind").map(serde_json::from_value::<AuditKind>);
+    let kind = kind.transpose().map_err(|error| format!("`kind`: {error}"))?;
+    let user = fields.text_if_any("user")?;
+    let skip = fields.number_if_any("skip", &(0..=u32::MAX.into()))?.unwrap_or(0);
+    let limit = fields.count("limit", ROWS.0, ROWS.1)?;
+    fields.finish()?;
+    let list = move || {
+        let all = hub.audit.entries(&hub.plane.node, |entry| entry.matches(kind, user.as_deref()));
+        let page: Vec<&AuditEntry> = all.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX)).take(limit).collect();
+        json!({"entries": page, "count": all.len()})
+    };
+    spawn_blocking(list).await.map_err(|error| error.to_string())
 }
 
 fn topic(fields: &mut Fields) -> Result<Option<String>, String> {

@@ -41,6 +41,11 @@ impl<'e> Event<'e> {
     pub(crate) fn of(kind: Kind, identity: &'e Identity, reason: &'e str, detail: &'e dyn Display) -> Self {
         Self { kind, client: &identity.client_id, identity: Some(identity), topic: "", reason, detail, count: 1 }
     }
+
+    /// Returns true if a client was not let in, or has lacked a right.
+    pub(crate) fn is_denial(&self) -> bool {
+        self.kind == Kind::Refusal && [MAY_NOT_WRITE, MAY_NOT_SUBSCRIBE, CONNECT_REFUSED].contains(&self.reason)
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 //! Connections write to `incidents`, `traffic` and `watch`. The other modules run only when an operator asks.
 
 pub(crate) mod alarms;
+pub(crate) mod audit;
 pub(crate) mod commands;
 mod flows;
 pub(crate) mod incidents;

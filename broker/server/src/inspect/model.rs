@@ -1,6 +1,9 @@
 //! Answers of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are cut.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -311,6 +314,50 @@ pub struct Incident {
     pub detail: String,
     /// Number of events.
     pub count: u64,
+}
+
+/// Kind of an entry in the audit trail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum AuditKind {
+    /// A command, a request or a reload has changed something.
+    Change,
+    /// Somebody has signed in over HTTP.
+    SignIn,
+    /// A login, a use of a topic, a request or a command was refused.
+    Refusal,
+}
+
+/// Entry in the audit trail.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct AuditEntry {
+    /// Time of the first event, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Kind.
+    pub kind: AuditKind,
+    /// Name of the node at which it happened.
+    pub node: String,
+    /// User or API key; for a refused login, the name that was tried.
+    pub user: Option<String>,
+    /// Client identifier of the first event.
+    pub client: String,
+    /// Network address.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub from: IpAddr,
+    /// The first event in words.
+    pub what: String,
+    /// Number of events. Repeated sign-ins and refusals share an entry for an hour.
+    pub count: u64,
+}
+
+impl AuditEntry {
+    /// Returns true if the entry has the kind and the user, as far as these are given.
+    #[must_use]
+    pub fn matches(&self, kind: Option<AuditKind>, user: Option<&str>) -> bool {
+        kind.is_none_or(|kind| kind == self.kind) && (user.is_none() || user == self.user.as_deref())
+    }
 }
 
 /// New lines of a trace.

@@ -4,6 +4,9 @@
 //! Consecutive publications with the same topic and QoS form a *burst*: the burst is routed once, and each destination
 //! is locked once for all of its publications.
 
+mod burst;
+mod frames;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -12,7 +15,7 @@ use std::{
 
 use primer::{
     cluster::{
-        Confirmation, NodeId, Receivers, Short,
+        Cluster, Confirmation, Forwarded, NodeId, Reach, Receivers, Short,
         replica::{Dot, wire::Addressee},
     },
     face::{Along, SubscriberKey},
@@ -20,208 +23,20 @@ use primer::{
 };
 use primer_core::{
     commit::PendingAck,
-    message::{Message, NEVER_MS, Parts, Run},
+    message::{Message, Run},
 };
-use primer_mqtt::{
-    Version,
-    codec::{packet::QoS, publish::PublishFrame},
-    session::Delivery,
-};
+use primer_mqtt::codec::packet::QoS;
 
+pub(crate) use self::burst::{Burst, Publication, expires_at_ms, of_program, qos_of};
+use self::frames::Frames;
 use crate::{
     access::Identity,
     hub::Hub,
-    limits::{DELIVERIES_PER_TURN_MAX, SHARED_FRAME_BYTES_MAX},
+    limits::DELIVERIES_PER_TURN_MAX,
     loops::Passage,
     schema,
     session::delivery::{Delivered, Wish},
 };
-
-/// A publish on its way to its destinations, in the bytes in which it arrived.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Publication<'a> {
-    pub(crate) topic: &'a str,
-    /// Encoded properties, forwarded unchanged.
-    pub(crate) forward: &'a [u8],
-    pub(crate) payload: &'a [u8],
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    pub(crate) expires_at_ms: u64,
-    pub(crate) expiry_s: Option<u32>,
-    /// Session of the publisher, for No Local and sticky share groups.
-    pub(crate) from: Option<SubscriberKey>,
-    /// Client identifier of the publisher, for queues.
-    pub(crate) publisher: Option<&'a Arc<str>>,
-    /// User name of the publisher, for queues.
-    pub(crate) user: Option<&'a Arc<str>>,
-    /// Retain flag of the frame that subscribers share.
-    pub(crate) shared_retain: bool,
-}
-
-/// Returns the time at which a message that arrives at `now_ms` expires.
-pub(crate) fn expires_at_ms(now_ms: u64, expiry_s: Option<u32>) -> u64 {
-    expiry_s.map_or(NEVER_MS, |seconds| now_ms + u64::from(seconds) * 1000)
-}
-
-/// Publications that are routed together. Invariant: at least one publication; the same topic, QoS and publisher for
-/// all; the retain flag only in a burst of one.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Burst<'p, 'a>(&'p [Publication<'a>]);
-
-impl<'p, 'a> Burst<'p, 'a> {
-    /// Creates a burst; `None` without publications.
-    pub(crate) fn new(publications: &'p [Publication<'a>]) -> Option<Self> {
-        let first = publications.first()?;
-        debug_assert!(publications.iter().all(|other| (other.topic, other.qos) == (first.topic, first.qos)));
-        debug_assert!(publications.len() == 1 || publications.iter().all(|one| !one.retain));
-        Some(Self(publications))
-    }
-
-    pub(crate) const fn one(publication: &'p Publication<'a>) -> Self {
-        Self(std::slice::from_ref(publication))
-    }
-
-    /// Returns the first publication. Its topic, QoS and publisher are those of all publications.
-    pub(crate) fn first(self) -> &'p Publication<'a> {
-        &self.0[0]
-    }
-
-    pub(crate) const fn len(self) -> usize {
-        self.0.len()
-    }
-
-    pub(crate) fn get(self, index: usize) -> &'p Publication<'a> {
-        &self.0[index]
-    }
-
-    pub(crate) fn iter(self) -> impl Iterator<Item = &'p Publication<'a>> {
-        self.0.iter()
-    }
-}
-
-impl<'a> Publication<'a> {
-    /// Creates the publication of an existing message.
-    pub(crate) fn of_message(message: &'a Message, qos: QoS, retain: bool, now_ms: u64) -> Self {
-        Self {
-            topic: message.topic(),
-            forward: message.properties(),
-            payload: message.payload(),
-            qos,
-            retain,
-            expires_at_ms: message.expires_at_ms(),
-            expiry_s: message.seconds_left(now_ms),
-            from: None,
-            publisher: None,
-            user: None,
-            shared_retain: false,
-        }
-    }
-
-    /// Returns the bytes of topic, properties and payload.
-    pub(crate) const fn len(&self) -> usize {
-        self.topic.len() + self.forward.len() + self.payload.len()
-    }
-
-    pub(crate) const fn parts(&self) -> Parts<'a> {
-        Parts { topic: self.topic, properties: self.forward, payload: self.payload, expires_at_ms: self.expires_at_ms }
-    }
-
-    pub(crate) const fn as_delivery<'w>(&self, qos: QoS, wish: &Wish<'w>) -> Delivery<'w>
-    where
-        'a: 'w,
-    {
-        Delivery {
-            topic: self.topic,
-            forward: self.forward,
-            payload: self.payload,
-            expiry_s: self.expiry_s,
-            qos,
-            retain: wish.retain,
-            subscription_ids: wish.ids,
-        }
-    }
-}
-
-/// Creates the publication of a message that did not arrive in a packet.
-pub(crate) fn of_program<'a>(built: &'a Message, message: &primer::Message, now_ms: u64) -> Publication<'a> {
-    let sent = message.sent();
-    let publication = Publication::of_message(built, qos_of(sent.qos), sent.retain, now_ms);
-    let expiry_s = publication.expiry_s.filter(|_| built.expires_at_ms() != NEVER_MS);
-    Publication { expiry_s, ..publication }
-}
-
-/// Converts the number of a quality of service.
-pub(crate) const fn qos_of(qos: u8) -> QoS {
-    match qos {
-        0 => QoS::AtMostOnce,
-        1 => QoS::AtLeastOnce,
-        _ => QoS::ExactlyOnce,
-    }
-}
-
-/// QoS 0 frames of a burst, one after another. The first subscriber with a protocol version causes the encoding for
-/// that version.
-#[derive(Debug, Default)]
-pub(crate) struct Frames {
-    v3: Vec<u8>,
-    v5: Vec<u8>,
-    /// Upper limit for the length of each frame.
-    frame_bytes_max: usize,
-    payload_bytes: usize,
-}
-
-impl Frames {
-    fn clear(&mut self) {
-        for frames in [&mut self.v3, &mut self.v5] {
-            frames.clear();
-            if frames.capacity() > SHARED_FRAME_BYTES_MAX {
-                *frames = Vec::new();
-            }
-        }
-        self.frame_bytes_max = 0;
-        self.payload_bytes = 0;
-    }
-
-    /// Returns an upper limit for the length of each frame of the burst.
-    pub(crate) fn frame_bytes_max(&mut self, burst: Burst<'_, '_>) -> usize {
-        if self.frame_bytes_max == 0 {
-            for one in burst.iter() {
-                // fixed header 5, topic length 2, properties length 4, expiry 5
-                let bytes = one.topic.len() + one.forward.len() + one.payload.len() + 16;
-                self.frame_bytes_max = self.frame_bytes_max.max(bytes);
-                self.payload_bytes += one.payload.len();
-            }
-        }
-        self.frame_bytes_max
-    }
-
-    /// Returns the payload bytes of all frames. Valid after a call of [`Self::frame_bytes_max`].
-    pub(crate) const fn payload_bytes(&self) -> usize {
-        self.payload_bytes
-    }
-
-    pub(crate) fn frames(&mut self, version: Version, burst: Burst<'_, '_>) -> &[u8] {
-        let frames = if version.is_v5() { &mut self.v5 } else { &mut self.v3 };
-        if frames.is_empty() {
-            for one in burst.iter() {
-                PublishFrame {
-                    dup: false,
-                    qos: QoS::AtMostOnce,
-                    retain: one.shared_retain,
-                    topic: one.topic,
-                    packet_id: None,
-                    topic_alias: None,
-                    expiry: one.expiry_s,
-                    subscription_ids: &[],
-                    forward: one.forward,
-                    payload: one.payload,
-                }
-                .encode(version, frames);
-            }
-        }
-        frames
-    }
-}
 
 /// Work of a connection that results from one read. Borrows the bytes of the read for new messages.
 #[derive(Debug)]
@@ -266,6 +81,10 @@ pub(crate) struct Batch<'b> {
     pub(crate) passage: Passage,
     /// Bridges among the subscribers of the current burst, which get a marked copy.
     pub(crate) marking: Option<Marking>,
+    /// Share groups that have got the current burst at this node, and that other nodes must not serve again.
+    pub(crate) served_groups: BTreeSet<String>,
+    /// Share groups that other nodes have to serve, because their members here had no room for the current burst.
+    pub(crate) full_groups: BTreeSet<String>,
     /// Identifier of the message that a replica is adding to its queue.
     pub(crate) dot: Option<Dot>,
 }
@@ -340,6 +159,8 @@ impl<'b> Batch<'b> {
             hops: 0,
             passage: Passage::default(),
             marking: None,
+            served_groups: BTreeSet::new(),
+            full_groups: BTreeSet::new(),
             dot: None,
         }
     }
@@ -489,6 +310,25 @@ impl<'b> Batch<'b> {
                 confirmations.push(confirmation);
                 Delivered::Elsewhere(u32::try_from(confirmations.len() - 1).ok())
             }
+        }
+    }
+
+    /// Sends a burst to the subscribers at other nodes. Calls `answer` with the result of each publication.
+    pub(crate) fn send_to_nodes(
+        &mut self,
+        cluster: &Cluster,
+        burst: Burst<'_, '_>,
+        reach: &Reach,
+        mut answer: impl FnMut(usize, Delivered),
+    ) {
+        let forwarded = burst.iter().enumerate().map(|(index, Publication { qos, retain, .. })| Forwarded {
+            message: self.own_message(burst, index),
+            qos: *qos as u8,
+            retain: *retain,
+        });
+        let forwarded: Vec<Forwarded> = forwarded.collect();
+        for (index, receivers) in cluster.publish(&forwarded, reach, &mut self.wakers).into_iter().enumerate() {
+            answer(index, self.elsewhere(receivers));
         }
     }
 

@@ -1,30 +1,22 @@
-//! Routing of a burst to sessions: matching, overlapping subscriptions, No Local, share groups.
+//! Routing of a burst to sessions: matching, overlapping subscriptions, No Local.
 
-use std::{collections::BTreeSet, hash::BuildHasher};
+use std::collections::BTreeSet;
 
-use primer::{
-    cluster::{Audience, Cluster, Forwarded},
-    drops::Reason,
-    face::SubscriberKey,
-};
-use primer_core::{
-    address::SHARE,
-    trie::{self, Subscribers},
-};
+use primer::{cluster::Audience, face::SubscriberKey};
+use primer_core::trie::Subscribers;
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     cluster::sessions::copies,
     heavy,
     hub::Hub,
-    limits::{COPIES_EACH_MAX, SHARE_LOOKS_MAX},
+    limits::COPIES_EACH_MAX,
     loops::WANTS_MARKS,
-    options::{Overlap, ShareStrategy},
+    options::Overlap,
     publish::{
-        batch::{Batch, Burst, Marking, Publication},
-        bridged, share_dispatch,
+        batch::{Batch, Burst, Marking},
+        bridged, share_groups,
     },
-    schema::Share,
     session::{
         Subscription,
         delivery::{Delivered, Wish},
@@ -32,17 +24,17 @@ use crate::{
 };
 
 type Node = Subscribers<SubscriberKey, Subscription>;
-type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
 
 /// Gives the burst, which the batch has [begun](Batch::next_burst), to every session that subscribes to its topic.
-/// Calls `answer` with the result of each publication at each session. A message of another node goes only to its
-/// audience.
+///
+/// A message of another node goes only to its audience. Calls `answer` with the result of each publication at each
+/// session, and with the places in the audience of the share groups that the result is about.
 pub(crate) fn route(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     audience: Option<&Audience>,
-    mut answer: impl FnMut(usize, Delivered),
+    mut answer: impl FnMut(usize, &[usize], Delivered),
 ) {
     let trie = hub.plane.routes.read();
     let mut first: Option<&Node> = None;
@@ -56,54 +48,37 @@ pub(crate) fn route(
     let destinations: usize = nodes.clone().map(Subscribers::destinations).sum();
     batch.has_many = destinations > 1;
     let is_heavy = batch.is_heavy_with(destinations * burst.len());
-    heavy::run(is_heavy, || to_all(hub, batch, burst, nodes, audience, &mut answer));
+    heavy::run(is_heavy, || {
+        if audience.is_none_or(|audience| audience.has_subscribers) {
+            to_subscribers(hub, batch, burst, nodes.clone(), |index, delivered| answer(index, &[], delivered));
+        }
+        let groups = nodes.flat_map(Subscribers::groups).map(|(_, group)| group);
+        match audience {
+            None => groups.for_each(|group| share_groups::give_own(hub, batch, burst, group, &mut answer)),
+            Some(audience) => share_groups::give_foreign(hub, batch, burst, groups, audience, &mut answer),
+        }
+    });
     drop(trie);
     if batch.has_addressed() {
-        copies::send(hub, batch, burst, &mut answer);
+        copies::send(hub, batch, burst, &mut |index, delivered| answer(index, &[], delivered));
     }
 }
 
-fn to_all<'n>(
+fn to_subscribers<'n>(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     nodes: impl Iterator<Item = &'n Node> + Clone,
-    audience: Option<&Audience>,
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let is_alone = nodes.clone().nth(1).is_none();
-    if audience.is_some_and(|audience| !audience.has_subscribers) {
-        // only share groups get the message
-    } else if is_alone || hub.options.overlap == Overlap::CopyEach {
-        for node in nodes.clone() {
+    if is_alone || hub.options.overlap == Overlap::CopyEach {
+        for node in nodes {
             to_each(hub, batch, burst, node, &mut answer);
         }
     } else {
-        to_each_once(hub, batch, burst, nodes.clone(), &mut answer);
+        to_each_once(hub, batch, burst, nodes, &mut answer);
     }
-    for node in nodes {
-        for (_, group) in node.groups() {
-            if audience.is_some_and(|audience| !is_in(audience, group)) {
-                continue;
-            }
-            let mut gone = 0;
-            let may_pass_on = audience.is_none_or(|audience| !audience.is_final);
-            to_group(hub, batch, burst, group, may_pass_on, |index, delivered| {
-                gone += u64::from(matches!(delivered, Delivered::Gone));
-                answer(index, delivered);
-            });
-            hub.plane.drops.add(Reason::NoConsumer, gone);
-        }
-    }
-}
-
-/// Returns true if another node has chosen this one for a share group.
-fn is_in(audience: &Audience, group: &ShareGroup) -> bool {
-    let share = group.members().first().and_then(|(_, member)| member.share.as_deref());
-    share.is_some_and(|Share { group, filter }| {
-        let mut wanted = audience.groups.iter().filter_map(|whole| whole.strip_prefix(SHARE)?.split_once('/'));
-        wanted.any(|names| names == (group, filter))
-    })
 }
 
 fn to_each(
@@ -205,7 +180,7 @@ pub(crate) fn route_to_some(
     batch.store(hub, burst);
 }
 
-fn to_one(
+pub(super) fn to_one(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -278,129 +253,4 @@ fn needs_copy_each(matching: &[(SubscriberKey, &Subscription)]) -> bool {
         id.is_some() && has_sign && !options.no_local
     };
     (2..=COPIES_EACH_MAX).contains(&matching.len()) && matching.iter().all(|(_, one)| is_like_node_red(one))
-}
-
-/// Selects a member of a share group for each publication of a burst. Returns pairs of member and publication, sorted
-/// by member.
-fn choose(hub: &Hub, burst: Burst<'_, '_>, group: &ShareGroup) -> Vec<(usize, usize)> {
-    let members = group.members();
-    let is_online = |at: usize| members.get_index(at).is_some_and(|(_, member)| member.session.is_online());
-    let mut chosen: Vec<(usize, usize)> = match hub.options.share {
-        ShareStrategy::RoundRobin => {
-            let room = |at: usize| {
-                members
-                    .get_index(at)
-                    .map_or(0, |(_, member)| member.session.room(member.options.qos.min(burst.first().qos)))
-            };
-            let start = group.next_start(burst.len());
-            share_dispatch::deal(burst.len(), start, members.len(), is_online, room).zip(0..).collect()
-        }
-        ShareStrategy::StickyByPublisher => {
-            // Any stable number works.
-            let start = usize::try_from(hub.hasher.hash_one(burst.first().from) >> 1).unwrap_or(0);
-            let member = share_dispatch::first(start, members.len(), is_online);
-            (0..burst.len()).map(|index| (member, index)).collect()
-        }
-    };
-    chosen.sort_by_key(|(member, _)| *member); // stable: each member's messages stay in order
-    chosen
-}
-
-/// Gives the burst to members of a share group. If the session of a member is ending, or its client may not read the
-/// topic, the other members are tried in turn. With `may_pass_on`, members at another node get the messages if no
-/// member here has room.
-fn to_group(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    group: &ShareGroup,
-    may_pass_on: bool,
-    mut answer: impl FnMut(usize, Delivered),
-) {
-    if may_pass_on && lacks_room(hub, burst, group) && to_other_nodes(hub, batch, burst, group, &mut answer) {
-        return;
-    }
-    let mut gone: Vec<usize> = Vec::new();
-    let chosen = choose(hub, burst, group);
-    for same in chosen.chunk_by(|a, b| a.0 == b.0) {
-        let member = same.first().and_then(|(member, _)| group.members().get_index(*member));
-        let which = same.iter().map(|(_, index)| *index);
-        match member {
-            Some((_, member)) => to_one(hub, batch, burst, which, member, |index, delivered| match delivered {
-                Delivered::Gone => gone.push(index),
-                delivered => answer(index, delivered),
-            }),
-            None => gone.extend(which),
-        }
-    }
-    for index in gone {
-        let mut delivered = Delivered::Gone;
-        for member in group.members().values() {
-            to_one(hub, batch, burst, std::iter::once(index), member, |_, answer| delivered = answer);
-            if !matches!(delivered, Delivered::Gone) {
-                break;
-            }
-        }
-        answer(index, delivered);
-    }
-}
-
-/// Returns true if no member at this node can take a message now, and other nodes may have members.
-fn lacks_room(hub: &Hub, burst: Burst<'_, '_>, group: &ShareGroup) -> bool {
-    let has_room = |member: &Subscription| {
-        member.session.is_online() && member.session.room(member.options.qos.min(burst.first().qos)) > 0
-    };
-    hub.plane.node.cluster().is_some_and(Cluster::has_routes)
-        && !group.members().values().take(SHARE_LOOKS_MAX).any(has_room)
-}
-
-/// Gives a burst to members of a share group at other nodes. Returns false if there are none.
-fn to_other_nodes(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    group: &ShareGroup,
-    answer: &mut impl FnMut(usize, Delivered),
-) -> bool {
-    let share = group.members().first().and_then(|(_, member)| member.share.clone());
-    let (Some(cluster), Some(share)) = (hub.plane.node.cluster(), share) else { return false };
-    let whole = share.whole();
-    if !cluster.has_members(&whole) {
-        return false;
-    }
-    for index in 0..burst.len() {
-        let delivered = to_node(cluster, batch, burst, index, &whole);
-        answer(index, delivered);
-    }
-    true
-}
-
-fn to_node(cluster: &Cluster, batch: &mut Batch<'_>, burst: Burst<'_, '_>, index: usize, whole: &str) -> Delivered {
-    let Publication { qos, retain, .. } = *burst.get(index);
-    let forwarded = Forwarded { message: batch.own_message(burst, index), qos: qos as u8, retain };
-    let receivers = cluster.publish_to_group(&forwarded, whole, &mut batch.wakers);
-    batch.elsewhere(receivers)
-}
-
-/// Gives a message that its session could not deliver to another member of the same share group, at this node or at
-/// another one.
-pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, share: &Share) -> Delivered {
-    batch.next_burst();
-    let trie = hub.plane.routes.read();
-    let mut delivered = Delivered::Gone;
-    trie.matching(burst.first().topic, |node| {
-        let is_it = |group: &&ShareGroup| {
-            group.members().first().is_some_and(|(_, member)| member.share.as_deref() == Some(share))
-        };
-        if let Some(group) = node.group(&share.group).filter(is_it) {
-            to_group(hub, batch, burst, group, true, |_, answer| delivered = answer);
-        }
-    });
-    drop(trie);
-    copies::send(hub, batch, burst, &mut |_, _nobody_waits| ());
-    if let (Delivered::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
-        delivered = to_node(cluster, batch, burst, 0, &share.whole());
-    }
-    batch.store(hub, burst);
-    delivered
 }

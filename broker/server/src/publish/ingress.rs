@@ -17,8 +17,8 @@ use crate::{
     publish::{
         ack_collector::AckCollector,
         batch::{Batch, Publication, of_program},
-        enqueue,
-        pipeline::{self, Delay},
+        delaying::Delay,
+        enqueue, pipeline,
         targets::target,
         uncommitted::Moved,
     },

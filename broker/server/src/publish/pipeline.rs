@@ -2,12 +2,12 @@
 //!
 //! Only [`write_acks`] writes acknowledgements, for the outcomes that the notifier releases.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, mem::take, sync::Arc};
 
 use primer::{
-    cluster::{Forwarded, last_values::Recipient},
+    cluster::{Reach, last_values::Recipient},
     drops::reason_of,
-    journal::{Change, QueueId, StoredMessage},
+    journal::{Change, QueueId},
 };
 use primer_core::{
     address::{Address, Target},
@@ -22,13 +22,15 @@ use primer_mqtt::{
 
 use crate::{
     access::{self, Identity},
-    hub::{Hub, Later},
+    hub::Hub,
     loops::{BrokerName, is_marked},
     publish::{
         ack_collector::{AckCollector, Acks},
         append,
         batch::{Batch, Burst, Publication, expires_at_ms},
-        bridged, enqueue, fanout, ingress,
+        bridged,
+        delaying::{Delay, hold},
+        enqueue, fanout, ingress,
         refusal::{code_of, note_refusal, tell_denied},
         requests::{is_v5, take_answers, take_commands},
         retaining, served,
@@ -57,14 +59,6 @@ pub(crate) struct Publisher<'p> {
     pub(crate) is_late: bool,
     /// Name of the broker behind the client, if the client is known to be a bridge.
     pub(crate) bridge: Option<BrokerName>,
-}
-
-/// Delay of a publish, and the identity whose rights are checked when the publish is due. Messages created by a rule
-/// have no such identity.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Delay<'p> {
-    pub(crate) seconds: u32,
-    pub(crate) by: Option<&'p Arc<Identity>>,
 }
 
 /// Processes publishes of a client that form a burst. `acks` releases the answers.
@@ -325,7 +319,7 @@ const DESTINATIONS: [Destination; 4] = [
     Destination { give: give_to_subscribers, is_of_node: false },
     Destination { give: give_to_queues, is_of_node: true },
     Destination { give: give_to_program, is_of_node: true },
-    Destination { give: give_to_other_nodes, is_of_node: true },
+    Destination { give: give_to_other_nodes, is_of_node: false },
 ];
 
 fn give_to_all(
@@ -360,7 +354,7 @@ fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collect
 }
 
 fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    fanout::route(hub, batch, burst, None, |index, delivered| collector.count(index, delivered));
+    fanout::route(hub, batch, burst, None, |index, _, delivered| collector.count(index, delivered));
 }
 
 /// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
@@ -385,23 +379,19 @@ fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, colle
 
 /// Gives a burst to the subscribers at other nodes. Most of `$SYS` describes this node alone.
 fn give_to_other_nodes(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    let has_full_groups = !batch.full_groups.is_empty();
+    let reach = Reach::All { served: take(&mut batch.served_groups), full: take(&mut batch.full_groups) };
     if let Publication { retain: true, topic, payload, .. } = *burst.first() {
         // The local subscribers have the message by now, perhaps after a later one from another node.
         hub.replication.after_retained(&hub.plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
     }
-    let Some(cluster) = hub.plane.node.cluster().filter(|cluster| cluster.has_routes()) else { return };
+    let Some(cluster) = hub.plane.node.cluster().filter(|cluster| has_full_groups || cluster.has_routes()) else {
+        return;
+    };
     if access::is_of_one_node(burst.first().topic) {
         return;
     }
-    let forwarded = (0..burst.len()).map(|index| {
-        let Publication { qos, retain, .. } = *burst.get(index);
-        Forwarded { message: batch.own_message(burst, index), qos: qos as u8, retain }
-    });
-    let forwarded: Vec<Forwarded> = forwarded.collect();
-    for (index, receivers) in cluster.publish(&forwarded, &mut batch.wakers).into_iter().enumerate() {
-        let delivered = batch.elsewhere(receivers);
-        collector.count(index, delivered);
-    }
+    batch.send_to_nodes(cluster, burst, &reach, |index, delivered| collector.count(index, delivered));
 }
 
 /// Gives a burst to the destinations of its topic.
@@ -455,42 +445,6 @@ fn admit<'a>(
         return Err(Refused::NotAuthorized);
     }
     Ok(target)
-}
-
-fn hold(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, delay: Delay<'_>) -> enqueue::Answers {
-    let held = if hub.replication.is_on() {
-        let note = schema::delayed_note(publication.qos, publication.retain, 0, delay.by.map(|by| &**by));
-        enqueue::enqueue_delayed(hub, batch, publication, u64::from(delay.seconds) * 1000, note)
-    } else {
-        try_to_hold(hub, batch, publication, delay).map(|held| [held, Delivered::Gone])
-    };
-    held.unwrap_or_else(|why| enqueue::refusal(hub, why))
-}
-
-fn try_to_hold(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    publication: &Publication<'_>,
-    Delay { seconds, by }: Delay<'_>,
-) -> Result<Delivered, Refused> {
-    batch.next_burst();
-    let message = batch.message(publication).compact();
-    let due_ms = batch.now_ms + u64::from(seconds) * 1000;
-    let Publication { qos, retain, .. } = *publication;
-    let Some(journal) = hub.plane.journal() else {
-        let accepted = hub.hold(due_ms, Later { message, qos, retain, kept: None, by: by.cloned() }, false)?;
-        return Ok(Delivered::Queued(Ok(accepted)));
-    };
-    journal.admits_kept(&hub.plane.budget)?;
-    let kept = StoredMessage::with(journal.delayed.next(), &batch.ticket(0));
-    let position = kept.position;
-    // The store gives the proof.
-    let _ = hub.hold(due_ms, Later { message, qos, retain, kept: Some(kept), by: by.cloned() }, false)?;
-    let due_steady_ms = journal.to_steady_ms(due_ms).unwrap_or(0);
-    let note = schema::delayed_note(qos, retain, due_steady_ms, by.map(|by| &**by));
-    batch.own_destination(0, journal.delayed.id, position, &note);
-    batch.store(hub, Burst::one(publication));
-    Ok(Delivered::Stored)
 }
 
 /// Writes the acknowledgements of completed publishes. No other function turns a proof into an acknowledgement.

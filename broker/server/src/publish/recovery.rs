@@ -9,6 +9,7 @@ use primer::{
 use primer_core::commit::Refused;
 
 use crate::{
+    bans,
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
@@ -67,7 +68,7 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
         hub.plane.drops.add(Reason::Expired, 1);
         return false;
     }
-    if !later.is_allowed(hub) {
+    if !is_allowed(hub, later) {
         let client = later.by.as_ref().map(|by| by.client_id.escape_debug().to_string()).unwrap_or_default();
         let topic = later.message.topic().escape_debug();
         let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
@@ -78,6 +79,14 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
     let publication = Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms);
     pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
     true
+}
+
+/// Returns true if the publisher of a delayed message still has the right to publish it.
+fn is_allowed(hub: &Hub, later: &Later) -> bool {
+    let Some(by) = &later.by else { return true };
+    hub.may_stay(by)
+        && !bans::is_banned(&hub.plane.node, by)
+        && hub.decider.may_publish(by, later.message.topic(), later.qos, later.retain)
 }
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.

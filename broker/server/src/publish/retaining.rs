@@ -1,5 +1,7 @@
 //! Retained messages as a destination of a publish.
 
+use std::sync::Arc;
+
 use primer::{
     cluster::{Receivers, Stamp},
     drops::reason_of,
@@ -23,7 +25,7 @@ use crate::{
         uncommitted::{Moved, Replaced},
     },
     schema,
-    session::delivery::Delivered,
+    session::{delivery::Delivered, party::kept::Keeper},
 };
 
 /// Cause of a change of a retained message.
@@ -99,6 +101,10 @@ pub(crate) fn try_to_keep(
     // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
     let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = journal.is_some() && !publication.payload.is_empty();
+    let keeper = Keeper::of(hub, batch.by.as_deref()).filter(|_| !is_vital && !publication.payload.is_empty());
+    if let Some(keeper) = keeper.as_ref().filter(|_| hub.plane.retained.grows_by(&message)) {
+        keeper.check_share(hub)?;
+    }
     let mut kept = None;
     if let Some(journal) = journal.filter(|_| is_stored) {
         let grows = hub.plane.retained.grows_by(&message);
@@ -115,6 +121,7 @@ pub(crate) fn try_to_keep(
         (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
+        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(RetainedMessage::cost_of(&message)))),
         message,
         qos: qos as u8,
         kept,

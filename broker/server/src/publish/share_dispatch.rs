@@ -9,7 +9,7 @@ use crate::limits::SHARE_LOOKS_MAX;
 /// whose turn it is, and the session keeps the message. Calls `room` once per member, and examines at most
 /// [`SHARE_LOOKS_MAX`] members per message.
 ///
-/// Returns a member index for each message. There must be at least one member.
+/// Returns a member index for each message; 0 if there is no member.
 pub(crate) fn deal(
     messages: usize,
     start: usize,

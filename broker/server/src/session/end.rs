@@ -99,19 +99,17 @@ pub(crate) fn end_session_now(hub: &Hub, session: &Arc<SharedSession>) -> Option
 
 fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Option<CommitId> {
     let rows = Rows::lock(hub);
-    let is_replica;
     let (queue, (left, stored), subscriptions, will, will_queue) = {
         let mut state = session.lock();
         if state.has_ended() || state.is_connected() {
             return None;
         }
         let queue = state.durable.as_ref().map(|durable| durable.queue);
-        is_replica = state.replica.is_some();
         let ended = state.end(hub);
         (queue, ended, state.subscriptions.take(), state.will.take(), state.will_queue.take())
     };
     let rest = stored.and_then(|stored| handover::end(hub, &mut batch.draft, stored));
-    unregister(hub, session, is_replica, subscriptions);
+    unregister(hub, session, subscriptions);
     handover::hand_on_from_memory(hub, &mut batch, left);
     if will.is_some() {
         // In one commit: if the process ends before it, the next process finds both the session and its will.
@@ -157,15 +155,15 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
         handover::release(&mut draft, stored.stubs);
         journal.store().note(draft);
     }
-    unregister(hub, session, true, subscriptions);
+    unregister(hub, session, subscriptions);
     true
 }
 
 /// Removes an ended session from the timers, the routing table and the registry.
-fn unregister(hub: &Hub, session: &SharedSession, is_replica: bool, filters: impl Iterator<Item = Box<str>>) {
+fn unregister(hub: &Hub, session: &SharedSession, filters: impl Iterator<Item = Box<str>>) {
     hub.disarm(&Timer::Will(Arc::clone(&session.client_id)));
     hub.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
-    subscribe::unroute(hub, session, is_replica, &filters.collect::<Vec<_>>());
+    subscribe::unroute(hub, session, &filters.collect::<Vec<_>>());
     hub.registry.remove(session);
     hub.session_drops.forget(&session.client_id);
     session.changed.notify_waiters();

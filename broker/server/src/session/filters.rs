@@ -1,34 +1,38 @@
 //! Filters of a session's subscriptions. Most sessions have one or two filters, some have a million. A single
 //! filter needs no map.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::{collections::BTreeMap, ops::Bound};
 
 use crate::{
     inspect::model::cut,
     limits::{LOOK_BYTES_MAX, SWEEP_SLICE},
+    session::announcement::Announcement,
 };
 
-/// Set of filters as the client wrote them, including share prefixes.
+/// Set of filters as the client wrote them, including share prefixes, each with what the cluster knows of it.
 #[derive(Debug, Default)]
 pub(crate) enum Filters {
     #[default]
     None,
-    One(Box<str>),
-    Many(BTreeSet<Box<str>>),
+    One(Box<str>, Announcement),
+    Many(BTreeMap<Box<str>, Announcement>),
 }
 
 impl Filters {
     /// Adds a filter. Returns true if the filter is new.
     pub(crate) fn insert(&mut self, filter: &str) -> bool {
-        match self {
-            Self::None => *self = Self::One(filter.into()),
-            Self::One(known) if **known == *filter => return false,
-            Self::One(known) => {
-                let both = [std::mem::take(known), filter.into()];
-                *self = Self::Many(BTreeSet::from(both));
-            }
-            Self::Many(filters) => return filters.insert(filter.into()),
+        if self.contains(filter) {
+            return false;
         }
+        let new = (Box::from(filter), Announcement::default());
+        *self = match std::mem::take(self) {
+            Self::None => Self::One(new.0, new.1),
+            Self::One(known, announcement) => Self::Many(BTreeMap::from([(known, announcement), new])),
+            Self::Many(mut filters) => {
+                filters.extend([new]);
+                Self::Many(filters)
+            }
+        };
         true
     }
 
@@ -36,8 +40,8 @@ impl Filters {
     pub(crate) fn remove(&mut self, filter: &str) -> bool {
         let (was_there, is_empty) = match self {
             Self::None => (false, true),
-            Self::One(known) => (**known == *filter, **known == *filter),
-            Self::Many(filters) => (filters.remove(filter), filters.is_empty()),
+            Self::One(known, _) => (**known == *filter, **known == *filter),
+            Self::Many(filters) => (filters.remove(filter).is_some(), filters.is_empty()),
         };
         if is_empty {
             *self = Self::None;
@@ -45,11 +49,19 @@ impl Filters {
         was_there
     }
 
+    pub(crate) fn announcement_mut(&mut self, filter: &str) -> Option<&mut Announcement> {
+        match self {
+            Self::None => None,
+            Self::One(known, announcement) => (**known == *filter).then_some(announcement),
+            Self::Many(filters) => filters.get_mut(filter),
+        }
+    }
+
     pub(crate) fn contains(&self, filter: &str) -> bool {
         match self {
             Self::None => false,
-            Self::One(known) => **known == *filter,
-            Self::Many(filters) => filters.contains(filter),
+            Self::One(known, _) => **known == *filter,
+            Self::Many(filters) => filters.contains_key(filter),
         }
     }
 
@@ -57,15 +69,15 @@ impl Filters {
     pub(crate) fn any(&self, mut is: impl FnMut(&str) -> bool) -> bool {
         match self {
             Self::None => false,
-            Self::One(filter) => is(filter),
-            Self::Many(filters) => filters.iter().any(|filter| is(filter)),
+            Self::One(filter, _) => is(filter),
+            Self::Many(filters) => filters.keys().any(|filter| is(filter)),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::None => 0,
-            Self::One(_) => 1,
+            Self::One(..) => 1,
             Self::Many(filters) => filters.len(),
         }
     }
@@ -84,9 +96,9 @@ impl Filters {
     pub(crate) fn after(&self, last: &str) -> Vec<Box<str>> {
         match self {
             Self::Many(filters) => {
-                slice(filters.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).map(|filter| &**filter))
+                slice(filters.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).map(|(filter, _)| &**filter))
             }
-            Self::One(filter) if **filter > *last => vec![filter.clone()],
+            Self::One(filter, _) if **filter > *last => vec![filter.clone()],
             _ => Vec::new(),
         }
     }
@@ -95,8 +107,8 @@ impl Filters {
     pub(crate) fn all(&self) -> Vec<Box<str>> {
         match self {
             Self::None => Vec::new(),
-            Self::One(filter) => vec![filter.clone()],
-            Self::Many(filters) => filters.iter().cloned().collect(),
+            Self::One(filter, _) => vec![filter.clone()],
+            Self::Many(filters) => filters.keys().cloned().collect(),
         }
     }
 
@@ -104,8 +116,8 @@ impl Filters {
     pub(crate) fn take(&mut self) -> impl Iterator<Item = Box<str>> + use<> {
         let (one, many) = match std::mem::take(self) {
             Self::None => (None, None),
-            Self::One(filter) => (Some(filter), None),
-            Self::Many(filters) => (None, Some(filters)),
+            Self::One(filter, _) => (Some(filter), None),
+            Self::Many(filters) => (None, Some(filters.into_keys())),
         };
         one.into_iter().chain(many.into_iter().flatten())
     }

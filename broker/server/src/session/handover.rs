@@ -16,7 +16,7 @@ use crate::{
     limits::LOAD_MESSAGES_MAX,
     publish::{
         batch::{Batch, Burst, Publication},
-        fanout,
+        share_groups,
         uncommitted::{HandedOn, Handover, Moved},
     },
     schema,
@@ -128,7 +128,7 @@ fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, note: &[u8], conte
 impl HandedOn {
     fn hand_on(&self, hub: &Hub, batch: &mut Batch<'_>) -> bool {
         let publication = Publication::of_message(&self.message, self.qos, self.retain, batch.now_ms);
-        !matches!(fanout::hand_on(hub, batch, Burst::one(&publication), &self.share), Delivered::Gone)
+        !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &self.share), Delivered::Gone)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Sessions: their opening for a connection, the state shared with all publishers, subscriptions, wills, and the end.
 
+mod announcement;
 pub(crate) mod attachment;
 pub(crate) mod browse;
 pub(crate) mod buffers;

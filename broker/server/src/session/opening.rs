@@ -51,7 +51,7 @@ pub(crate) enum NotOpened {
 }
 
 const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "the disk did not take the session");
-const ANOTHERS: NotOpened = NotOpened::Refused(
+pub(crate) const ANOTHERS: NotOpened = NotOpened::Refused(
     ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
     "another user has a session with this client identifier",
 );

@@ -3,7 +3,10 @@
 //!
 //! While there is enough memory, no party is limited. [`Budget::excess`] defines the share of a party.
 
+pub(crate) mod kept;
+
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, Ipv6Addr},
     sync::Arc,
 };
@@ -12,7 +15,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Node, Queue,
-    face::{Budget, Charge},
+    face::{Budget, Charge, Deposit},
 };
 
 use crate::access::Identity;
@@ -21,17 +24,21 @@ use crate::access::Identity;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Name {
     User(Arc<str>),
-    /// Address of the client. IPv6 addresses count by their /64 prefix, the usual range of one customer.
+    /// [Network](network_of) of the client.
     Address(IpAddr),
 }
 
 impl Name {
     fn of(identity: &Identity) -> Self {
-        match (identity.proven(), identity.peer.ip().to_canonical()) {
-            (Some(user), _) => Self::User(user.into()),
-            (None, IpAddr::V6(ip)) => Self::Address(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()),
-            (None, ip) => Self::Address(ip),
-        }
+        identity.proven().map_or_else(|| Self::Address(network_of(identity.peer.ip())), |user| Self::User(user.into()))
+    }
+}
+
+/// Returns the address that stands for one customer: an IPv4 address, or the /64 prefix of an IPv6 address.
+pub(crate) fn network_of(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip => ip,
     }
 }
 
@@ -45,11 +52,16 @@ pub(crate) struct Party {
     /// Budget charged with the queues that the party's publishes and subscriptions have created. Each of these queues
     /// holds a clone.
     queues: Arc<Budget>,
+    /// Bytes of the party's retained and delayed messages, and the number of the delayed ones. Each message holds a
+    /// clone.
+    kept: Arc<Budget>,
+    delayed: Arc<Budget>,
 }
 
 impl Party {
     fn new() -> Self {
-        Self { memory: Budget::new(usize::MAX), queues: Arc::new(Budget::new(usize::MAX)) }
+        let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
+        Self { memory: Budget::new(usize::MAX), queues, kept, delayed }
     }
 
     /// Returns true if the party exceeds its share.
@@ -75,14 +87,31 @@ impl Party {
     }
 }
 
-/// Returns true if a party has sessions or queues.
+/// Returns true if a party has sessions, queues or kept messages.
 fn is_used(party: &Arc<Party>) -> bool {
-    Arc::strong_count(party) > 1 || Arc::strong_count(&party.queues) > 1
+    Arc::strong_count(party) > 1 || Arc::strong_count(&party.queues) > 1 || Arc::strong_count(&party.kept) > 1
 }
 
-/// Parties with sessions or queues.
+/// Deposits for the bytes and the number of delayed messages, by the time at which the messages are due.
 #[derive(Debug, Default)]
-pub(crate) struct Parties(Mutex<HashMap<Name, Arc<Party>>>);
+pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<[Deposit; 2]>>>);
+
+impl DelayedDeposits {
+    /// Releases the deposits of the messages that are due.
+    pub(crate) fn release(&self, now_ms: u64) {
+        let mut deposits = self.0.lock();
+        while let Some(due) = deposits.first_entry().filter(|first| *first.key() <= now_ms) {
+            due.remove();
+        }
+    }
+}
+
+/// Parties with sessions, queues or kept messages.
+#[derive(Debug, Default)]
+pub(crate) struct Parties {
+    by_name: Mutex<HashMap<Name, Arc<Party>>>,
+    pub(crate) delayed: DelayedDeposits,
+}
 
 impl Parties {
     /// Returns the party of a client.
@@ -92,7 +121,7 @@ impl Parties {
 
     fn named(&self, name: Name) -> Arc<Party> {
         let party = || Arc::new(Party::new());
-        let mut parties = self.0.lock();
+        let mut parties = self.by_name.lock();
         // Users that come and go must not make the map grow. Afterwards, half of the map is free, so this is rare.
         if parties.len() == parties.capacity() {
             parties.retain(|_, party| is_used(party));
@@ -104,17 +133,17 @@ impl Parties {
 
     /// Returns true if the party of a client exceeds its share. A client without a session is then refused.
     pub(crate) fn is_greedy(&self, node: &Budget, identity: &Identity) -> bool {
-        self.0.lock().get(&Name::of(identity)).is_some_and(|party| party.is_greedy(node))
+        self.by_name.lock().get(&Name::of(identity)).is_some_and(|party| party.is_greedy(node))
     }
 
     /// Removes parties without sessions and queues.
     pub(crate) fn give_back(&self) {
-        self.0.lock().retain(|_, party| is_used(party));
+        self.by_name.lock().retain(|_, party| is_used(party));
     }
 
     /// Returns the party with the most memory if its share is exceeded.
     pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Party>> {
-        let parties = self.0.lock();
+        let parties = self.by_name.lock();
         let most = parties.values().max_by_key(|party| party.memory.used());
         most.filter(|party| party.is_greedy(node)).map(Arc::clone)
     }
@@ -152,6 +181,12 @@ impl Membership {
     /// Returns true if the party exceeds its share.
     pub(crate) fn is_greedy(&self, node: &Budget) -> bool {
         self.party.as_ref().is_some_and(|party| party.is_greedy(node))
+    }
+
+    /// Returns true if the party must not get another message: the node's budget is spent, or the party has twice its
+    /// share. A burst can come faster than old messages make way, and the rest of the budget belongs to others.
+    pub(crate) fn is_at_its_end(&self, node: &Budget) -> bool {
+        node.is_spent() || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
     }
 
     /// Returns true if a client belongs to the same party.
@@ -198,7 +233,7 @@ mod tests {
         let user = |number: u32| Name::User(number.to_string().into());
         let staying = parties.named(user(0));
         (1..10_000).for_each(|number| drop(parties.named(user(number))));
-        assert!(parties.0.lock().capacity() < 32 && Arc::ptr_eq(&staying, &parties.named(user(0))));
+        assert!(parties.by_name.lock().capacity() < 32 && Arc::ptr_eq(&staying, &parties.named(user(0))));
     }
 
     /// However many parties are greedy, there is room for another one.

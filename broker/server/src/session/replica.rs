@@ -1,7 +1,5 @@
 //! Data of a persistent session in a cluster. Every node has a replica of each such session.
 
-use std::collections::BTreeSet;
-
 use primer::cluster::{
     NodeId,
     replica::{DotSet, Replica, exchanges::ExchangeReplica, ownership::Ownership},
@@ -24,10 +22,6 @@ pub(crate) struct SessionReplica {
     pub(crate) may_lack: bool,
     /// True while the session is in the list for the next turn.
     pub(crate) is_scheduled: bool,
-    /// Filters for which other nodes route messages here.
-    pub(crate) announced: BTreeSet<Box<str>>,
-    /// Filters of share groups that the cluster knows the local node to have a member of.
-    pub(crate) groups: BTreeSet<Box<str>>,
     pub(crate) exchanges: ExchangeReplica,
 }
 
@@ -41,8 +35,6 @@ impl SessionReplica {
             placed: None,
             is_scheduled: false,
             may_lack: false,
-            announced: BTreeSet::new(),
-            groups: BTreeSet::new(),
             exchanges: ExchangeReplica::default(),
         }
     }

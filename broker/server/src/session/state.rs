@@ -11,6 +11,7 @@
 //!
 //! Lock order: the routing table before a session. Two sessions are never locked together.
 
+pub(crate) mod announcing;
 pub(crate) mod consuming;
 pub(crate) mod copy_intake;
 pub(crate) mod durable;
@@ -264,12 +265,8 @@ impl SharedSession {
         mut answer: impl FnMut(usize, Delivered),
     ) {
         let mut state = self.lock();
-        if state.has_ended() {
-            drop(state);
-            which.for_each(|index| answer(index, Delivered::Gone));
-            return;
-        }
-        if state.is_restricted && !wish.is_direct && !state.may_read(hub, burst.first().topic) {
+        let is_subscriber = if wish.is_direct { !state.has_ended() } else { state.takes(hub, burst.first().topic) };
+        if !is_subscriber {
             drop(state);
             which.for_each(|index| answer(index, Delivered::Gone)); // as if the client had not subscribed
             return;

@@ -59,8 +59,8 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
         let entry = Subscription { session: Arc::clone(session), options, id, share };
-        // No acknowledgement depends on the confirmation.
-        let _ = subscribe::route(hub, session, vec![(filter, group, entry)]);
+        hub.plane.routes.subscribe(session.key, std::iter::once((filter, group, entry)));
+        session.lock().announce(hub, whole);
     }
 }
 
@@ -69,8 +69,8 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
     match value {
         Some(value) => restore(hub, session, whole, value),
         None => {
-            subscribe::forget(hub, session, std::iter::once(whole.into()));
-            subscribe::remove(&mut session.lock(), whole);
+            subscribe::unroute(hub, session, &[whole]);
+            subscribe::remove(hub, &mut session.lock(), whole);
         }
     }
     let mut state = session.lock();
@@ -82,6 +82,5 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
         durable.sync_soon();
         durable.note(journal);
     }
-    state.announce(hub, whole);
     state.account(hub);
 }

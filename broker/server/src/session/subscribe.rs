@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use primer::cluster::Confirmation;
 use primer_core::{
-    address::{Dialect, FilterAddress, Start},
+    address::{Dialect, FilterAddress, PROVISION_RESPONSE, Start},
     trie::TrieError,
 };
 use primer_mqtt::{
@@ -30,7 +30,7 @@ use crate::{
         SessionState, SharedSession, Subscription, browse,
         feed::Unserved,
         held_suback::HeldSuback,
-        state::{consuming::NewFeed, replay::Replay},
+        state::{announcing::route_cost, consuming::NewFeed, replay::Replay},
         subscription_rights::{is_routed, reading, split},
     },
 };
@@ -148,9 +148,8 @@ pub(crate) fn subscribe(
     }
     wanted.iter_mut().for_each(|one| one.prepare_log(packet));
     refuse_new(hub, session, &mut wanted);
-    let mut confirmation = None;
     for some in wanted.chunks_mut(FILTERS_PER_LOCK_MAX) {
-        confirmation = insert(hub, session, packet.subscription_id, some).or(confirmation);
+        insert(hub, session, packet.subscription_id, some);
     }
     let stored = wanted
         .iter()
@@ -159,8 +158,8 @@ pub(crate) fn subscribe(
         .collect::<Vec<_>>()
         .into_iter();
     let changes = stored.clone().map(|(whole, value)| (whole, Some(value)));
-    confirmation = Rows::lock(hub).and_then(|rows| rows.subscribe(session, changes)).or(confirmation);
-    confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(confirmation));
+    let known = tell_cluster(hub, Rows::lock(hub), session, changes);
+    let confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(known));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     hub.counters.subscribes.add(1);
     hub.counters.subscribes_refused.add(codes.iter().filter(|code| ReasonCode(**code).is_error()).count() as u64);
@@ -235,18 +234,16 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     if refuse_removal(hub, &mut session.lock(), packet) {
         return;
     }
-    let is_replica = session.lock().replica.is_some();
-    let code = |(whole, was_routed): (&&str, bool)| match remove(&mut session.lock(), whole) || was_routed {
+    let code = |(whole, was_routed): (&&str, bool)| match remove(hub, &mut session.lock(), whole) || was_routed {
         true => ReasonCode::SUCCESS.0,
         false => ReasonCode::NO_SUBSCRIPTION_EXISTED.0,
     };
-    let codes: Vec<u8> = filters.iter().zip(unroute(hub, session, is_replica, &filters)).map(code).collect();
-    let confirmation =
-        Rows::lock(hub).and_then(|rows| rows.subscribe(session, filters.iter().map(|whole| (*whole, None))));
+    let codes: Vec<u8> = filters.iter().zip(unroute(hub, session, &filters)).map(code).collect();
+    let known = tell_cluster(hub, Rows::lock(hub), session, filters.iter().map(|whole| (*whole, None)));
     let mut guard = session.lock();
     let state = &mut *guard;
     hub.counters.packets_sent.add(1);
-    state.add_gate(confirmation.or_else(|| hub.plane.node.cluster()?.subscribe(std::iter::empty())));
+    state.add_gate(known);
     let mut held = Vec::new();
     let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
     if !state.machine.answer_unsubscribe(packet.packet_id, &codes, out) {
@@ -279,39 +276,29 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
     true
 }
 
-/// Removes subscriptions of a session from the routing table.
-pub(crate) fn forget(hub: &Hub, session: &SharedSession, filters: impl Iterator<Item = Box<str>>) {
-    let is_replica = session.lock().replica.is_some();
-    unroute(hub, session, is_replica, &filters.collect::<Vec<_>>());
-}
-
-/// Adds entries to the routing table. A replica announces its filters to the cluster by itself.
-pub(crate) fn route(
+/// Tells the cluster about changed subscriptions, each with its stored value; `None` after a removal. Returns the
+/// confirmation that all nodes know the changes, and all earlier routes of this node.
+pub(crate) fn tell_cluster<'f>(
     hub: &Hub,
+    rows: Option<Rows<'_>>,
     session: &SharedSession,
-    entries: Vec<(&str, Option<&str>, Subscription)>,
-) -> (Vec<Result<bool, TrieError>>, Option<Arc<Confirmation>>) {
-    if session.lock().replica.is_some() {
-        return (hub.plane.routes.subscribe(session.key, entries.into_iter()), None);
-    }
-    hub.plane.subscribe(session.key, entries)
+    changes: impl Iterator<Item = (&'f str, Option<Box<[u8]>>)>,
+) -> Option<Arc<Confirmation>> {
+    rows.and_then(|rows| rows.subscribe(session, changes)).or_else(|| hub.plane.node.cluster()?.routes_known())
 }
 
 /// Removes entries from the routing table. Returns true for each entry that existed.
-pub(crate) fn unroute(hub: &Hub, session: &SharedSession, is_replica: bool, filters: &[impl AsRef<str>]) -> Vec<bool> {
+pub(crate) fn unroute(hub: &Hub, session: &SharedSession, filters: &[impl AsRef<str>]) -> Vec<bool> {
     let mut existed = Vec::with_capacity(filters.len());
     for some in filters.chunks(FILTERS_PER_LOCK_MAX) {
-        let some = some.iter().map(|whole| split(whole.as_ref()));
-        existed.extend(match is_replica {
-            true => hub.plane.routes.unsubscribe(session.key, some),
-            false => hub.plane.unsubscribe(session.key, some),
-        });
+        existed.extend(hub.plane.routes.unsubscribe(session.key, some.iter().map(|whole| split(whole.as_ref()))));
     }
     existed
 }
 
 /// Removes a subscription from its session. Returns true for a subscription to a queue.
-pub(crate) fn remove(state: &mut SessionState, whole: &str) -> bool {
+pub(crate) fn remove(hub: &Hub, state: &mut SessionState, whole: &str) -> bool {
+    state.withdraw(hub, whole);
     if state.subscriptions.remove(whole) {
         state.subscription_bytes -= cost(whole);
     }
@@ -332,7 +319,10 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
     let (filter, group) = split(whole);
     let address = hub.address_of(whole);
     let is_routed = is_routed(&hub.plane.node, address);
-    let reading = reading(&*hub.decider, identity, whole, address, is_routed);
+    // The user `provision` needs no password, and so gets no wildcard and no share group.
+    let is_beyond_claim = identity.is_provisioning() && whole != PROVISION_RESPONSE;
+    let reading =
+        if is_beyond_claim { Reading::None } else { reading(&*hub.decider, identity, whole, address, is_routed) };
     let mut wanted =
         Wanted { whole, filter, group, options, refused: None, why: None, is_new: true, address, is_routed, reading };
     if let Some(FilterAddress::Invalid(advice)) = address {
@@ -349,19 +339,14 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
     wanted
 }
 
-/// Adds filters to the routing table, under one lock, and to the session. Returns what the SUBACK has to wait for.
-fn insert(
-    hub: &Hub,
-    session: &Arc<SharedSession>,
-    id: Option<u32>,
-    wanted: &mut [Wanted<'_>],
-) -> Option<Arc<Confirmation>> {
+/// Adds filters to the routing table, under one lock, and to the session.
+fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
     let (mut left, mut bytes_left) = {
         let state = session.lock();
         (SUBSCRIPTIONS_MAX.saturating_sub(state.subscriptions.len()), state.membership.room(&hub.plane.budget))
     };
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
-        let bytes = cost(one.whole);
+        let bytes = cost(one.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(one.whole));
         if left == 0 || bytes > bytes_left {
             one.refused = Some(ReasonCode::QUOTA_EXCEEDED);
         } else {
@@ -377,8 +362,7 @@ fn insert(
             (one.filter, one.group, Subscription { session: Arc::clone(session), options: one.options, id, share })
         })
         .collect();
-    let (answers, confirmation) = route(hub, session, entries);
-    let mut answers = answers.into_iter();
+    let mut answers = hub.plane.routes.subscribe(session.key, entries.into_iter()).into_iter();
     let mut state = session.lock();
     let mut refused = Vec::new();
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
@@ -393,7 +377,7 @@ fn insert(
         if let Some(Err(unserved)) = one.feed(id).map(|feed| state.subscribe_to_feed(hub, feed)) {
             one.refuse(hub, &session.client_id, unserved);
             if one.is_routed && !is_known {
-                refused.push(Box::from(one.whole));
+                refused.push(one.whole);
             }
             continue;
         }
@@ -403,6 +387,7 @@ fn insert(
                 if state.subscriptions.insert(one.whole) {
                     state.subscription_bytes += cost(one.whole);
                 }
+                state.announce(hub, one.whole);
             }
             Err(TrieError::TooDeep) => one.refused = Some(ReasonCode::TOPIC_FILTER_INVALID),
             Err(_) => one.refused = Some(ReasonCode::QUOTA_EXCEEDED),
@@ -410,6 +395,5 @@ fn insert(
     }
     state.account(hub);
     drop(state);
-    forget(hub, session, refused.into_iter());
-    confirmation
+    unroute(hub, session, &refused);
 }

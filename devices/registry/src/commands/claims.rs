@@ -16,6 +16,9 @@ use crate::{
     status::ClaimRow,
 };
 
+/// Secret that the guide shows.
+const PUBLISHED_SECRET: &str = "0f6e3c1d9a8b47e2b5c4d3a291807f6e";
+
 pub(super) fn list(service: &Service) -> Vec<ClaimRow> {
     let mut claims = Vec::new();
     service
@@ -32,6 +35,9 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
     });
     let key = key?;
     let secret = secret?;
+    if secret == PUBLISHED_SECRET {
+        return Err("this secret is the published example: leave `secret` out, and the broker makes one".to_owned());
+    }
     let names = fields.text("names")?;
     let claim = Claim {
         secret: SecretHash::of(secret.as_bytes()).0,

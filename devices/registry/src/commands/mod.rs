@@ -29,6 +29,10 @@ const CENTURY_S: u64 = 100 * 366 * 86_400;
 pub(crate) struct DeviceCommands(pub(crate) Weak<Service>);
 
 impl Commands for DeviceCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listDevices", "statDevices", "getDevice", "listClaims", "listBans", "listAlarms", "getTwin", "listTwins"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let service = &self.0.upgrade().ok_or("the broker is stopping")?;

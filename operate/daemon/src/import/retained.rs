@@ -101,7 +101,8 @@ pub(super) fn run(source: &Source, output: Option<&Path>) -> anyhow::Result<Exit
         file.rewind().context("cannot read the copy")?;
         let store = journal::Options { budget_bytes: budget_bytes(directory), ..journal::Options::default() };
         let probe: Option<journal::Probe> = Some(Box::new(probe::ask_unchanged));
-        let what = Restore { directory: directory.clone(), store, probe, merge: true };
+        let what =
+            Restore { directory: directory.clone(), store, probe, merge: true, holds: false, redact: |_, _, _| None };
         let restored = primer_dump::restore(what, primer_dump::Source::Stream(Box::new(file)), &mut |_| {});
         leave_to_owner(directory);
         restored.with_context(|| format!("no messages were copied into {}", directory.display()))?;

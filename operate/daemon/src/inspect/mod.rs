@@ -1,5 +1,6 @@
 //! Commands that look into a running broker. Texts of clients reach the terminal only with escaped control characters.
 
+pub(crate) mod audit;
 mod pages;
 pub(crate) mod top;
 pub(crate) mod trace;

@@ -80,6 +80,10 @@ impl LogLevel {
 }
 
 impl Commands for LogLevel {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["getLevel"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let now = Instant::now();

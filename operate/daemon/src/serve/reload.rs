@@ -1,9 +1,11 @@
 //! Reload on SIGHUP: reads all files again and applies the changes that a running broker supports. An invalid file
 //! leaves its settings unchanged.
 
+use std::net::Ipv4Addr;
+
 use primer_admin::Admin;
 use primer_bridge::Bridges;
-use primer_broker::{Broker, access::Guard};
+use primer_broker::{Broker, access::Guard, console::Actor};
 use primer_config::{Difference, Flags, Settings};
 use primer_login::HookMemory;
 
@@ -66,9 +68,13 @@ impl Running<'_> {
         // Only applied changes are logged. A change that needs a restart is logged at each reload until then.
         let is_of_access = |name: &str| ["access.", "jwt.", "hook."].iter().any(|table| name.starts_with(table));
         let is_taken = |difference: &&Difference| difference.is_live && (has_access || !is_of_access(&difference.name));
+        let mut change = "reload of the configuration".to_owned();
         for difference in settings.differences(&new).iter().filter(is_taken) {
             tracing::info!("{}: {}", difference.name, difference.says);
+            change = format!("{change}, {}", difference.name);
         }
+        let signal = Actor { name: "SIGHUP".into(), peer: (Ipv4Addr::LOCALHOST, 0).into() };
+        self.broker.console().note_change(&signal, &change);
         for difference in self.started.differences(&new).iter().filter(|difference| !difference.is_live) {
             tracing::warn!("{}: {}; it needs a restart", difference.name, difference.says);
         }

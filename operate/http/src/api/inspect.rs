@@ -1,8 +1,8 @@
-//! Answers of `primer top` and `primer why`, incidents, and the store.
+//! Answers of `primer top` and `primer why`, incidents, the audit trail, and the store.
 
 use axum::{Extension, Json, extract::Query};
 use primer::journal::{Cause, Figures, Wear};
-use primer_broker::inspect::model::{Flow, Incident, Kind, Overview, Sort, Why};
+use primer_broker::inspect::model::{AuditEntry, AuditKind, Flow, Incident, Kind, Overview, Sort, Why};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
@@ -23,6 +23,7 @@ use crate::{
 
 pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(get_overview), routes!(why), routes!(list_incidents), routes!(get_store)]);
+    all.add(Role::Administrator, [routes!(list_audit)]);
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -105,6 +106,27 @@ async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose
         .await?
         .0;
     Ok(Json(paging.of(all.incidents, |one| one)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct AuditQuery {
+    #[param(inline)]
+    kind: Option<AuditKind>,
+    user: Option<String>,
+}
+
+/// Lists the audit trail, newest first: the changes at all nodes, and the sign-ins and refusals at this one.
+#[utoipa::path(
+    get,
+    path = "/api/v5/audit",
+    params(Paging, AuditQuery),
+    responses((status = 200, body = Page<AuditEntry>))
+)]
+async fn list_audit(app: AppState, paging: Query<Paging>, query: Query<AuditQuery>) -> Answer<Page<AuditEntry>> {
+    let console = app.console.clone();
+    let list = move || console.audit_entries(|entry| entry.matches(query.kind, query.user.as_deref()));
+    Ok(Json(paging.of(tokio::task::spawn_blocking(list).await?, |entry| entry)))
 }
 
 /// Bytes written for a cause.

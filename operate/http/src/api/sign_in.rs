@@ -67,12 +67,14 @@ async fn login(
         check.await.map_err(|_| ApiError::busy("too many wrong passwords from this address: try again later"))?;
     let role = app.policy.read().users.get(&*actor.name).copied().filter(|_| is_right);
     let role = role.ok_or_else(|| {
+        app.console.note_refusal(&actor, "sign-in over HTTP");
         ApiError::new(
             StatusCode::UNAUTHORIZED,
             "BAD_USERNAME_OR_PWD",
             "wrong name or password, or the user has no role in [http]",
         )
     })?;
+    app.console.note_sign_in(&actor, "with a password");
     let token = app.sessions.issue(Holder::User(Arc::clone(&actor.name)));
     Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
 }
@@ -110,5 +112,6 @@ pub(super) async fn by_link(
         return Redirect::to("./#/?link=used").into_response();
     };
     tracing::info!("A sign-in link was used from {}", peer.address);
+    app.console.note_sign_in(&Actor { name: "sign-in link".into(), peer: peer.address }, "with a link");
     (set_cookie(&app, &headers, &app.sessions.issue(holder)), Redirect::to("./")).into_response()
 }

@@ -97,9 +97,15 @@ impl Caller {
     async fn of_key(app: &App, pair: &str, peer: SocketAddr) -> Option<Self> {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
+        // An unknown name may be meant for a proxy in front, and is no refusal.
         let key = keys::find(app.console.node(), &app.policy.read().keys, name)?;
         let actor = Actor { name: name.into(), peer };
         let is_right = digest(secret) == key.sha256;
+        if is_right {
+            app.console.note_sign_in(&actor, "with an API key");
+        } else {
+            app.console.note_refusal(&actor, "wrong secret of an API key");
+        }
         if key.is_from_file {
             app.entrance.throttle(&actor, secret, is_right).await;
         }

@@ -19,6 +19,10 @@ use crate::{app::App, options::Role};
 pub(crate) struct HttpCommands(pub(crate) Weak<App>);
 
 impl Commands for HttpCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listKeys"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let app = self.0.upgrade().ok_or("the broker is stopping")?;

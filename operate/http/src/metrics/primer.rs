@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 21] = [
+const ALARMS: [&str; 22] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -70,6 +70,7 @@ const ALARMS: [&str; 21] = [
     "disk",
     "memory",
     "node",
+    "node_copied",
     "node_disk",
     "node_link",
     "certificate",

@@ -1,13 +1,29 @@
-// Present and past alarms, and incidents.
+// Present and past alarms, incidents, and the audit trail.
 
 import { url, useGet } from '../api.js';
-import { clock, plural, span } from '../format.js';
-import { frame } from '../live.js';
+import { clock, count, plural, span } from '../format.js';
+import { frame, may } from '../live.js';
 import { asCommand, findings, here, html, incidents, switches, table } from '../ui.js';
 
 const KINDS = { '': 'All', drop: 'Drops', refusal: 'Refusals', ending: 'Endings', change: 'Changes' };
 
-export function Alarms({ query: { kind, page } }) {
+const AUDITS = { '': 'All', change: 'Changes', sign_in: 'Sign-ins', refusal: 'Refusals' };
+const VERBS = { change: 'changed by', sign_in: 'signed in:', refusal: 'refused:' };
+
+function Audit({ kind, page }) {
+  const trail = useGet('/audit', { kind, page, limit: 20 }).data;
+  const who = (one) => [`${VERBS[one.kind]} ${one.user ?? one.client}`, one.from, `at ${one.node}`].join(' · ');
+  return html`
+    <h2>Audit trail</h2>
+    <div class="row">${switches('audit', AUDITS, { older: '' })}</div>
+    ${table(trail?.data, [
+      ['Time', (one) => clock(one.unix_ms), 'tight'],
+      ['Entry', (one) => html`${one.count > 1 && `${count(one.count)} × `}${one.what}<small>${who(one)}</small>`],
+    ], { empty: 'No entries.' })}
+    ${trail?.meta.hasnext && html`<p><a href=${here({ older: trail.meta.page + 1 })}>Older →</a></p>`}`;
+}
+
+export function Alarms({ query: { kind, page, audit, older } }) {
   const { alarms } = frame();
   const ended = useGet('/alarms', { activated: false, limit: 20 }).data?.data;
   const lately = useGet('/incidents', { kind, page }).data;
@@ -28,6 +44,7 @@ export function Alarms({ query: { kind, page } }) {
           ['Alarm', (one) => one.message],
           ['For', (one) => span(one.duration), 'right'],
         ])}
+        ${may('administrator') && html`<${Audit} kind=${audit} page=${older} />`}
       </section>
     </div>
     ${asCommand(['primer', 'top', '--once'], url('/alarms'))}`;

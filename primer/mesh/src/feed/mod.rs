@@ -6,9 +6,9 @@
 //! numbers and exchange only the [`Difference`].
 //!
 //! Deleted keys stay as rows without a value, so that a node with an older value learns of the deletion. They are
-//! forgotten after [`DELETIONS_KEPT_MS`], or earlier if they take more than [`DELETION_BYTES_MAX`]. A feed that has not
-//! seen a forgotten deletion receives the marks of all rows. Rows that the sender has seen and does not list were
-//! deleted.
+//! forgotten after [`DELETIONS_KEPT_MS`], or earlier if they take [too much room](Feed::limit_deletions). A feed that
+//! has not seen a forgotten deletion receives the marks of all rows. Rows that the sender has seen and does not list
+//! were deleted. A node that has restarted has new marks, so the stamps decide there (`history.rs`).
 //!
 //! The host keeps rows over a restart by following [`Feed::take_unsaved`], and gives them back by [`Feed::restore`].
 //!
@@ -20,6 +20,8 @@
 //! al. (An Optimized Conflict-free Replicated Set, 2012).
 
 mod deletions;
+mod history;
+mod row;
 #[cfg(test)]
 mod tests;
 
@@ -29,13 +31,18 @@ use std::{
     sync::Arc,
 };
 
-use self::deletions::Deletions;
+use self::{deletions::Deletions, history::History};
+pub use self::{
+    history::{SavedWriter, Writer, WriterTimes},
+    row::{Row, RowValue},
+};
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
     limits::{
-        DELETION_BYTES_LOW, DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX,
+        DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DELETIONS_SPARE_PART, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX,
         STAMP_LEAD_MS, TIME_MS_MAX, TIME_TOLERANCE_MS,
     },
+    replica::claim,
 };
 
 /// Highest time of a value from before the cluster.
@@ -43,60 +50,6 @@ const FIRST_MS: u64 = 1;
 
 /// Numbers up to which all rows were seen, by origin.
 pub type Seen = BTreeMap<Origin, u64>;
-
-/// Value of a row, as far as a feed has to know it.
-pub trait RowValue: Clone {
-    /// Returns the approximate length of the encoded value, in bytes.
-    fn bytes(&self) -> usize;
-
-    /// Returns false if the stamp has a meaning for the host, so that the feed must not write the value again.
-    fn may_be_restamped(&self) -> bool {
-        true
-    }
-
-    /// Returns the length of the prefix of a key that names its table. Tables share the room for deletions fairly.
-    fn table_len(_key: &[u8]) -> usize {
-        0
-    }
-
-    /// Returns true if the host follows a row with this key and value by [`Feed::take_unsaved`].
-    fn is_saved(_key: &[u8], _value: Option<&Self>) -> bool {
-        false
-    }
-}
-
-impl RowValue for &str {
-    fn bytes(&self) -> usize {
-        self.len()
-    }
-}
-
-/// Value of a key, or its deletion.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row<V> {
-    /// The key.
-    pub key: Arc<[u8]>,
-    /// The value; `None` for a deletion.
-    pub value: Option<V>,
-    /// Time of the write.
-    pub stamp: Stamp,
-    /// Mark of the write.
-    pub mark: Mark,
-}
-
-impl<V: RowValue> Row<V> {
-    fn bytes(&self) -> usize {
-        self.key.len() + self.value.as_ref().map_or(0, V::bytes)
-    }
-
-    fn table(&self) -> &[u8] {
-        self.key.get(..V::table_len(&self.key)).unwrap_or_default()
-    }
-
-    fn is_saved(&self) -> bool {
-        V::is_saved(&self.key, self.value.as_ref())
-    }
-}
 
 /// Change that the store of the host has to follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +65,8 @@ pub enum Unsaved<V> {
     },
     /// The saved row of a key is forgotten, or replaced by a row that the host does not save.
     Gone(Arc<[u8]>),
+    /// The history of a writer has changed. The host gives it back by [`Feed::restore_writer`].
+    Writer(SavedWriter),
 }
 
 /// New rows of one origin, in the order of their numbers.
@@ -149,6 +104,10 @@ pub struct Difference<V> {
     pub forgotten_ms: u64,
     /// Marks of all rows of the sender, if the receiver may have missed a forgotten deletion.
     pub list: Option<List>,
+    /// History of the sender; empty if `has_more` is true.
+    pub writers: Vec<SavedWriter>,
+    /// Times of the latest rows with which the sender has started; empty once it has caught up with all nodes.
+    pub restored: WriterTimes,
 }
 
 /// Marks of all rows of a feed.
@@ -187,6 +146,8 @@ pub struct Feed<V> {
     /// Time that each new stamp exceeds.
     observed_ms: u64,
     deletions: Deletions,
+    deletion_bytes_max: usize,
+    history: History,
     /// Keys whose rows the host has yet to save or to remove.
     unsaved: BTreeSet<Arc<[u8]>>,
 }
@@ -204,6 +165,8 @@ impl<V: RowValue> Feed<V> {
             lead_ms: 0,
             observed_ms: FIRST_MS,
             deletions: Deletions::default(),
+            deletion_bytes_max: DELETION_BYTES_MAX,
+            history: History::default(),
             unsaved: BTreeSet::new(),
         }
     }
@@ -220,19 +183,42 @@ impl<V: RowValue> Feed<V> {
         }
     }
 
+    /// Takes back the saved history of a writer.
+    pub fn restore_writer(&mut self, saved: SavedWriter) {
+        self.history.restore(saved);
+    }
+
+    /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
+    pub fn end_restoring(&mut self) {
+        let restored = self.rows.values().filter(|row| V::is_restored_first(&row.key));
+        restored.for_each(|row| self.history.handle_restored(row.stamp));
+    }
+
+    /// Records that all other nodes have judged the restored rows.
+    pub fn end_catching_up(&mut self) {
+        self.history.restored.clear();
+    }
+
+    /// Lowers the bytes that the remembered deletions may take, from [`DELETION_BYTES_MAX`].
+    pub fn limit_deletions(&mut self, bytes_max: usize) {
+        self.deletion_bytes_max = bytes_max.min(DELETION_BYTES_MAX);
+    }
+
     /// Returns true if [`take_unsaved`](Self::take_unsaved) may return anything.
     #[must_use]
     pub fn has_unsaved(&self) -> bool {
-        !self.unsaved.is_empty()
+        !self.unsaved.is_empty() || self.history.is_unsaved
     }
 
     /// Takes the changes of the rows that the host [saves](RowValue::is_saved).
     pub fn take_unsaved(&mut self) -> Vec<Unsaved<V>> {
+        // First, so that the store never lacks both a deletion and the knowledge that it is forgotten.
+        let writers = self.history.take_unsaved().into_iter().map(Unsaved::Writer);
         let change = |key: Arc<[u8]>| match self.rows.get(&key).filter(|row| row.is_saved()) {
             Some(row) => Unsaved::Row { key, value: row.value.clone(), stamp: row.stamp },
             None => Unsaved::Gone(key),
         };
-        std::mem::take(&mut self.unsaved).into_iter().map(change).collect()
+        writers.chain(std::mem::take(&mut self.unsaved).into_iter().map(change)).collect()
     }
 
     /// Writes a value. Returns the batch for the other nodes.
@@ -304,8 +290,18 @@ impl<V: RowValue> Feed<V> {
         let mark = Mark { origin: self.origin, number: after + 1 };
         let row = Arc::new(Row { key, value, stamp, mark });
         self.known.seen.insert(self.origin, mark.number);
+        self.note_in_turn(now_ms, &row);
         self.put(now_ms, Arc::clone(&row));
         Batch { origin: self.origin, after, rows: vec![row] }
+    }
+
+    /// Records a row whose origin has no earlier row that the feed has missed.
+    fn note_in_turn(&mut self, now_ms: u64, row: &Row<V>) {
+        // The next rows of a writer can be older than a stamp that is ahead of the time.
+        let unix_ms = row.stamp.unix_ms.min(self.time_ms(now_ms).saturating_add(TIME_TOLERANCE_MS));
+        if V::is_restored_first(&row.key) && claim::is_by(row.stamp, row.mark.origin.node) {
+            self.history.handle_row(Stamp { unix_ms, ..row.stamp });
+        }
     }
 
     /// Applies rows of another node, which arrive in the order in which the node has written them.
@@ -317,8 +313,9 @@ impl<V: RowValue> Feed<V> {
             return Merged { changed: Vec::new(), written: Vec::new(), has_gap: true };
         }
         let has_gap = batch.after > self.known.seen.get(&batch.origin).copied().unwrap_or(0);
-        let merged = self.take_all(now_ms, &batch.rows);
+        let merged = self.take_all(now_ms, &batch.rows, &WriterTimes::new());
         if !has_gap && let Some(last) = batch.rows.last() {
+            batch.rows.iter().for_each(|row| self.note_in_turn(now_ms, row));
             raise(&mut self.known.seen, [(batch.origin, last.mark.number)]);
         }
         Merged { has_gap, ..merged }
@@ -358,14 +355,18 @@ impl<V: RowValue> Feed<V> {
             seen: self.known.seen.clone(),
             forgotten_ms: self.forgotten_ms,
         });
-        let forgotten_ms = if has_more { 0 } else { self.forgotten_ms };
-        Difference { rows, seen, has_more, forgotten: self.known.forgotten.clone(), forgotten_ms, list }
+        let (forgotten_ms, writers) =
+            if has_more { Default::default() } else { (self.forgotten_ms, self.history.writers()) };
+        let forgotten = self.known.forgotten.clone();
+        let restored = self.history.restored.clone();
+        Difference { rows, seen, has_more, forgotten, forgotten_ms, list, writers, restored }
     }
 
     /// Applies the difference that another feed has sent. The result has a gap until the last part of the difference.
     pub fn apply(&mut self, now_ms: u64, difference: Difference<V>) -> Merged<V> {
-        let Difference { rows, mut seen, has_more, mut forgotten, forgotten_ms, list } = difference;
-        let mut merged = self.take_all(now_ms, &rows);
+        let Difference { rows, mut seen, has_more, mut forgotten, forgotten_ms, list, writers, restored } = difference;
+        let mut merged = self.take_all(now_ms, &rows, &restored);
+        self.history.handle_all_rows(&writers);
         if let Some(list) = list {
             self.catch_up(now_ms, &list, &mut merged);
         }
@@ -389,8 +390,9 @@ impl<V: RowValue> Feed<V> {
             let Row { key, stamp, mark, .. } = &*row;
             Arc::new(Row { key: Arc::clone(key), value: None, stamp: *stamp, mark: *mark })
         }));
-        // Rows that the sender has not seen may be older than a forgotten deletion.
-        for row in unknown.iter().filter_map(|mark| self.by_mark.get(mark).cloned()).collect::<Vec<_>>() {
+        // Rows that the sender has not seen may be older than a forgotten deletion. It judges restored rows by itself.
+        let unknown = unknown.iter().filter_map(|mark| self.by_mark.get(mark).cloned());
+        for row in unknown.filter(|row| !self.history.is_restored(row.stamp)).collect::<Vec<_>>() {
             if row.value.as_ref().is_some_and(V::may_be_restamped) && row.stamp.unix_ms <= theirs.forgotten_ms {
                 let stamp = self.stamp_after(theirs.forgotten_ms);
                 merged.written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
@@ -408,6 +410,9 @@ impl<V: RowValue> Feed<V> {
     fn forget_deletion(&mut self, mark: &Mark) {
         let row = self.forget(mark);
         raise(&mut self.known.forgotten, [(mark.origin, mark.number)]);
+        if let Some(row) = row.as_ref().filter(|row| V::is_restored_first(&row.key)) {
+            self.history.handle_forgotten(row.stamp);
+        }
         self.forgotten_ms = row.map_or(0, |row| row.stamp.unix_ms).max(self.forgotten_ms);
     }
 
@@ -458,12 +463,20 @@ impl<V: RowValue> Feed<V> {
         self.seen_of(self.origin)
     }
 
-    fn take_all(&mut self, now_ms: u64, rows: &[Arc<Row<V>>]) -> Merged<V> {
+    /// Takes the rows of a feed that has started with the rows up to `restored`.
+    fn take_all(&mut self, now_ms: u64, rows: &[Arc<Row<V>>], restored: &WriterTimes) -> Merged<V> {
         let mut changed = Vec::new();
         let mut written = Vec::new();
         for row in rows {
             let is_absent = !self.rows.contains_key(&row.key);
             if !self.take(now_ms, row) {
+                continue;
+            }
+            // A node gives the first stamp to whatever it finds in its configuration, also at a later start.
+            let may_be_new = row.stamp.unix_ms <= FIRST_MS && row.stamp.is_by(row.mark.origin.node);
+            let is_missed = is_absent && V::is_restored_first(&row.key);
+            if is_missed && !may_be_new && self.history.was_deleted(row.stamp, restored) {
+                written.push(self.add(now_ms, row.stamp.after(row.stamp), &row.key, None));
                 continue;
             }
             changed.push(Arc::clone(row));
@@ -519,13 +532,14 @@ impl<V: RowValue> Feed<V> {
         }
         self.by_mark.insert(row.mark, row);
         assert_eq!(self.rows.len(), self.by_mark.len(), "each key has one row");
-        if self.deletions.bytes() > DELETION_BYTES_MAX {
+        if self.deletions.bytes() > self.deletion_bytes_max {
             self.make_room_for_deletions();
         }
     }
 
     fn make_room_for_deletions(&mut self) {
-        while self.deletions.bytes() > DELETION_BYTES_LOW
+        let bytes_max = self.deletion_bytes_max - self.deletion_bytes_max / DELETIONS_SPARE_PART;
+        while self.deletions.bytes() > bytes_max
             && let Some(mark) = self.deletions.most_dispensable()
         {
             self.forget_deletion(&mark);

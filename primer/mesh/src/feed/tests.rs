@@ -181,7 +181,8 @@ fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
         feed.forget_deletions(later_ms);
         assert_eq!(feed.take_unsaved(), []);
         feed.forget_deletions(DELETIONS_KEPT_MS);
-        assert_eq!(feed.take_unsaved(), [Unsaved::Gone(Arc::clone(&key))]);
+        let writer = SavedWriter { writer: 0, had_ms: stamp.unix_ms, forgotten_ms: stamp.unix_ms };
+        assert_eq!(feed.take_unsaved(), [Unsaved::Writer(writer), Unsaved::Gone(Arc::clone(&key))]);
     }
 
     // A third node has learned of the deletion late, and still has it.
@@ -378,4 +379,62 @@ fn feeds_become_equal_when_deletions_are_forgotten() {
         let (feeds, _) = run(seed, true);
         assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", shown(&feeds));
     }
+}
+
+/// Returns the feed of a process that starts with the saved rows and writers of an earlier one.
+fn restarted(before: &Feed<u32>, writers: &[SavedWriter], now_ms: u64) -> Feed<u32> {
+    let mut feed = Feed::new(origin(before.origin.node.0, before.origin.term + 1));
+    writers.iter().for_each(|saved| feed.restore_writer(*saved));
+    before.rows.values().for_each(|row| feed.restore(now_ms, &row.key, row.value, row.stamp, 0));
+    feed.end_restoring();
+    feed
+}
+
+/// Regression: a node that restarts gives its rows new marks, so they passed for rows that nobody had seen.
+#[test]
+fn a_restarted_node_loses_the_values_whose_deletions_are_forgotten_and_no_others() {
+    let mut feeds = [Feed::new(origin(1 << 32, 1)), Feed::new(origin(2 << 32, 1))];
+    for (writer, key) in [(0, "a"), (1, "b"), (0, "stays")] {
+        let batch = feeds[writer].write(100, key.as_bytes(), 1);
+        feeds[1 - writer].apply_batch(100, &batch);
+    }
+    feeds[1].write(200, b"in the cut", 2);
+    feeds[0].limit_deletions(0);
+    for key in ["a", "b"] {
+        feeds[0].delete(300, key.as_bytes());
+    }
+    let writer_of = |change| if let Unsaved::Writer(saved) = change { Some(saved) } else { None };
+    let writers: Vec<SavedWriter> = feeds[0].take_unsaved().into_iter().filter_map(writer_of).collect();
+    let mut feeds = vec![restarted(&feeds[0], &writers, 400), restarted(&feeds[1], &[], 400)];
+    for (from, to) in [(0, 1), (1, 0), (0, 1)] {
+        exchange(&mut feeds, from, to, 400);
+    }
+    let keys: Vec<&[u8]> = feeds[1].with_prefix(b"").map(|row| &*row.key).collect();
+    assert!(keys == [&b"in the cut"[..], b"stays"] && feeds[0].is_equal(&feeds[1]), "{}", shown(&feeds));
+}
+
+#[test]
+fn a_value_that_a_disk_has_lost_comes_back_from_a_node_that_has_missed_no_deletion() {
+    let mut feeds = vec![Feed::new(origin(1 << 32, 1)), Feed::new(origin(2 << 32, 1))];
+    feeds[0].write(100, b"lost", 1);
+    feeds[0].write(100, b"deleted", 1);
+    feeds[0].delete(200, b"deleted");
+    exchange(&mut feeds, 0, 1, 200);
+    let writers = [SavedWriter { writer: 1, had_ms: 200, forgotten_ms: 200 }];
+    let mut feeds = vec![restarted(&Feed::new(feeds[0].origin), &writers, 400), restarted(&feeds[1], &[], 400)];
+    exchange(&mut feeds, 1, 0, 400);
+    assert_eq!(feeds[0].get(b"lost"), Some(&1));
+}
+
+#[test]
+fn a_node_that_has_joined_after_a_deletion_was_forgotten_knows_of_it() {
+    let mut feeds: Vec<Feed<u32>> = (1..=3).map(|node| Feed::new(origin(node << 32, 1))).collect();
+    feeds[0].write(100, b"a", 1);
+    exchange(&mut feeds, 0, 1, 100);
+    feeds[0].limit_deletions(0);
+    feeds[0].delete(300, b"a");
+    exchange(&mut feeds, 0, 2, 300);
+    feeds[1] = restarted(&feeds[1], &[], 400);
+    exchange(&mut feeds, 1, 2, 400);
+    assert_eq!(feeds[2].get(b"a"), None);
 }

@@ -183,7 +183,7 @@ impl Replica {
                 .map(|(name, last)| (last.unix_ms, format!("{prefix}{name}")))
                 .collect();
             all.sort_unstable_by(|a, b| b.cmp(a));
-            all
+            in_turns_of_users(all)
         };
         let producers_max = if bytes > bytes_max { count * 9 / 10 / bytes.div_ceil(bytes_max.max(1)) } else { count };
         let mut keys = Vec::new();
@@ -239,4 +239,19 @@ impl Replica {
             }
         }
     }
+}
+
+/// Orders producers, given newest first, by turns: the newest of each user, then the second of each, and so on. The
+/// user with the most producers thus loses the first. The name of a user ends at a zero in the key.
+fn in_turns_of_users(producers: Vec<(u64, String)>) -> Vec<(u64, String)> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut with_turns = Vec::with_capacity(producers.len());
+    for (unix_ms, key) in producers {
+        let user = key.split_once('\0').map_or("", |(user, _)| user);
+        let turn = counts.entry(user.to_owned()).or_insert(0);
+        *turn += 1;
+        with_turns.push((*turn, (unix_ms, key)));
+    }
+    with_turns.sort_by_key(|(turn, _)| *turn);
+    with_turns.into_iter().map(|(_, producer)| producer).collect()
 }

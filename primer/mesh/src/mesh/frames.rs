@@ -68,17 +68,17 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             if let Some(seed) = open.seed.and_then(|seed| self.seeds.get_mut(seed)) {
                 *seed = Some(origin.node);
             }
-            if origin == self.origin {
-                // The address is the node's own. The end that has dialled needs to know, and closes the connection.
+            if origin.node == self.origin.node {
+                if origin != self.origin {
+                    self.tell(Event::Copied(origin.node, connection));
+                }
+                // The end that has dialled needs to know that it has reached itself or a copy, and closes.
                 let answer = if is_answer {
                     Output::Close(connection)
                 } else {
                     Output::Send(connection, self.hello(now_ms, true))
                 };
                 self.outputs.push(answer);
-            } else if origin.node == self.origin.node {
-                self.tell(Event::Copied);
-                self.outputs.push(Output::Close(connection));
             } else {
                 self.on_hello(now_ms, path, origin, known, is_answer, times);
             }
@@ -105,11 +105,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         !has_outlived
     }
 
+    /// Notices two processes of one node that both go on. An earlier process would fall silent.
+    fn on_late_hello(&mut self, now_ms: u64, path: Path, origin: Origin) {
+        let (Path::Direct(connection), Some(peer)) = (path, self.peers.get_mut(&origin.node)) else { return };
+        let rival = peer.life.rival.filter(|(term, _)| *term == origin.term).unwrap_or((origin.term, now_ms));
+        peer.life.rival = Some(rival);
+        if peer.heard_ms > rival.1 + LOST_MS {
+            self.tell(Event::Copied(origin.node, connection));
+        }
+    }
+
     fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool, times: Times) {
         let node = origin.node;
         self.add_peer(now_ms, node);
         if self.is_late(now_ms, path, origin) {
-            return;
+            return self.on_late_hello(now_ms, path, origin);
         }
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
@@ -229,9 +239,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 self.tell_known();
             }
             Frame::Forward(forward) => self.on_forward(origin, forward),
-            Frame::Answer { first, last, answer } => {
+            Frame::Answer { first, last, reply } => {
                 let numbers = peer.outgoing.numbers(first, last);
-                numbers.into_iter().for_each(|number| self.on_answer(node, number, answer));
+                numbers.into_iter().for_each(|number| self.on_answer(node, number, &reply));
             }
             Frame::Live(audience, content) => {
                 peer.life.previous = None;
@@ -261,9 +271,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 let Forward { number, audience, content, .. } = forward;
                 self.tell(Event::Arrived { from, number: Some(number), audience, content });
             }
-            Arrival::Answered(answer) => {
+            Arrival::Answered(reply) => {
                 let number = forward.number;
-                self.send(from.node, Frame::Answer { first: number, last: number, answer });
+                self.send(from.node, Frame::Answer { first: number, last: number, reply });
             }
             Arrival::Ignored => {}
         }

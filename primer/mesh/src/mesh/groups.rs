@@ -1,70 +1,29 @@
 //! Share groups with members at several nodes.
+//!
+//! A message goes to a node once, for all groups that the node was chosen for. The groups that it cannot serve go on
+//! to other nodes.
 
-use std::collections::BTreeMap;
-
-use super::{Event, Mesh, Peer, Presence, Sent};
-use crate::{
-    feed::RowValue,
-    forwards::{Answer, NO_MEMBERS, Parcel, QUOTA_EXCEEDED},
-    id::NodeId,
-    routes::{Audience, Choice, OwnRoutes},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
-/// Knowledge of a node for the choice of a share group's next member.
-pub(super) struct View<'m, C> {
-    own: &'m OwnRoutes,
-    absent: &'m OwnRoutes,
-    peers: &'m BTreeMap<NodeId, Peer<C>>,
-}
+use super::{Event, Mesh, Sent};
+use crate::{
+    feed::RowValue,
+    forwards::{NO_MEMBERS, Outgoing, Parcel, QUOTA_EXCEEDED, Reply},
+    id::NodeId,
+    routes::Audience,
+};
 
-impl<'m, C> View<'m, C> {
-    pub(super) const fn of<V>(mesh: &'m Mesh<V, C>) -> Self {
-        Self { own: &mesh.own_routes, absent: &mesh.absent_members, peers: &mesh.peers }
-    }
-}
-
-impl<C> Choice for View<'_, C> {
-    fn is_here(&self, group: &str) -> bool {
-        self.own.has(group) || self.absent.has(group)
-    }
-
-    fn is_steady(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Steady)
-    }
-}
+/// Share groups of one message by their next node, and by the last refusal that they have met.
+type Detours = BTreeMap<(NodeId, Option<u8>), Vec<Arc<str>>>;
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Returns true if other reachable nodes have members of a share group.
+    /// Returns true if other reachable nodes have members of a share group who may read the topic.
     #[must_use]
-    pub fn has_members(&self, group: &str) -> bool {
-        self.routes.members(group).any(|node| self.is_steady(node))
-    }
-
-    /// Returns true if a message at QoS 1 to this topic would go to another node.
-    #[must_use]
-    pub fn has_subscribers(&self, topic: &str) -> bool {
-        !self.routes.find(topic, &View::of(self)).is_empty()
-    }
-
-    /// Sends a message to a node with members of a share group. Returns `None` if there is no such node, and
-    /// `Some(None)` for a message that needs no answer.
-    pub fn publish_to_group(
-        &mut self,
-        group: &str,
-        needs_answer: bool,
-        bytes: usize,
-        content: &C,
-    ) -> Option<Option<Sent>> {
-        let steady: Vec<NodeId> = self.routes.members(group).filter(|node| View::of(self).is_steady(*node)).collect();
-        self.turn = self.turn.wrapping_add(1);
-        let in_turn = self.turn.checked_rem(steady.len()).and_then(|at| steady.get(at).copied());
-        let next = in_turn.or_else(|| self.routes.members(group).next())?;
-        let audience = Audience { groups: vec![group.into()], is_final: true, ..Audience::default() };
-        if needs_answer {
-            return self.forward(next, Parcel::new(bytes, audience, content.clone())).map(Some);
-        }
-        self.send_live(next, audience, content.clone());
-        Some(None)
+    pub fn has_members(&self, group: &str, topic: &str) -> bool {
+        self.routes.members(group, topic).any(|node| self.is_steady(node))
     }
 
     /// Returns true if an unanswered message is for a share group. No other node has a copy of such a message.
@@ -73,60 +32,114 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.outgoing(to).and_then(|outgoing| outgoing.get(number)).is_some_and(|one| !one.audience.groups.is_empty())
     }
 
+    /// Returns this node with those of the `full` groups whose members at other nodes have just left; `None` if all
+    /// have one of `nodes`.
+    pub(super) fn fallback(
+        &self,
+        full: &BTreeSet<String>,
+        nodes: &BTreeMap<NodeId, Audience>,
+    ) -> Option<(NodeId, Audience)> {
+        let mut left: BTreeSet<&str> = full.iter().map(String::as_str).collect();
+        for group in nodes.values().flat_map(|audience| &audience.groups) {
+            left.remove(&**group);
+        }
+        let groups: Vec<Arc<str>> = left.into_iter().map(Arc::from).collect();
+        (!groups.is_empty()).then(|| (self.origin.node, Audience { groups, is_final: true, ..Audience::default() }))
+    }
+
+    /// Sends a message for subscribers and share groups to a node.
+    pub(super) fn forward_to_audience(&mut self, to: NodeId, parcel: Parcel<C>, sent: &mut Vec<Sent>) {
+        if parcel.audience.groups.is_empty() || self.member(to).is_some_and(RowValue::returns_groups) {
+            return sent.extend(self.forward(to, parcel));
+        }
+        for audience in parcel.audience.clone().split() {
+            sent.extend(self.forward(to, copy_for(audience, &parcel)));
+        }
+    }
+
     /// Gives the messages for share groups at a quiet or lost node to other members. Messages stay with that node if
     /// there are none.
     pub(super) fn redirect_all(&mut self, lost: NodeId) {
-        let numbers = self.peers.get(&lost).map(|peer| peer.outgoing.of_groups()).unwrap_or_default();
-        for number in numbers {
-            let Some(outgoing) = self.outgoing(lost) else { return };
-            let next = outgoing.get(number).and_then(|parcel| self.other_member(lost, parcel));
-            if let Some(next) = next.filter(|next| self.takes_more(*next))
-                && let Some(parcel) = self.outgoing_mut(lost).and_then(|outgoing| outgoing.answered(number))
-            {
-                self.redirect(lost, number, next, parcel);
+        for number in self.outgoing(lost).map(Outgoing::of_groups).unwrap_or_default() {
+            let Some(parcel) = self.outgoing(lost).and_then(|outgoing| outgoing.get(number)) else { return };
+            let mut detours = Detours::new();
+            let mut staying = Vec::new();
+            for group in parcel.audience.groups.iter().cloned() {
+                match self.other_member(lost, &group, parcel).filter(|next| self.takes_more(*next)) {
+                    Some(next) => detours.entry((next, parcel.refusal)).or_default().push(group),
+                    None => staying.push(group),
+                }
+            }
+            if detours.is_empty() {
+                continue;
+            }
+            let parcel = parcel.clone();
+            if let Some(outgoing) = self.outgoing_mut(lost) {
+                outgoing.keep_groups(number, staying);
+            }
+            self.redirect(lost, number, &parcel, detours);
+        }
+    }
+
+    /// Handles the answer to a message. Share groups that have no members at `by` any more, or that have refused the
+    /// message, get it at another node.
+    pub(super) fn on_answer(&mut self, by: NodeId, number: u64, reply: &Reply) {
+        let Some(mut parcel) = self.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
+        let (mut answer, returned) = match (reply.answer, &parcel.audience.groups[..]) {
+            (Err(code), [group]) if parcel.audience.is_one_group() => (Ok(()), vec![(Arc::clone(group), code)]),
+            _ => (reply.answer, reply.returned.clone()),
+        };
+        if !returned.is_empty() {
+            // A group that has moved on during a silence of the node is not in the audience any more.
+            parcel.audience.groups.sort_unstable();
+            parcel.tried.push(by);
+        }
+        let mut detours = Detours::new();
+        for (group, code) in returned.into_iter().filter(|one| parcel.audience.groups.binary_search(&one.0).is_ok()) {
+            let refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
+            // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
+            match self.other_member(by, &group, &parcel).filter(|next| refusal.is_none() || self.is_steady(*next)) {
+                Some(next) if self.has_room(next) => detours.entry((next, refusal)).or_default().push(group),
+                Some(_) => answer = answer.and(Err(QUOTA_EXCEEDED)),
+                None => answer = answer.and(refusal.map_or(Ok(()), Err)),
             }
         }
+        self.redirect(by, number, &parcel, detours);
+        self.tell(Event::Answered { by, number, answer });
+    }
+
+    fn redirect(&mut self, from: NodeId, number: u64, parcel: &Parcel<C>, detours: Detours) {
+        let mut all = Vec::new();
+        for ((to, refusal), groups) in detours {
+            let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
+            self.forward_to_audience(to, Parcel { refusal, ..copy_for(audience, parcel) }, &mut all);
+        }
+        all.into_iter().for_each(|sent| self.tell(Event::Redirected { from, number, sent }));
+    }
+
+    fn has_room(&self, node: NodeId) -> bool {
+        self.outgoing(node).is_some_and(|outgoing| !outgoing.is_full())
     }
 
     /// Returns true for a node that answers and has room for another message.
     fn takes_more(&self, node: NodeId) -> bool {
-        self.is_steady(node) && self.outgoing(node).is_some_and(|outgoing| !outgoing.is_full())
+        self.is_steady(node) && self.has_room(node)
     }
 
-    /// Returns another node with members of the share group that gets a message: this one, or one that takes more
+    /// Returns another node with members of a share group that gets a message: this one, or one that takes more
     /// messages, or any.
-    fn other_member(&self, from: NodeId, parcel: &Parcel<C>) -> Option<NodeId> {
-        let group = parcel.audience.groups.first()?;
-        let own = Some(self.origin.node).filter(|_| self.own_routes.has(group));
+    fn other_member(&self, from: NodeId, group: &str, parcel: &Parcel<C>) -> Option<NodeId> {
+        let topic = &parcel.topic;
+        let own = Some(self.origin.node).filter(|_| self.own_routes.wants(group, topic));
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
-        let all = || own.into_iter().chain(self.routes.members(group)).filter(is_new);
-        let absent = Some(self.origin.node).filter(|own| self.absent_members.has(group) && is_new(own));
+        let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
+        let absent = Some(self.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));
         all().chain(absent).find(|node| self.takes_more(*node)).or_else(|| all().next())
     }
+}
 
-    fn redirect(&mut self, from: NodeId, number: u64, to: NodeId, parcel: Parcel<C>) {
-        if let Some(sent) = self.forward(to, parcel) {
-            self.tell(Event::Redirected { from, number, sent });
-        }
-    }
-
-    /// Handles the answer to a message. If `by` has no members of the share group any more, or refuses the message for
-    /// them, another node gets the message.
-    pub(super) fn on_answer(&mut self, by: NodeId, number: u64, mut answer: Answer) {
-        let Some(mut parcel) = self.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
-        if let Err(code) = answer {
-            parcel.tried.push(by);
-            parcel.refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
-            // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
-            let next = self.other_member(by, &parcel).filter(|next| parcel.refusal.is_none() || self.is_steady(*next));
-            match next {
-                Some(next) if self.outgoing(next).is_some_and(|outgoing| !outgoing.is_full()) => {
-                    return self.redirect(by, number, next, parcel);
-                }
-                Some(_) => answer = Err(QUOTA_EXCEEDED),
-                None => answer = Err(parcel.refusal.unwrap_or(code)),
-            }
-        }
-        self.tell(Event::Answered { by, number, answer });
-    }
+/// Returns a message with its history for another audience.
+fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
+    let fresh = Parcel::new(parcel.bytes, audience, parcel.content.clone());
+    Parcel { topic: parcel.topic.clone(), tried: parcel.tried.clone(), refusal: parcel.refusal, ..fresh }
 }

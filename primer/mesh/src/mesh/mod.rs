@@ -18,21 +18,18 @@ mod turn;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use self::{
-    groups::View,
-    peer::{Former, Path, Peer},
-};
+use self::peer::{Former, Path, Peer};
 pub use self::{
     members::PeerInfo,
     peer::{ConnectionId, Presence},
 };
 use crate::{
     feed::{Batch, Feed, Row, RowValue},
-    forwards::{Answer, Forward, Outgoing, Parcel},
+    forwards::{Answer, Forward, Outgoing, Parcel, Reply},
     frame::Frame,
     id::{NodeId, Origin, Stamp},
     limits::{EXCHANGE_MS, LOST_MS},
-    routes::{Audience, Interest, OwnRoutes, RoutingTable},
+    routes::{Audience, Interest, OwnRoutes, Reach, Readers, RoutingTable},
     wall_clock::WallClock,
 };
 
@@ -40,7 +37,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value<V> {
     /// The node in the key has subscribers for the filter in the key.
-    Route,
+    Route(Readers),
     /// Addresses and other data of the node in the key.
     Member(V),
     /// Value that the host has written.
@@ -50,7 +47,7 @@ pub enum Value<V> {
 impl<V: RowValue> RowValue for Value<V> {
     fn bytes(&self) -> usize {
         match self {
-            Self::Route => 0,
+            Self::Route(readers) => readers.bytes(),
             Self::Member(value) | Self::Host(value) => value.bytes(),
         }
     }
@@ -64,6 +61,10 @@ impl<V: RowValue> RowValue for Value<V> {
         key.strip_prefix(&[HOST]).map_or(0, |key| 1 + V::table_len(key))
     }
 
+    fn is_restored_first(key: &[u8]) -> bool {
+        key.strip_prefix(&[HOST]).is_some_and(V::is_restored_first)
+    }
+
     /// Routes and members describe running processes, and end with them.
     fn is_saved(key: &[u8], value: Option<&Self>) -> bool {
         key.strip_prefix(&[HOST]).is_some_and(|key| V::is_saved(key, value.and_then(Self::of_host)))
@@ -74,7 +75,7 @@ impl<V> Value<V> {
     const fn of_host(&self) -> Option<&V> {
         match self {
             Self::Host(value) => Some(value),
-            Self::Route | Self::Member(_) => None,
+            Self::Route(_) | Self::Member(_) => None,
         }
     }
 }
@@ -128,18 +129,17 @@ pub enum Event<V, C> {
         /// The message.
         content: C,
     },
-    /// A message for a share group was sent to another node, because the first receiver is lost or has no members any
-    /// more. The first one does not answer.
+    /// A message was sent to a further node, for share groups that the first receiver cannot serve: it is lost, has no
+    /// members any more, or has refused the message. Whoever waits for the first answer waits for this one as well.
     Redirected {
         /// First receiver.
         from: NodeId,
         /// Number of the message there.
         number: u64,
-        /// New receiver, and number of the message there.
+        /// Further receiver, and number of the message there.
         sent: Sent,
     },
-    /// A node has answered a message. [`NO_MEMBERS`](crate::forwards::NO_MEMBERS) means that no node has members of the
-    /// share group any more.
+    /// A node has answered a message. A share group that has no members any more is no reason for a refusal.
     Answered {
         /// The node.
         by: NodeId,
@@ -155,18 +155,18 @@ pub enum Event<V, C> {
     Left(NodeId),
     /// Number of messages that were dropped because their node is away or has left.
     Dropped(u64),
-    /// Another node has the identifier of this node, because its store is a copy. One of the two must begin with an
-    /// empty store.
-    Copied,
+    /// Two processes have the identifier of a node, which can be this one, because the store of one is a copy. The
+    /// connection leads to the process that does not count here. One of the two must begin with an empty store.
+    Copied(NodeId, ConnectionId),
 }
 
-/// Message for another node, which the node has to answer.
+/// Message for another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sent {
     /// The node.
     pub to: NodeId,
-    /// Number of the message; `None` if [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) was reached and the
-    /// message was not sent.
+    /// Number of the message; `None` for a message that needs no answer, and if
+    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) was reached and the message was not sent.
     pub number: Option<u64>,
     /// True if the node is steady, so that the publisher has to wait for the answer. The host must store messages for
     /// other nodes before it acknowledges them.
@@ -206,8 +206,6 @@ pub struct Mesh<V, C> {
     has_heard_time: bool,
     /// Number of the last switch to another path.
     switches: u64,
-    /// Number of messages that were sent to a share group at another node.
-    turn: usize,
     next_turn_ms: u64,
     next_times_ms: u64,
     next_exchange_ms: u64,
@@ -252,7 +250,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             jumped_since_ms: None,
             has_heard_time: false,
             switches: 0,
-            turn: 0,
             next_turn_ms: now_ms,
             next_times_ms: now_ms,
             next_exchange_ms: now_ms + EXCHANGE_MS,
@@ -280,7 +277,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Adds a subscription of a client. Returns the number of the row that the other nodes have to know before the
     /// client gets its SUBACK.
     pub fn subscribe(&mut self, now_ms: u64, filter: &str) -> u64 {
-        self.add_interest(now_ms, Interest::All, filter);
+        self.add_interest(now_ms, Interest::All, filter, None);
         self.written()
     }
 
@@ -292,7 +289,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Removes a subscription of a client.
     pub fn unsubscribe(&mut self, now_ms: u64, filter: &str) {
-        self.remove_interest(now_ms, Interest::All, filter);
+        self.remove_interest(now_ms, Interest::All, filter, None);
     }
 
     /// Writes a value for all nodes. Returns the number of the row.
@@ -396,26 +393,40 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.peers.iter().map(|(node, peer)| (*node, peer.presence))
     }
 
-    /// Sends a message of `bytes` bytes to all nodes with subscribers for `topic`. Returns the messages that need an
-    /// answer: at QoS 0 none.
-    pub fn publish(&mut self, topic: &str, needs_answer: bool, bytes: usize, content: &C) -> Vec<Sent> {
+    /// Sends a message of `bytes` bytes once to each node with subscribers for `topic` within `reach`.
+    pub fn publish(&mut self, topic: &str, reach: &Reach, needs_answer: bool, bytes: usize, content: &C) -> Vec<Sent> {
         let mut all = Vec::new();
-        let mut nodes = self.routes.find(topic, &View::of(self));
+        let mut nodes = self.routes.find(topic, reach, |node| self.is_steady(node));
         if !needs_answer && !self.live_routes.is_empty() {
-            for node in self.live_routes.find(topic, &View::of(self)).into_keys() {
+            for node in self.live_routes.find(topic, reach, |_| true).into_keys() {
                 nodes.entry(node).or_default().has_subscribers = true;
             }
         }
-        for (node, audience) in nodes {
+        if let Reach::All { full, .. } = reach
+            && needs_answer
+        {
+            nodes.extend(self.fallback(full, &nodes));
+        }
+        for (to, audience) in nodes {
             if needs_answer {
-                // Each share group gets a message of its own, which can move to another node.
-                let parcels = audience.split().map(|audience| Parcel::new(bytes, audience, content.clone()));
-                all.extend(parcels.filter_map(|parcel| self.forward(node, parcel)));
+                let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
+                self.forward_to_audience(
+                    to,
+                    Parcel { topic, ..Parcel::new(bytes, audience, content.clone()) },
+                    &mut all,
+                );
             } else {
-                self.send_live(node, audience, content.clone());
+                self.send_live(to, audience, content.clone());
+                all.push(Sent { to, number: None, is_awaited: false });
             }
         }
         all
+    }
+
+    /// Returns true if a message at QoS 1 to this topic would go to another node.
+    #[must_use]
+    pub fn has_subscribers(&self, topic: &str) -> bool {
+        !self.routes.find(topic, &Reach::default(), |_| true).is_empty()
     }
 
     /// Sends a message of the host itself to all other nodes. The message arrives with an empty audience.
@@ -491,18 +502,18 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Answers messages that have arrived from a node. Equal answers to consecutive messages take one frame.
-    pub fn answer(&mut self, from: Origin, answers: impl IntoIterator<Item = (u64, Answer)>) {
+    pub fn answer(&mut self, from: Origin, replies: impl IntoIterator<Item = (u64, Reply)>) {
         if from == self.origin {
-            return answers.into_iter().for_each(|(number, answer)| self.on_answer(from.node, number, answer));
+            return replies.into_iter().for_each(|(number, reply)| self.on_answer(from.node, number, &reply));
         }
         let present = self.peers.get_mut(&from.node).map(|peer| (peer.life.term, &mut peer.life.incoming));
         let former = self.former.get_mut(&from.node).map(|former| (former.term, &mut former.incoming));
         let Some((_, incoming)) = present.or(former).filter(|(term, _)| *term == from.term) else { return };
-        let is_due = |(number, answer): &(u64, Answer)| incoming.answer(*number, *answer);
-        let due: Vec<(u64, Answer)> = answers.into_iter().filter(is_due).collect();
-        for same in due.chunk_by(|(number, answer), next| *next == (number + 1, *answer)) {
-            if let ([(first, answer), ..], Some((last, _))) = (same, same.last()) {
-                self.send(from.node, Frame::Answer { first: *first, last: *last, answer: *answer });
+        let is_due = |(number, reply): &(u64, Reply)| incoming.answer(*number, reply);
+        let due: Vec<(u64, Reply)> = replies.into_iter().filter(is_due).collect();
+        for same in due.chunk_by(|(number, reply), next| next.0 == number + 1 && next.1 == *reply) {
+            if let ([(first, reply), ..], Some((last, _))) = (same, same.last()) {
+                self.send(from.node, Frame::Answer { first: *first, last: *last, reply: reply.clone() });
             }
         }
     }

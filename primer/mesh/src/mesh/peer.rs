@@ -59,6 +59,8 @@ pub(super) struct Peer<C> {
 /// State of another node in its present term. A node that has lost its memory begins a new term.
 #[derive(Debug, Default)]
 pub(super) struct Life {
+    /// Term of another process that has greeted as this node, and the time of its first hello.
+    pub(super) rival: Option<(u64, u64)>,
     pub(super) term: u64,
     /// Path on which the peer sends.
     pub(super) receiving: Option<Path>,

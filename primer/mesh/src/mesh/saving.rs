@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Mesh, Value, host_key};
 use crate::{
-    feed::{RowValue, Unsaved},
+    feed::{RowValue, SavedWriter, Unsaved},
     id::Stamp,
 };
 
@@ -15,6 +15,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.feed.restore(now_ms, &host_key(key), value.map(Value::Host), stamp, age_ms);
     }
 
+    /// Takes back the saved history of a writer.
+    pub fn restore_writer(&mut self, saved: SavedWriter) {
+        self.feed.restore_writer(saved);
+    }
+
+    /// Records that the host has written all rows of its store. Call this before the first connection.
+    pub fn end_restoring(&mut self) {
+        self.feed.end_restoring();
+    }
+
+    /// Lowers the bytes that the remembered deletions may take.
+    pub fn limit_deletions(&mut self, bytes_max: usize) {
+        self.feed.limit_deletions(bytes_max);
+    }
+
     /// Takes the changes of the rows that the host [saves](RowValue::is_saved), with the keys of the host.
     pub fn take_unsaved(&mut self) -> Vec<Unsaved<V>> {
         let of_host = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
@@ -23,6 +38,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 Unsaved::Row { key: of_host(key), value: value.as_ref().and_then(Value::of_host).cloned(), stamp }
             }
             Unsaved::Gone(key) => Unsaved::Gone(of_host(key)),
+            Unsaved::Writer(saved) => Unsaved::Writer(saved),
         };
         self.feed.take_unsaved().into_iter().map(change).collect()
     }

@@ -53,6 +53,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             if self.is_whole(now_ms) {
                 let interval_start_ms = now_ms - now_ms % FORGET_EVERY_MS;
                 self.feed.forget_deletions(interval_start_ms);
+                self.feed.end_catching_up();
             }
         }
     }

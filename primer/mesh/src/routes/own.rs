@@ -1,264 +1,110 @@
-//! Filters that the clients of this node subscribe to, as routes for the other nodes.
-//!
-//! Above [`ROUTES_MAX`] filters, one level of many similar filters is replaced by `+`: `home/1/temp`, `home/2/temp` and
-//! so on become `home/+/temp`. A message that only the shorter route matches costs a frame between nodes. No message is
-//! missed, because every topic that matches a filter matches its route as well. The routes of share groups are not
-//! replaced: a route of one node has to name the same group as the route of another.
+//! Subscriptions of the clients of this node, as routes for the other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::shared;
-use crate::limits::ROUTES_MAX;
+use primer_core::scope::Scope;
 
-/// Change of the routes of a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RouteChange {
-    /// The other nodes have to send matching messages from now on.
-    Add(String),
-    /// No client needs the route any more.
-    Remove(String),
-}
+use super::{
+    Readers,
+    covering::{CoveringRoutes, RouteChange},
+};
+use crate::limits::READERS_BYTES_MAX;
 
-/// Filters of the same number of levels, which can share a route.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Shape {
-    levels: usize,
-    /// True for filters that begin with `$`. A wildcard in their first level would not match their topics (MQTT 5.0,
-    /// 4.7.2).
-    is_reserved: bool,
-    /// True for filters that end with `#`.
-    is_open: bool,
-}
-
-/// Filters of the clients, and the routes that cover them.
-#[derive(Debug)]
+/// Subscriptions of the clients, and the routes that they need.
+#[derive(Debug, Default)]
 pub struct OwnRoutes {
-    /// Number of subscriptions by filter.
-    filters: BTreeMap<Box<str>, usize>,
-    /// Number of filters by route.
-    routes: BTreeMap<String, usize>,
-    /// Levels that are replaced by `+`, by shape.
-    wide: BTreeSet<(Shape, usize)>,
-    routes_max: usize,
-    /// Number of routes above which they are shortened. It is higher than `routes_max` if many routes cannot be
-    /// shortened, so that not every new one costs a look at all others.
-    next_shortening: usize,
-}
-
-impl Default for OwnRoutes {
-    fn default() -> Self {
-        Self::with_max(ROUTES_MAX)
-    }
+    /// Subscriptions whose clients may read all that matches.
+    whole: CoveringRoutes,
+    /// Number of the other subscriptions, by filter and scope. Each of these filters is a route of its own.
+    scoped: BTreeMap<Box<str>, BTreeMap<Arc<Scope>, usize>>,
 }
 
 impl OwnRoutes {
-    /// Creates an empty set that keeps at most about `routes_max` routes.
+    /// Adds a subscription. Returns the routes whose [readers](Self::readers) may have changed, new routes first.
+    pub fn subscribe(&mut self, filter: &str, scope: Option<&Arc<Scope>>) -> Vec<String> {
+        let Some(scope) = scope else { return routes_of(self.whole.subscribe(filter)) };
+        *self.scoped.entry(filter.into()).or_default().entry(Arc::clone(scope)).or_insert(0) += 1;
+        vec![filter.to_owned()]
+    }
+
+    /// Removes a subscription, with the scope that it was added with. Returns routes as [`subscribe`](Self::subscribe).
+    pub fn unsubscribe(&mut self, filter: &str, scope: Option<&Arc<Scope>>) -> Vec<String> {
+        let Some(scope) = scope else { return routes_of(self.whole.unsubscribe(filter)) };
+        let Some(scopes) = self.scoped.get_mut(filter) else { return Vec::new() };
+        match scopes.get_mut(scope) {
+            Some(subscriptions @ 2..) => *subscriptions -= 1,
+            _ => drop(scopes.remove(scope)),
+        }
+        if scopes.is_empty() {
+            self.scoped.remove(filter);
+        }
+        vec![filter.to_owned()]
+    }
+
+    /// Returns the readers of a route; `None` if there is no such route.
     #[must_use]
-    pub const fn with_max(routes_max: usize) -> Self {
-        Self {
-            filters: BTreeMap::new(),
-            routes: BTreeMap::new(),
-            wide: BTreeSet::new(),
-            routes_max,
-            next_shortening: routes_max,
+    pub fn readers(&self, route: &str) -> Option<Readers> {
+        if self.whole.has(route) {
+            return Some(Readers::default());
         }
-    }
-
-    /// Adds a subscription. Returns the changes of the routes, new routes first.
-    pub fn subscribe(&mut self, filter: &str) -> Vec<RouteChange> {
-        if let Some(subscriptions) = self.filters.get_mut(filter) {
-            *subscriptions += 1;
-            return Vec::new();
-        }
-        self.filters.insert(filter.into(), 1);
-        let route = self.route_of(filter);
-        let filters = self.routes.entry(route.clone()).or_insert(0);
-        *filters += 1;
-        let is_new = *filters == 1;
-        if is_new && self.routes.len() > self.next_shortening {
-            let changes = self.shorten(&route);
-            let left = self.routes.len();
-            self.next_shortening = if left > self.routes_max { left + left / 8 } else { self.routes_max };
-            return changes;
-        }
-        if is_new { vec![RouteChange::Add(route)] } else { Vec::new() }
-    }
-
-    /// Removes a subscription. Returns the changes of the routes, new routes first.
-    pub fn unsubscribe(&mut self, filter: &str) -> Vec<RouteChange> {
-        let Some(subscriptions) = self.filters.get_mut(filter) else {
-            return Vec::new();
-        };
-        *subscriptions -= 1;
-        if *subscriptions > 0 {
-            return Vec::new();
-        }
-        self.filters.remove(filter);
-        let route = self.route_of(filter);
-        let Some(filters) = self.routes.get_mut(&route) else {
-            return Vec::new();
-        };
-        *filters -= 1;
-        let mut changes = Vec::new();
-        if *filters == 0 {
-            self.routes.remove(&route);
-            changes.push(RouteChange::Remove(route));
-        }
-        // Half of the limit, so that a node near the limit does not change all of its routes again and again.
-        if !self.wide.is_empty() && self.filters.len() <= self.routes_max / 2 {
-            self.wide.clear();
-            self.next_shortening = self.routes_max;
-            changes.splice(0..0, self.rebuild(None));
-        }
-        changes
-    }
-
-    /// Returns true if there is such a route.
-    #[must_use]
-    pub fn has(&self, route: &str) -> bool {
-        self.routes.contains_key(route)
-    }
-
-    /// Returns the routes, sorted.
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
-        self.routes.keys().map(String::as_str)
-    }
-
-    /// Returns the route that covers a filter.
-    fn route_of(&self, filter: &str) -> String {
-        if shared(filter).is_some() {
-            return filter.to_owned();
-        }
-        let shape = shape_of(filter);
-        let is_wide = |level: usize| self.wide.contains(&(shape, level));
-        let levels = filter.split('/').enumerate().map(|(at, level)| if is_wide(at) { "+" } else { level });
-        levels.collect::<Vec<_>>().join("/")
-    }
-
-    /// Replaces levels by `+` until the routes are few enough. `unsent` is a route that no other node knows yet.
-    fn shorten(&mut self, unsent: &str) -> Vec<RouteChange> {
-        let before = self.routes.clone();
-        while self.routes.len() > self.routes_max
-            && let Some(widest) = self.widest()
-        {
-            self.wide.insert(widest);
-            // The result is compared below.
-            let _ = self.rebuild(None);
-        }
-        let after = std::mem::replace(&mut self.routes, before);
-        let changes = self.rebuild(Some(unsent));
-        assert_eq!(self.routes.len(), after.len(), "the routes depend on the filters and the wide levels alone");
-        changes
-    }
-
-    /// Computes the routes of all filters again. Returns the changes, new routes first.
-    fn rebuild(&mut self, unsent: Option<&str>) -> Vec<RouteChange> {
-        let mut routes: BTreeMap<String, usize> = BTreeMap::new();
-        for filter in self.filters.keys() {
-            *routes.entry(self.route_of(filter)).or_insert(0) += 1;
-        }
-        let before = std::mem::replace(&mut self.routes, routes);
-        let is_sent = |route: &&String| before.contains_key(*route) && Some(route.as_str()) != unsent;
-        let added = self.routes.keys().filter(|route| !is_sent(route)).cloned().map(RouteChange::Add);
-        let removed = before.keys().filter(|route| !self.routes.contains_key(*route) && is_sent(route));
-        added.chain(removed.cloned().map(RouteChange::Remove)).collect()
-    }
-
-    /// Returns the level with the most different names among the shape with the most routes.
-    fn widest(&self) -> Option<(Shape, usize)> {
-        let mut names: BTreeMap<(Shape, usize), BTreeSet<&str>> = BTreeMap::new();
-        let mut sizes: BTreeMap<Shape, usize> = BTreeMap::new();
-        for route in self.routes.keys().filter(|route| shared(route).is_none()) {
-            let shape = shape_of(route);
-            *sizes.entry(shape).or_insert(0) += 1;
-            let replaceable = route.split('/').enumerate().filter(|(at, level)| match *level {
-                "+" | "#" => false,
-                _ => *at > 0 || !shape.is_reserved,
-            });
-            for (at, level) in replaceable {
-                names.entry((shape, at)).or_default().insert(level);
+        let mut readers = Vec::new();
+        let mut bytes = 0;
+        for scope in self.scoped.get(route)?.keys() {
+            bytes += scope.bytes();
+            if bytes > READERS_BYTES_MAX {
+                return Some(Readers::default());
             }
+            readers.push(Arc::clone(scope));
         }
-        let size = |(shape, _): &(Shape, usize)| sizes.get(shape).copied().unwrap_or(0);
-        let candidates = names.iter().filter(|(_, names)| names.len() > 1);
-        candidates.max_by_key(|(place, names)| (size(place), names.len())).map(|(place, _)| *place)
+        Some(Readers(readers))
+    }
+
+    /// Returns true if there is such a route, and one of its subscribers may read the topic.
+    #[must_use]
+    pub fn wants(&self, route: &str, topic: &str) -> bool {
+        self.readers(route).is_some_and(|readers| readers.may_read(topic))
     }
 }
 
-fn shape_of(filter: &str) -> Shape {
-    let is_open = filter == "#" || filter.ends_with("/#");
-    Shape { levels: filter.split('/').count(), is_reserved: filter.starts_with('$'), is_open }
+fn routes_of(changes: Vec<RouteChange>) -> Vec<String> {
+    changes.into_iter().map(|(RouteChange::Add(route) | RouteChange::Remove(route))| route).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use primer_core::topic::matches;
-    use proptest::prelude::*;
+    use super::*;
 
-    use super::{RouteChange::*, *};
+    fn scope_of(device: usize) -> Arc<Scope> {
+        let mut scope = Scope::default();
+        scope.push(true, format!("dev/{device}/#"));
+        Arc::new(scope)
+    }
 
     #[test]
-    fn a_filter_has_one_route_however_many_subscribe() {
+    fn a_route_is_for_the_topics_that_any_of_its_subscribers_may_read() {
         let mut routes = OwnRoutes::default();
-        assert_eq!(routes.subscribe("a/+"), [Add("a/+".to_owned())]);
-        assert_eq!(routes.subscribe("a/+"), []);
-        assert_eq!(routes.unsubscribe("a/+"), []);
-        assert_eq!(routes.unsubscribe("a/+"), [Remove("a/+".to_owned())]);
-        assert_eq!(routes.unsubscribe("a/+"), [], "there is none left");
+        let wanted = |routes: &OwnRoutes| [1, 2, 3].map(|device| routes.wants("dev/#", &format!("dev/{device}/t")));
+        for device in [1, 2, 2] {
+            routes.subscribe("dev/#", Some(&scope_of(device)));
+        }
+        assert_eq!(wanted(&routes), [true, true, false]);
+        routes.subscribe("dev/#", None);
+        assert_eq!(wanted(&routes), [true, true, true]);
+        routes.unsubscribe("dev/#", None);
+        for device in [1, 2] {
+            routes.unsubscribe("dev/#", Some(&scope_of(device)));
+        }
+        assert_eq!(wanted(&routes), [false, true, false]);
+        routes.unsubscribe("dev/#", Some(&scope_of(2)));
+        assert_eq!(routes.readers("dev/#"), None);
     }
 
     #[test]
-    fn many_similar_filters_share_a_route_until_most_are_gone() {
-        let mut routes = OwnRoutes::with_max(10);
-        let filter = |n: usize| format!("home/{n}/temp");
-        (0..10).for_each(|n| assert_eq!(routes.subscribe(&filter(n)).len(), 1));
-        let changes = routes.subscribe(&filter(10));
-        assert_eq!(changes[0], Add("home/+/temp".to_owned()), "before the others are removed");
-        assert_eq!(changes.len(), 11, "the new filter had no route of its own: {changes:?}");
-        assert_eq!(routes.subscribe(&filter(11)), []);
-        (6..12).for_each(|n| assert_eq!(routes.unsubscribe(&filter(n)), [], "{n}"));
-        let changes = routes.unsubscribe(&filter(5));
-        assert_eq!((changes.len(), routes.iter().count()), (6, 5), "{changes:?}");
-        assert_eq!(changes.last(), Some(&Remove("home/+/temp".to_owned())));
-    }
-
-    proptest! {
-        /// Every topic that matches a filter matches a route, also while the other nodes apply the changes one by one.
-        #[test]
-        fn no_message_is_missed(
-            steps in prop::collection::vec((any::<bool>(), r"(\$s|[ab]|\+)(/([a-f]|\+)){0,3}(/#)?"), 1..60),
-            topics in prop::collection::vec(r"(\$s|[ab])(/[a-f]){0,4}", 20),
-        ) {
-            let mut routes = OwnRoutes::with_max(5);
-            let (mut filters, mut theirs): (Vec<String>, BTreeSet<String>) = Default::default();
-            let check = |filters: &[String], theirs: &BTreeSet<String>| {
-                for topic in &topics {
-                    let is_wanted = filters.iter().any(|filter| matches(filter, topic));
-                    assert!(!is_wanted || theirs.iter().any(|route| matches(route, topic)), "{topic}: {theirs:?}");
-                }
-            };
-            for (subscribes, filter) in steps {
-                let known = filters.iter().position(|known| *known == filter);
-                let changes = match known {
-                    Some(at) if !subscribes => {
-                        filters.swap_remove(at);
-                        routes.unsubscribe(&filter)
-                    }
-                    _ => routes.subscribe(&filter),
-                };
-                for change in changes {
-                    match &change {
-                        Add(route) => prop_assert!(theirs.insert(route.clone()), "{route} is known"),
-                        Remove(route) => prop_assert!(theirs.remove(route), "{route} is not known"),
-                    }
-                    check(&filters, &theirs);
-                }
-                if subscribes || known.is_none() {
-                    filters.push(filter);
-                }
-                check(&filters, &theirs);
-                prop_assert!(theirs.iter().map(String::as_str).eq(routes.iter()));
-            }
+    fn a_route_with_very_many_scopes_is_for_all_topics() {
+        let mut routes = OwnRoutes::default();
+        for device in 0..1_000 {
+            routes.subscribe("dev/#", Some(&scope_of(device)));
         }
+        assert_eq!(routes.readers("dev/#"), Some(Readers::default()));
     }
 }

@@ -7,40 +7,38 @@ use std::{
 
 use primer_core::trie::{ShareGroup, Trie, TrieError};
 
-use super::{Audience, shared};
+use super::{Audience, Reach, Readers, shared};
 use crate::id::NodeId;
 
 /// Routes of all other nodes, for finding the nodes that need a message.
 #[derive(Debug, Default)]
 pub struct RoutingTable {
-    /// Routes with their nodes. The values are the whole filters of share groups.
-    trie: Trie<NodeId, Option<Arc<str>>>,
+    trie: Trie<NodeId, Route>,
     /// Nodes with members of a share group, by its whole filter.
     members: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
 }
 
-/// Conditions for the choice of a node for a share group.
-pub trait Choice {
-    /// Returns true if the group has members at the publisher's node, which come first.
-    fn is_here(&self, group: &str) -> bool;
-    /// Returns true if a node answers.
-    fn is_steady(&self, node: NodeId) -> bool;
+#[derive(Debug)]
+struct Route {
+    /// Whole filter of a share group.
+    group: Option<Arc<str>>,
+    readers: Readers,
 }
 
 impl RoutingTable {
-    /// Adds a route of a node.
+    /// Adds or replaces a route of a node.
     ///
     /// # Errors
     /// The table is full, or the route has too many levels.
-    pub fn add(&mut self, node: NodeId, route: &str) -> Result<(), TrieError> {
+    pub fn add(&mut self, node: NodeId, route: &str, readers: Readers) -> Result<(), TrieError> {
         match shared(route) {
             Some((group, filter)) => {
                 let whole: Arc<str> = route.into();
-                self.trie.insert(filter, Some(group), node, Some(Arc::clone(&whole)))?;
+                self.trie.insert(filter, Some(group), node, Route { group: Some(Arc::clone(&whole)), readers })?;
                 self.members.entry(whole).or_default().insert(node);
                 Ok(())
             }
-            None => self.trie.insert(route, None, node, None).map(drop),
+            None => self.trie.insert(route, None, node, Route { group: None, readers }).map(drop),
         }
     }
 
@@ -60,27 +58,36 @@ impl RoutingTable {
         };
     }
 
-    /// Returns the nodes that need a message, in the order of their identifiers, each with its audience. A share group
-    /// without members at this node is in the audience of exactly one node.
+    /// Returns the nodes that need a message, in the order of their identifiers, each with its audience. Each share
+    /// group within `reach` is in the audience of exactly one node.
     #[must_use]
-    pub fn find(&self, topic: &str, choice: &impl Choice) -> BTreeMap<NodeId, Audience> {
+    pub fn find(&self, topic: &str, reach: &Reach, is_steady: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Audience> {
         let mut nodes: BTreeMap<NodeId, Audience> = BTreeMap::new();
         self.trie.matching(topic, |found| {
-            for (node, _) in found.direct() {
-                nodes.entry(node).or_default().has_subscribers = true;
+            if matches!(reach, Reach::All { .. }) {
+                for (node, _) in found.direct().filter(|(_, route)| route.readers.may_read(topic)) {
+                    nodes.entry(node).or_default().has_subscribers = true;
+                }
             }
             for (_, group) in found.groups() {
-                if let Some((node, whole)) = choose(group, choice) {
-                    nodes.entry(node).or_default().groups.push(whole);
+                let whole = group.members().first().and_then(|(_, route)| route.group.as_ref());
+                if let Some(whole) = whole.filter(|whole| reach.includes(whole))
+                    && let Some(node) = choose(group, topic, &is_steady)
+                {
+                    let audience = nodes.entry(node).or_default();
+                    audience.groups.push(Arc::clone(whole));
+                    audience.is_final = reach.is_final();
                 }
             }
         });
         nodes
     }
 
-    /// Returns the nodes with members of a share group, given by its whole filter.
-    pub fn members(&self, group: &str) -> impl Iterator<Item = NodeId> {
-        self.members.get(group).into_iter().flatten().copied()
+    /// Returns the nodes with members of a share group, given by its whole filter, who may read the topic.
+    pub fn members(&self, group: &str, topic: &str) -> impl Iterator<Item = NodeId> {
+        let route = move |node| shared(group).and_then(|(name, filter)| self.trie.get(filter, Some(name), node));
+        let nodes = self.members.get(group).into_iter().flatten().copied();
+        nodes.filter(move |node| route(*node).is_some_and(|route| route.readers.may_read(topic)))
     }
 
     /// Returns the number of routes.
@@ -96,45 +103,32 @@ impl RoutingTable {
     }
 }
 
-/// Chooses the next node with members of a share group, if the group has no members here. Nodes that do not answer get
-/// messages only if there are no others.
-fn choose(group: &ShareGroup<NodeId, Option<Arc<str>>>, choice: &impl Choice) -> Option<(NodeId, Arc<str>)> {
-    let nodes = group.members();
-    let whole = nodes.first().and_then(|(_, whole)| whole.clone())?;
-    if choice.is_here(&whole) {
-        return None;
-    }
-    let start = group.next_start(1);
-    let in_turn = (0..nodes.len()).filter_map(|at| nodes.get_index((start + at) % nodes.len()).map(|(node, _)| *node));
-    let mut steady = in_turn.clone().filter(|node| choice.is_steady(*node));
-    steady.next().or_else(|| in_turn.clone().next()).map(|node| (node, whole))
+/// Chooses the next node with a member of a share group who may read the topic. Nodes that do not answer get messages
+/// only if there are no others.
+fn choose(group: &ShareGroup<NodeId, Route>, topic: &str, is_steady: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let routes = (0..group.members().len()).filter_map(|at| group.members().get_index(at));
+    let nodes = routes.filter(|(_, route)| route.readers.may_read(topic)).map(|(node, _)| *node);
+    let count = nodes.clone().count();
+    let start = group.next_start(1).checked_rem(count)?;
+    let mut in_turn = nodes.cycle().skip(start).take(count);
+    in_turn.clone().find(|node| is_steady(*node)).or_else(|| in_turn.next())
 }
 
 #[cfg(test)]
 mod tests {
+    use primer_core::scope::Scope;
+
     use super::*;
 
-    /// Group with members here, and nodes that answer.
-    struct Known(&'static str, Vec<NodeId>);
-
-    impl Choice for Known {
-        fn is_here(&self, group: &str) -> bool {
-            self.0 == group
-        }
-
-        fn is_steady(&self, node: NodeId) -> bool {
-            self.1.contains(&node)
-        }
-    }
+    const GROUP: &str = "$share/g/a/+";
 
     #[test]
     fn a_node_with_several_matching_routes_is_found_once() {
         let mut table = RoutingTable::default();
         let [a, b] = [NodeId(1), NodeId(2)];
         for (node, route) in [(b, "a/#"), (a, "a/+"), (b, "a/b"), (a, "c")] {
-            table.add(node, route).unwrap();
+            table.add(node, route, Readers::default()).unwrap();
         }
-        let nodes_for = |table: &RoutingTable, topic| table.find(topic, &Known("", vec![])).into_keys().collect();
         let found: Vec<Vec<NodeId>> = ["a/b", "a/b/c"].map(|topic| nodes_for(&table, topic)).into();
         assert_eq!(found, [vec![a, b], vec![b]]);
         table.remove(b, "a/#");
@@ -142,26 +136,46 @@ mod tests {
         assert_eq!((table.len(), table.is_empty()), (3, false));
     }
 
+    fn nodes_for(table: &RoutingTable, topic: &str) -> Vec<NodeId> {
+        table.find(topic, &Reach::default(), |_| true).into_keys().collect()
+    }
+
     #[test]
     fn a_share_group_gets_a_message_at_one_node_that_answers() {
         let mut table = RoutingTable::default();
         let [a, b, c] = [NodeId(1), NodeId(2), NodeId(3)];
         for node in [a, b, c] {
-            table.add(node, "$share/g/a/+").unwrap();
+            table.add(node, GROUP, Readers::default()).unwrap();
         }
-        table.add(c, "a/b").unwrap();
+        table.add(c, "a/b", Readers::default()).unwrap();
         let mut counts = BTreeMap::new();
         for _ in 0..10 {
-            for (node, audience) in table.find("a/b", &Known("", vec![a, b])) {
+            for (node, audience) in table.find("a/b", &Reach::default(), |node| node != c) {
                 assert_eq!(audience.has_subscribers, node == c);
                 *counts.entry(node).or_insert(0) += audience.groups.len();
             }
         }
         assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(a, 7), (b, 3), (c, 0)], "c has the turns of others");
-        let here = table.find("a/b", &Known("$share/g/a/+", vec![a, b]));
+        let served = Reach::All { served: [GROUP.to_owned()].into(), full: BTreeSet::new() };
+        let here = table.find("a/b", &served, |_| true);
         assert_eq!(here.into_iter().collect::<Vec<_>>(), [(c, Audience::subscribers())], "local members come first");
-        table.remove(b, "$share/g/a/+");
-        assert_eq!(table.members("$share/g/a/+").collect::<Vec<_>>(), [a, c]);
-        assert_eq!(table.members("$share/g/#").count(), 0);
+        table.remove(b, GROUP);
+        assert_eq!(table.members(GROUP, "a/b").collect::<Vec<_>>(), [a, c]);
+        assert_eq!(table.members("$share/g/#", "a/b").count(), 0);
+    }
+
+    #[test]
+    fn a_node_gets_nothing_that_its_subscribers_may_not_read() {
+        let mut table = RoutingTable::default();
+        let [narrow, wide] = [NodeId(1), NodeId(2)];
+        let mut scope = Scope::default();
+        scope.push(true, "a/x");
+        for route in ["#", GROUP] {
+            table.add(narrow, route, Readers(vec![Arc::new(scope.clone())])).unwrap();
+        }
+        assert_eq!((nodes_for(&table, "a/x"), nodes_for(&table, "a/y")), (vec![narrow], vec![]));
+        table.add(wide, GROUP, Readers::default()).unwrap();
+        assert_eq!([(); 3].map(|()| nodes_for(&table, "a/y")), [[wide]; 3]);
+        assert_eq!(table.members(GROUP, "a/y").collect::<Vec<_>>(), [wide]);
     }
 }

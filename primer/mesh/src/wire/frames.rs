@@ -2,23 +2,24 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use primer_core::scope::{Scope, ScopeRule};
 use prost::Message;
 
 use super::{
     Content, WireError,
     heads::{
         AnswerHead, BeatHead, DifferenceHead, HelloHead, KnownHead, ListHead, MarksHead, MessageHead, NumberHead,
-        RelayHead, RowHead, RowsHead, SeenHead,
+        ReadersHead, RelayHead, ReturnedHead, RowHead, RowsHead, RuleHead, ScopeHead, SeenHead, WriterHead,
     },
 };
 use crate::{
-    feed::{Batch, Difference, Known, List, Row, Seen},
-    forwards::Forward,
+    feed::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
+    forwards::{Forward, Reply},
     frame::{Frame, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::HELLO_BYTES_MIN,
     mesh::Value,
-    routes::Audience,
+    routes::{Audience, Readers},
 };
 
 const HELLO: u8 = 1;
@@ -69,10 +70,7 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
             put(MESSAGE, &head, out);
             content.encode(now_ms, out);
         }
-        Frame::Answer { first, last, answer } => {
-            let reason = answer.err().map_or(0, u32::from);
-            put(ANSWER, &AnswerHead { first: *first, more: last.saturating_sub(*first), reason }, out);
-        }
+        Frame::Answer { first, last, reply } => put(ANSWER, &answer_head(*first, *last, reply), out),
         Frame::Live(audience, content) => {
             put(MESSAGE, &message_head(audience), out);
             content.encode(now_ms, out);
@@ -136,12 +134,7 @@ pub(super) fn decode<V: Content, C: Content>(
                 _ => Frame::Forward(Forward { number, after, oldest, audience, content }),
             }
         }
-        ANSWER => {
-            let AnswerHead { first, more, reason } = take(*kind, &mut rest)?;
-            let reason = u8::try_from(reason).map_err(|_| damaged)?;
-            let last = first.checked_add(more).ok_or(damaged)?;
-            Frame::Answer { first, last, answer: if reason == 0 { Ok(()) } else { Err(reason) } }
-        }
+        ANSWER => answer_of(take(*kind, &mut rest)?).ok_or(damaged)?,
         _ => return Ok(None),
     };
     Ok(Some(frame))
@@ -183,6 +176,31 @@ fn message_head(audience: &Audience) -> MessageHead {
     let is_final = audience.is_final;
     let addressees = audience.addressees.as_deref().map(Vec::from);
     MessageHead { is_for_groups_only, groups, is_final, addressees, ..MessageHead::default() }
+}
+
+fn answer_head(first: u64, last: u64, Reply { answer, returned }: &Reply) -> AnswerHead {
+    let head = |(group, reason): &(Arc<str>, u8)| ReturnedHead { group: group.to_string(), reason: (*reason).into() };
+    let reason = answer.err().map_or(0, u32::from);
+    AnswerHead { first, more: last.saturating_sub(first), reason, returned: returned.iter().map(head).collect() }
+}
+
+fn answer_of<V, C>(AnswerHead { first, more, reason, returned }: AnswerHead) -> Option<Frame<V, C>> {
+    let group = |ReturnedHead { group, reason }| Some((group.into(), u8::try_from(reason).ok()?));
+    let returned = returned.into_iter().map(group).collect::<Option<_>>()?;
+    let answer = if reason == 0 { Ok(()) } else { Err(u8::try_from(reason).ok()?) };
+    Some(Frame::Answer { first, last: first.checked_add(more)?, reply: Reply { answer, returned } })
+}
+
+fn readers_head(Readers(scopes): &Readers) -> ReadersHead {
+    let rule = |ScopeRule { allows, filter }: &ScopeRule| RuleHead { allows: *allows, filter: filter.clone() };
+    let scope = |scope: &Arc<Scope>| ScopeHead { rules: scope.rules.iter().map(rule).collect() };
+    ReadersHead { scopes: scopes.iter().map(scope).collect() }
+}
+
+fn readers_of(head: ReadersHead) -> Readers {
+    let rule = |RuleHead { allows, filter }| ScopeRule { allows, filter };
+    let scope = |head: ScopeHead| Arc::new(Scope { rules: head.rules.into_iter().map(rule).collect() });
+    Readers(head.scopes.into_iter().map(scope).collect())
 }
 
 fn seen_heads(seen: &Seen) -> Vec<SeenHead> {
@@ -248,24 +266,38 @@ fn rows_of<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Op
 const NO_MARK: Mark = Mark { origin: Origin { node: NodeId(0), term: 0 }, number: 0 };
 
 fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -> DifferenceHead {
-    let Difference { rows, seen, has_more, forgotten, forgotten_ms, list } = difference;
+    let Difference { rows, seen, has_more, forgotten, forgotten_ms, list, writers, restored } = difference;
+    let writer = |SavedWriter { writer, had_ms, forgotten_ms }| WriterHead { writer, had_ms, forgotten_ms };
     DifferenceHead {
         rows: row_heads(now_ms, rows, NO_MARK),
         known: Some(KnownHead { seen: seen_heads(seen), forgotten: seen_heads(forgotten) }),
         has_more: *has_more,
         forgotten_ms: *forgotten_ms,
         list: list.as_ref().map(list_head),
+        writers: writers.iter().copied().map(writer).collect(),
+        restored: restored.clone(),
     }
 }
 
 fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
-    let DifferenceHead { rows, known, has_more, forgotten_ms, list } = head;
+    let DifferenceHead { rows, known, has_more, forgotten_ms, list, writers, restored } = head;
+    let writer = |WriterHead { writer, had_ms, forgotten_ms }| SavedWriter { writer, had_ms, forgotten_ms };
+    let writers = writers.into_iter().map(writer).collect();
     let Known { seen, forgotten } = known_of(known.unwrap_or_default());
     let list = match list {
         Some(list) => Some(list_of(list)?),
         None => None,
     };
-    Some(Difference { rows: rows_of(now_ms, rows, NO_MARK)?, seen, has_more, forgotten, forgotten_ms, list })
+    Some(Difference {
+        rows: rows_of(now_ms, rows, NO_MARK)?,
+        seen,
+        has_more,
+        forgotten,
+        forgotten_ms,
+        list,
+        writers,
+        restored,
+    })
 }
 
 fn list_head(list: &List) -> ListHead {
@@ -305,21 +337,21 @@ const HOST: u8 = 2;
 
 impl<V: Content> Content for Value<V> {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
-        let (table, value) = match self {
-            Self::Route => (ROUTE, None),
-            Self::Member(value) => (MEMBER, Some(value)),
-            Self::Host(value) => (HOST, Some(value)),
-        };
-        out.push(table);
-        if let Some(value) = value {
-            value.encode(now_ms, out);
+        out.push(match self {
+            Self::Route(_) => ROUTE,
+            Self::Member(_) => MEMBER,
+            Self::Host(_) => HOST,
+        });
+        match self {
+            Self::Route(readers) => out.extend(readers_head(readers).encode_to_vec()),
+            Self::Member(value) | Self::Host(value) => value.encode(now_ms, out),
         }
     }
 
     fn decode(now_ms: u64, bytes: &[u8]) -> Option<Self> {
         let (table, value) = bytes.split_first()?;
         match *table {
-            ROUTE => Some(Self::Route),
+            ROUTE => ReadersHead::decode(value).ok().map(readers_of).map(Self::Route),
             MEMBER => V::decode(now_ms, value).map(Self::Member),
             HOST => V::decode(now_ms, value).map(Self::Host),
             _ => None,

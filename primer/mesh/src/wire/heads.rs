@@ -2,6 +2,8 @@
 //!
 //! A number of 0 and an empty list take no bytes. The tags of removed fields are not used again.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
 /// Number up to which the rows of an origin were seen.
@@ -142,6 +144,20 @@ pub(super) struct DifferenceHead {
     pub(super) forgotten_ms: u64,
     #[prost(message, optional, tag = "5")]
     pub(super) list: Option<ListHead>,
+    #[prost(message, repeated, tag = "6")]
+    pub(super) writers: Vec<WriterHead>,
+    #[prost(btree_map = "fixed32, uint64", tag = "7")]
+    pub(super) restored: BTreeMap<u32, u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct WriterHead {
+    #[prost(fixed32, tag = "1")]
+    pub(super) writer: u32,
+    #[prost(uint64, tag = "2")]
+    pub(super) had_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) forgotten_ms: u64,
 }
 
 /// Subscribers at the receiver that get a message. The content of the frame is the message.
@@ -166,7 +182,7 @@ pub(super) struct MessageHead {
     pub(super) addressees: Option<Vec<u8>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct AnswerHead {
     #[prost(uint64, tag = "1")]
     pub(super) first: u64,
@@ -176,4 +192,36 @@ pub(super) struct AnswerHead {
     /// Reason code of a refusal; 0 for an accepted message.
     #[prost(uint32, tag = "2")]
     pub(super) reason: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub(super) returned: Vec<ReturnedHead>,
+}
+
+/// Share group that has not taken a message.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct ReturnedHead {
+    #[prost(string, tag = "1")]
+    pub(super) group: String,
+    #[prost(uint32, tag = "2")]
+    pub(super) reason: u32,
+}
+
+/// Value of a route.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct ReadersHead {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) scopes: Vec<ScopeHead>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct ScopeHead {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) rules: Vec<RuleHead>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct RuleHead {
+    #[prost(bool, tag = "1")]
+    pub(super) allows: bool,
+    #[prost(string, tag = "2")]
+    pub(super) filter: String,
 }

@@ -1,16 +1,17 @@
 use std::sync::Arc;
 
+use primer_core::scope::{Scope, ScopeRule};
 use proptest::prelude::*;
 
 use super::{frames::Order, *};
 use crate::{
-    feed::{Batch, Difference, Known, List, Row, Seen},
-    forwards::Forward,
+    feed::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
+    forwards::{Forward, Reply},
     frame::{Frame, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::{CHUNK_BYTES_MAX, HELLO_BYTES_MIN},
     mesh::Value,
-    routes::Audience,
+    routes::{Audience, Readers},
 };
 
 /// Content with a deadline, which travels as the time that is left.
@@ -56,7 +57,8 @@ fn seens() -> impl Strategy<Value = Seen> {
 }
 
 fn rows() -> impl Strategy<Value = Arc<Row<Value<Text>>>> {
-    let values = prop_oneof![Just(Value::Route), texts().prop_map(Value::Member), texts().prop_map(Value::Host)];
+    let values =
+        prop_oneof![readers().prop_map(Value::Route), texts().prop_map(Value::Member), texts().prop_map(Value::Host)];
     let key = prop::collection::vec(any::<u8>(), 0..9);
     let stamps = (any::<u64>(), 1..4_u64).prop_map(|(unix_ms, node)| Stamp { unix_ms, node: NodeId(node) });
     (key, prop::option::of(values), stamps, marks())
@@ -85,7 +87,21 @@ fn differences() -> impl Strategy<Value = Difference<Value<Text>>> {
         forgotten,
         forgotten_ms,
         list,
+        writers: vec![SavedWriter { writer: 7, had_ms: 9, forgotten_ms }],
+        restored: [(8, forgotten_ms), (u32::MAX, 0)].into(),
     })
+}
+
+fn readers() -> impl Strategy<Value = Readers> {
+    let rules = (any::<bool>(), "[a/#]{0,4}").prop_map(|(allows, filter)| ScopeRule { allows, filter });
+    let scopes = prop::collection::vec(rules, 0..3).prop_map(|rules| Arc::new(Scope { rules }));
+    prop::collection::vec(scopes, 0..3).prop_map(Readers)
+}
+
+fn replies() -> impl Strategy<Value = Reply> {
+    let returned = prop::collection::vec(("[a-z/]{0,9}".prop_map(Arc::from), any::<u8>()), 0..3);
+    let answers = any::<u8>().prop_map(|code| if code == 0 { Ok(()) } else { Err(code) });
+    (answers, returned).prop_map(|(answer, returned)| Reply { answer, returned })
 }
 
 fn audiences() -> impl Strategy<Value = Audience> {
@@ -117,9 +133,9 @@ fn frames() -> impl Strategy<Value = Wire> {
         (numbers, audiences(), texts()).prop_map(|((number, after, oldest), audience, content)| {
             Frame::Forward(Forward { number, after, oldest, audience, content })
         }),
-        (any::<u32>(), any::<u8>(), any::<u8>()).prop_map(|(first, more, code)| {
+        (any::<u32>(), any::<u8>(), replies()).prop_map(|(first, more, reply)| {
             let first = u64::from(first);
-            Frame::Answer { first, last: first + u64::from(more), answer: if code == 0 { Ok(()) } else { Err(code) } }
+            Frame::Answer { first, last: first + u64::from(more), reply }
         }),
         (audiences(), texts()).prop_map(|(audience, content)| Frame::Live(audience, content)),
     ];
@@ -220,7 +236,7 @@ fn a_heartbeat_passes_a_large_message() {
 fn nothing_but_a_heartbeat_passes_a_switch() {
     let [beat, answer] = [
         Wire::Beat { heard: 2, misses: vec![], times: Times::default(), is_slow: false },
-        Wire::Answer { first: 1, last: 1, answer: Ok(()) },
+        Wire::Answer { first: 1, last: 1, reply: Ok(()).into() },
     ];
     let mut encoder = Encoder::default();
     let mut order = |frames: &[Wire]| {

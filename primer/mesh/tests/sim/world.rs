@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::topic;
 use primer_mesh::{
-    forwards::NO_MEMBERS,
+    forwards::{NO_MEMBERS, Reply},
     frame::Frame,
     id::{NodeId, Origin},
     limits::OUTGOING_BYTES_MAX,
     mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent},
+    routes::Reach,
     wire::{Decoder, Encoder},
 };
 
@@ -55,7 +56,7 @@ pub(crate) struct Node {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) published: u64,
     /// Messages to answer, with the time of the answer.
-    unanswered: Vec<(u64, Origin, u64, Result<(), u8>)>,
+    unanswered: Vec<(u64, Origin, u64, Reply)>,
     /// Answers that publishers wait for.
     waits: BTreeSet<(NodeId, u64)>,
     /// Difference between the clock of the node and the simulated time.
@@ -259,7 +260,8 @@ impl World {
             }
         }
         let node = &mut self.nodes[from];
-        let sent = node.mesh.publish(topic, needs_answer, 10, &message);
+        let served = Some(GROUP.to_owned()).filter(|_| is_here).into_iter().collect();
+        let sent = node.mesh.publish(topic, &Reach::All { served, full: BTreeSet::new() }, needs_answer, 10, &message);
         node.awaits(sent);
         self.note(format_args!("publish {message:?} to {topic}"));
     }
@@ -274,7 +276,7 @@ impl World {
                 let sender = id_of(self.network.other_end(end));
                 let Node { mesh, unanswered, .. } = &mut self.nodes[to];
                 let known = unanswered.iter().filter(|one| (one.1.node, one.2) == (sender, forward.number));
-                known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, *answer)]));
+                known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, answer.clone())]));
             }
             self.nodes[to].mesh.handle_frame(now_ms, ConnectionId(end), frame);
             self.carry_out(to);
@@ -386,14 +388,15 @@ impl World {
                 if !audience.groups.is_empty() && has_members {
                     self.ledger.arrive_at_group(*content);
                 }
-                let answer = if audience.groups.is_empty() || has_members { Ok(()) } else { Err(NO_MEMBERS) };
+                let taken = if has_members { Ok(()) } else { Err(NO_MEMBERS) };
+                let answer = Reply::new(audience, Ok(()), vec![taken; audience.groups.len()]);
                 if let Some(number) = number {
                     let at_ms = self.now_ms + self.random.below(30);
                     self.nodes[node].unanswered.push((at_ms, *from, *number, answer));
                 }
             }
             Event::Redirected { from, number, sent } => {
-                if self.nodes[node].waits.remove(&(*from, *number)) {
+                if self.nodes[node].waits.contains(&(*from, *number)) {
                     self.nodes[node].awaits(vec![*sent]);
                 }
             }
@@ -407,7 +410,7 @@ impl World {
                 self.nodes[node].waits.retain(|(to, _)| to != other);
                 self.forgive(index_of(*other));
             }
-            Event::Copied => panic!("every node has an identifier of its own"),
+            Event::Copied(..) => panic!("every node has an identifier of its own"),
             Event::Presence(..) | Event::Changed { .. } | Event::Known(_) | Event::Dropped(_) => {}
         }
     }

@@ -47,6 +47,11 @@ impl Confirmation {
         self.answer(answer).into_iter().for_each(Waker::wake);
     }
 
+    /// Waits for one more answer. The confirmation must not be complete.
+    pub(super) fn expect_another(&self) {
+        self.0.lock().missing += 1;
+    }
+
     /// Records that the receiver had the message from an earlier publish. Call this before the answer.
     pub(crate) fn mark_duplicate(&self) {
         self.0.lock().is_duplicate = true;

@@ -89,12 +89,15 @@ pub struct Member {
     pub level: u32,
     /// True if the node only votes, and stores no messages.
     pub is_witness: bool,
+    /// True once a client has proven a user name at the node. Its client identifiers may then have owners.
+    pub has_users: bool,
     /// Part of the node in logs; `None` for an older version.
     pub logs: Option<LogMember>,
 }
 
-/// Features of this version: 0 replicates sessions, 1 also queues. Two nodes use the features that both have.
-pub const FEATURE_LEVEL: u32 = 1;
+/// Features of this version: 0 replicates sessions, 1 also queues, and 2 takes one message for several share groups.
+/// Two nodes use the features that both have.
+pub const FEATURE_LEVEL: u32 = 2;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]
@@ -124,6 +127,10 @@ impl RowValue for Common {
         !matches!(self, Self::Session(_))
     }
 
+    fn returns_groups(&self) -> bool {
+        matches!(self, Self::Member(member) if member.level >= 2)
+    }
+
     /// Each shared or keyed table counts by itself.
     fn table_len(key: &[u8]) -> usize {
         match read_common_key(key) {
@@ -131,6 +138,11 @@ impl RowValue for Common {
             Some((_, rest)) => key.len() - rest.len(),
             None => key.len().min(1),
         }
+    }
+
+    /// The owners of tables share them later, or not at all nodes. Clients cannot push out their deletions.
+    fn is_restored_first(key: &[u8]) -> bool {
+        !matches!(read_common_key(key), Some((TABLES | KEYED, _)))
     }
 
     /// Retained messages and the entries of tables are in the store already, each in one commit with its stamp.
@@ -257,7 +269,7 @@ mod tests {
             mesh::Value,
         };
         let [mut old, mut restarted] = [1, 2].map(|node| Feed::new(Origin { node: NodeId(node), term: 1 }));
-        old.write(100, b"gone", Value::Route);
+        old.write(100, b"gone", Value::Route(primer_mesh::routes::Readers::default()));
         old.delete(100, b"gone");
         old.forget_deletions(2 * DELETIONS_KEPT_MS);
         restarted.write(5, b"session", Value::Host(Common::Session([1].into())));

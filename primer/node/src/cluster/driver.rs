@@ -182,7 +182,7 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         }
         state.next_link += 1;
         let id = ConnectionId(state.next_link);
-        state.links.insert(id, Link::default());
+        state.links.insert(id, Link { address: peer.address.clone(), ..Link::default() });
         state.learn_address(now_ms, &peer.reached_at);
         state.mesh.handle_opened(now_ms, id, dialled.is_some(), seed);
         Some(id)

@@ -41,6 +41,7 @@ use self::{
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
+    forwards::Reply,
     id::Stamp,
     last_values,
     limits::{HEAL_PATIENCE_MS, LOST_MS, QUIET_MS, SILENT_MS, TURN_MS},
@@ -48,7 +49,7 @@ pub use primer_mesh::{
     membership::Membership,
     mesh::{PeerInfo, Presence},
     replica::{self, intake::Short},
-    routes::{Audience, Interest},
+    routes::{Audience, Interest, Reach},
     wall_clock::Skew,
 };
 
@@ -158,6 +159,7 @@ impl Cluster {
 
     /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
+        self.0.state.lock().mesh.end_restoring();
         driver::run(&self.0, is_numbered);
     }
 
@@ -183,14 +185,15 @@ impl Cluster {
 
     /// Sends messages to the nodes with subscribers for their topics. The caller wakes `wakers` when it has no more
     /// messages, so that several leave together.
-    pub fn publish(&self, messages: &[Forwarded], wakers: &mut Vec<Waker>) -> Vec<Receivers> {
-        self.0.act(wakers, |state, _| messages.iter().map(|message| state.publish(message)).collect())
+    pub fn publish(&self, messages: &[Forwarded], reach: &Reach, wakers: &mut Vec<Waker>) -> Vec<Receivers> {
+        self.0.act(wakers, |state, _| messages.iter().map(|message| state.publish(message, reach)).collect())
     }
 
-    /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`.
+    /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the
+    /// topic.
     #[must_use]
-    pub fn has_members(&self, group: &str) -> bool {
-        self.0.state.lock().mesh.has_members(group)
+    pub fn has_members(&self, group: &str, topic: &str) -> bool {
+        self.0.state.lock().mesh.has_members(group, topic)
     }
 
     /// Returns true if other nodes have subscribers for a topic, beside replicated sessions.
@@ -199,14 +202,9 @@ impl Cluster {
         self.has_routes() && self.0.state.lock().mesh.has_subscribers(topic)
     }
 
-    /// Sends a message to a member of a share group at another node, because no member at this node can take it.
-    pub fn publish_to_group(&self, message: &Forwarded, group: &str, wakers: &mut Vec<Waker>) -> Receivers {
-        self.0.act(wakers, |state, _| state.publish_to_group(message, group))
-    }
-
     /// Adds a subscriber of this node for each of the filters to the routes of the cluster. Shared subscriptions are
     /// given as `$share/GROUP/FILTER`. Returns the confirmation that the SUBACK waits for; `None` if there is no wait.
-    pub fn subscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) -> Option<Arc<Confirmation>> {
+    pub(crate) fn subscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) -> Option<Arc<Confirmation>> {
         self.0.act_now(|state, now_ms| {
             let last = filters.map(|filter| state.mesh.subscribe(now_ms, filter)).last();
             // A client that subscribes again may do so before all nodes know its first subscription.
@@ -214,8 +212,14 @@ impl Cluster {
         })
     }
 
+    /// Returns a confirmation that all nodes know the routes of this one; `None` if they do already.
+    #[must_use]
+    pub fn routes_known(&self) -> Option<Arc<Confirmation>> {
+        self.subscribe(std::iter::empty())
+    }
+
     /// Tells the other nodes that a subscriber is gone.
-    pub fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
+    pub(crate) fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
         self.0.act_now(|state, now_ms| filters.for_each(|filter| state.mesh.unsubscribe(now_ms, filter)));
     }
 
@@ -226,14 +230,14 @@ impl Cluster {
     }
 
     /// Answers messages of other nodes: accepted, or refused with a reason code of MQTT 5.0.
-    pub fn answer(&self, answers: &[(ReplyTo, Result<(), u8>)]) {
+    pub fn answer(&self, answers: &[(ReplyTo, impl Clone + Into<Reply>)]) {
         if answers.is_empty() {
             return;
         }
         self.0.act_now(|state, _| {
             for same in answers.chunk_by(|(a, _), (b, _)| a.from == b.from) {
                 if let Some((to, _)) = same.first() {
-                    state.mesh.answer(to.from, same.iter().map(|(to, answer)| (to.number, *answer)));
+                    state.mesh.answer(to.from, same.iter().map(|(to, answer)| (to.number, answer.clone().into())));
                 }
             }
         });
@@ -443,19 +447,7 @@ impl Shared {
 
     /// Carries out what must not happen under the lock.
     fn carry_out(self: &Arc<Self>, todo: Todo) {
-        let Todo {
-            dials,
-            arrived,
-            presences,
-            left,
-            retained,
-            sessions,
-            has_new_view,
-            common,
-            number,
-            is_copied,
-            dropped,
-        } = todo;
+        let Todo { dials, arrived, presences, left, retained, sessions, has_new_view, common, number, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
         for (name, presence) in presences {
             match presence {
@@ -467,12 +459,6 @@ impl Shared {
         left.iter().for_each(|name| tracing::info!("Removed {name} from the cluster"));
         if dropped > 0 {
             self.host.count_dropped(dropped);
-        }
-        if is_copied {
-            tracing::error!(
-                "Another node has the identifier of this node, because its data directory is a copy. Start one of the \
-                 two with an empty data directory"
-            );
         }
         if has_new_view {
             self.host.change_nodes();

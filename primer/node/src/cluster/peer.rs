@@ -18,6 +18,8 @@ pub struct Peer {
     pub member: Member,
     /// Connection to the node; `None` for this node.
     pub link: Option<PeerInfo>,
+    /// Address of a second machine that runs with the identifier of this node.
+    pub copy_at: Option<String>,
 }
 
 impl Peer {

@@ -7,14 +7,35 @@
 //! u64 cluster time in milliseconds, u64 node, u64 steady milliseconds at which the row was saved (little-endian);
 //! the value as it travels between nodes, or nothing for a deletion
 //! ```
+//!
+//! Beside them, the history of each writer is under a zero byte and the writer (u32, little-endian). It is too short
+//! for a row, so that older versions ignore it:
+//!
+//! ```text
+//! u64 time up to which the feed has had all rows, u64 time of the latest forgotten deletion (little-endian)
+//! ```
 
-use primer_mesh::{feed::Unsaved, id::Stamp, wire::Content as _};
+use primer_mesh::{
+    feed::{SavedWriter, Unsaved},
+    id::Stamp,
+    wire::Content as _,
+};
 
 use super::content::{Common, RETAINED, common_key};
 use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
 
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";
+
+/// First byte of the keys of writers.
+const WRITER: u8 = 0;
+
+fn read_writer(key: &[u8], entry: &[u8]) -> Option<SavedWriter> {
+    let writer = u32::from_le_bytes(key.strip_prefix(&[WRITER])?.try_into().ok()?);
+    let (had, forgotten) = entry.split_first_chunk()?;
+    let forgotten_ms = u64::from_le_bytes(forgotten.try_into().ok()?);
+    Some(SavedWriter { writer, had_ms: u64::from_le_bytes(*had), forgotten_ms })
+}
 
 /// Row as a start has found it.
 #[derive(Debug)]
@@ -41,6 +62,7 @@ pub(crate) struct SavedRows {
     queue: Option<QueueId>,
     /// Rows that the start has found, until the node joins its cluster.
     found: Vec<SavedRow>,
+    writers: Vec<SavedWriter>,
     /// Prefixes of the keys whose rows are not saved.
     skipped: Vec<Vec<u8>>,
     has_left: bool,
@@ -50,11 +72,17 @@ impl SavedRows {
     pub(crate) fn find(state: &StoreState) -> Self {
         let Some((queue, known)) = state.queues().find(|(_, one)| &*one.name == NAME) else { return Self::default() };
         let found = known.entries.iter().filter_map(|(key, entry)| SavedRow::read(key, entry)).collect();
-        Self { queue: Some(queue), found, ..Self::default() }
+        let writers = known.entries.iter().filter_map(|(key, entry)| read_writer(key, entry)).collect();
+        Self { queue: Some(queue), found, writers, ..Self::default() }
     }
 
-    pub(super) fn take_found(&mut self) -> Vec<SavedRow> {
-        std::mem::take(&mut self.found)
+    pub(super) fn take_found(&mut self) -> (Vec<SavedRow>, Vec<SavedWriter>) {
+        (std::mem::take(&mut self.found), std::mem::take(&mut self.writers))
+    }
+
+    /// Drops the history that the start has found, for a node that has not stored all the rows that it has had.
+    pub(crate) fn drop_history(&mut self) {
+        self.writers.clear();
     }
 
     /// Saves no rows of a table whose keys begin with `prefix`.
@@ -77,8 +105,9 @@ impl SavedRows {
 
     /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.
     pub(super) fn save(&mut self, journal: &Journal, steady_ms: u64, mut changes: Vec<Unsaved<Common>>) {
-        changes.retain(|(Unsaved::Row { key, .. } | Unsaved::Gone(key))| {
-            !self.skipped.iter().any(|prefix| key.starts_with(prefix))
+        changes.retain(|change| match change {
+            Unsaved::Row { key, .. } | Unsaved::Gone(key) => !self.skipped.iter().any(|prefix| key.starts_with(prefix)),
+            Unsaved::Writer(_) => true,
         });
         if changes.is_empty() || self.has_left {
             return;
@@ -102,6 +131,11 @@ impl SavedRows {
                     draft.change(Change::Put { queue, key: (*key).into(), value: entry.into() });
                 }
                 Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
+                Unsaved::Writer(SavedWriter { writer, had_ms, forgotten_ms }) => {
+                    let key = [&[WRITER][..], &writer.to_le_bytes()].concat().into();
+                    let value = [had_ms.to_le_bytes(), forgotten_ms.to_le_bytes()].concat().into();
+                    draft.change(Change::Put { queue, key, value });
+                }
             }
             // One draft for each row: the store groups drafts, and refuses one that no segment has room for.
             store.note(std::mem::take(&mut draft));

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use primer_core::message::Message;
+use primer_core::{message::Message, scope::Scope};
 use primer_mesh::{
     forwards::Parcel,
     id::NodeId,
@@ -35,12 +35,14 @@ impl Cluster {
         self.0.state.lock().mesh.handle_long_wait(self.0.now_ms(), node);
     }
 
-    /// Adds an interest in a filter if `is_wanted`, and otherwise removes an earlier one.
-    pub fn set_interest(&self, interest: Interest, filter: &str, is_wanted: bool) {
-        self.0.act_now(|state, now_ms| match is_wanted {
-            true => state.mesh.add_interest(now_ms, interest, filter),
-            false => state.mesh.remove_interest(now_ms, interest, filter),
-        });
+    /// Adds an interest in the topics of a filter, or in those within a scope. Interests are counted.
+    pub fn add_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+        self.0.act_now(|state, now_ms| state.mesh.add_interest(now_ms, interest, filter, scope));
+    }
+
+    /// Removes an interest that was added with the same arguments.
+    pub fn remove_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+        self.0.act_now(|state, now_ms| state.mesh.remove_interest(now_ms, interest, filter, scope));
     }
 
     /// Sends the copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The
@@ -69,6 +71,17 @@ impl Cluster {
     /// so that it gets no sessions.
     pub fn set_draining(&self, is_draining: bool) {
         self.change_member(|member| member.is_draining = is_draining || member.is_witness);
+    }
+
+    /// Tells all nodes that sessions at this node may belong to users. Returns the confirmation that they know it;
+    /// `None` if they were told before.
+    #[must_use]
+    pub fn set_has_users(&self) -> Option<Arc<Confirmation>> {
+        if self.membership().members().first().is_some_and(|own| own.has_users) {
+            return None;
+        }
+        self.change_member(|member| member.has_users = true);
+        self.routes_known()
     }
 
     pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {

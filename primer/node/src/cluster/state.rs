@@ -8,12 +8,12 @@ use std::{
 
 use primer_core::commit::Refused;
 use primer_mesh::{
-    forwards::{NO_MEMBERS, Parcel, QUOTA_EXCEEDED},
+    forwards::{Parcel, QUOTA_EXCEEDED},
     frame::Frame,
     id::{NodeId, Origin, Stamp},
     limits::{LOST_MS, OUTGOING_BYTES_MAX},
     mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent, Value},
-    routes::Audience,
+    routes::{Audience, Reach},
     wall_clock::Skew,
     wire::Encoder,
 };
@@ -27,6 +27,9 @@ use crate::clock::Clock;
 
 /// Maximum number of addresses that a node finds by itself.
 const ADDRESSES_MAX: usize = 8;
+
+/// Time for which the copy of a node counts as running after its last hello, in milliseconds.
+const COPY_SHOWN_MS: u64 = 60_000;
 
 /// Returns the key of the retained message of a topic.
 pub(super) fn retained_key(topic: &str) -> Vec<u8> {
@@ -56,10 +59,10 @@ impl Arrived {
 /// Nodes that get a message.
 #[derive(Debug)]
 pub enum Receivers {
-    /// No other node has subscribers, or the message was sent with QoS 0 to all subscribers.
+    /// No other node has subscribers.
     None,
     /// Another node gets the message, and the publisher does not wait: the node does not answer at the moment, or the
-    /// message was sent with QoS 0 to a share group.
+    /// message was sent with QoS 0.
     Some,
     /// The acknowledgement of the publisher has to wait for this confirmation.
     Awaited(Arc<Confirmation>),
@@ -98,7 +101,6 @@ pub(super) struct Todo {
     pub(super) common: Vec<(String, String)>,
     /// Number of the changes in `retained` and `sessions`, for [`State::changed`]. New subscribers wait for them.
     pub(super) number: Option<u64>,
-    pub(super) is_copied: bool,
     /// Number of messages that were dropped because too many waited for another node.
     pub(super) dropped: u64,
 }
@@ -106,6 +108,8 @@ pub(super) struct Todo {
 /// Connection to another node.
 #[derive(Debug, Default)]
 pub(super) struct Link {
+    /// Address of the other end, for people.
+    pub(super) address: String,
     pub(super) encoder: Encoder,
     pub(super) waker: Option<Waker>,
 }
@@ -140,6 +144,8 @@ pub(super) struct State {
     skews: BTreeMap<NodeId, Skew>,
     /// Nodes whose links are logged as slow.
     slow: BTreeSet<NodeId>,
+    /// Nodes of which a copy is running, each with the address of the copy, and the time at which it was noticed last.
+    copies: BTreeMap<NodeId, (String, u64)>,
     /// Errors of connections that are in the log.
     pub(super) told: BTreeSet<String>,
     started_ms: u64,
@@ -166,6 +172,7 @@ impl State {
             dropped: 0,
             skews: BTreeMap::new(),
             slow: BTreeSet::new(),
+            copies: BTreeMap::new(),
             told: BTreeSet::new(),
             started_ms: unix_ms,
             learns_addresses,
@@ -173,18 +180,13 @@ impl State {
     }
 
     /// Sends a message to the nodes with subscribers.
-    pub(super) fn publish(&mut self, forwarded: &Forwarded) -> Receivers {
+    pub(super) fn publish(&mut self, forwarded: &Forwarded, reach: &Reach) -> Receivers {
         let message = &forwarded.message;
-        let sent = self.mesh.publish(message.topic(), forwarded.qos > 0, message.len(), forwarded);
-        self.await_answers(sent)
-    }
-
-    /// Sends a message to a member of a share group at another node.
-    pub(super) fn publish_to_group(&mut self, forwarded: &Forwarded, group: &str) -> Receivers {
-        match self.mesh.publish_to_group(group, forwarded.qos > 0, forwarded.message.len(), forwarded) {
-            None => Receivers::None,
-            Some(None) => Receivers::Some,
-            Some(Some(sent)) => self.await_answers(vec![sent]),
+        let needs_answer = forwarded.qos > 0;
+        match self.mesh.publish(message.topic(), reach, needs_answer, message.len(), forwarded) {
+            sent if sent.is_empty() => Receivers::None,
+            sent if needs_answer => self.await_answers(sent),
+            _ => Receivers::Some,
         }
     }
 
@@ -229,9 +231,6 @@ impl State {
     }
 
     fn await_answers(&mut self, sent: Vec<Sent>) -> Receivers {
-        if sent.is_empty() {
-            return Receivers::None;
-        }
         // Nobody waits for a node that is away. What does not fit into its messages is dropped.
         self.dropped += sent.iter().filter(|sent| !sent.is_awaited && sent.number.is_none()).count() as u64;
         let awaited: Vec<Sent> = sent.into_iter().filter(|sent| sent.is_awaited).collect();
@@ -239,14 +238,15 @@ impl State {
             return Receivers::Some;
         }
         let confirmation = Confirmation::of(awaited.len());
-        for Sent { to, number, .. } in awaited {
-            number.into_iter().for_each(|number| self.limit_wait(to, number));
-            match number {
-                Some(number) => drop(self.publishes.insert((to, number), Arc::clone(&confirmation))),
-                None => drop(confirmation.answer(Err(Refused::ByNode(QUOTA_EXCEEDED)))),
-            }
-        }
+        awaited.into_iter().for_each(|sent| self.await_answer(sent, &confirmation));
         Receivers::Awaited(confirmation)
+    }
+
+    /// Passes the answer to a message on to a confirmation that expects it.
+    fn await_answer(&mut self, Sent { to, number, .. }: Sent, confirmation: &Arc<Confirmation>) {
+        let Some(number) = number else { return drop(confirmation.answer(Err(Refused::ByNode(QUOTA_EXCEEDED)))) };
+        self.limit_wait(to, number);
+        self.publishes.insert((to, number), Arc::clone(confirmation));
     }
 
     /// Returns a confirmation that is complete once all steady nodes know a row of this node; `None` if they know the
@@ -332,21 +332,14 @@ impl State {
                 todo.arrived.push(Arrived { from: from.node, forwarded: content, audience, reply_to });
             }
             Event::Redirected { from, number, sent } => {
-                let Some(waiting) = self.publishes.remove(&(from, number)) else { return };
-                match sent {
-                    Sent { to, number: Some(number), is_awaited: true } => {
-                        self.publishes.insert((to, number), waiting);
-                    }
-                    _ => wakers.extend(waiting.answer(Ok(()))),
+                if let Some(waiting) = self.publishes.get(&(from, number)).filter(|_| sent.is_awaited).cloned() {
+                    waiting.expect_another();
+                    self.await_answer(sent, &waiting);
                 }
             }
             Event::Answered { by, number, answer } => {
-                let answer = match answer {
-                    Err(NO_MEMBERS) => Ok(()), // all members of a share group have left, as can happen at one node
-                    other => other.map_err(Refused::ByNode),
-                };
                 let waiting = self.publishes.remove(&(by, number));
-                wakers.extend(waiting.and_then(|confirmation| confirmation.answer(answer)));
+                wakers.extend(waiting.and_then(|confirmation| confirmation.answer(answer.map_err(Refused::ByNode))));
             }
             Event::Presence(node, presence) => match presence {
                 Presence::Steady => drop(self.newcomers.insert(node)),
@@ -364,8 +357,22 @@ impl State {
                 todo.left.push(self.names.remove(&node).map_or_else(|| format!("node {node}"), |(name, _)| name));
             }
             Event::Dropped(messages) => self.dropped += messages,
-            Event::Copied => todo.is_copied = true,
+            Event::Copied(node, connection) => self.on_copy(node, connection),
         }
+    }
+
+    fn on_copy(&mut self, node: NodeId, connection: ConnectionId) {
+        let address = self.links.get(&connection).map_or("", |link| &link.address);
+        // The port of a connection that the copy has opened says nothing.
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
+        if !self.copies.contains_key(&node) {
+            let name = self.name_of(node);
+            tracing::error!(
+                "Two machines run as {name}, the second one at {host}: one data directory is a copy. Stop the copy, or \
+                 start it with an empty data directory"
+            );
+        }
+        self.copies.insert(node, (host, self.mesh.next_deadline_ms()));
     }
 
     /// Answers the publishes that wait for a node. Nobody waits for a node that does not answer.
@@ -443,6 +450,7 @@ impl State {
     /// Logs the nodes whose links have become slow or fast, and those whose wall clocks have begun or ceased to
     /// disagree with the local one.
     pub(super) fn tell_troubles(&mut self, now_ms: u64) {
+        self.copies.retain(|_, (_, noticed_ms)| now_ms < *noticed_ms + COPY_SHOWN_MS);
         for PeerInfo { node, presence, skew, is_slow, .. } in self.mesh.infos(now_ms) {
             if is_slow && self.slow.insert(node) {
                 let name = self.name_of(node);
@@ -485,7 +493,7 @@ impl State {
                 Some(Common::Member(member)) => member.clone(),
                 _ => Member::default(),
             };
-            Peer { id, term, member, link }
+            Peer { id, term, member, link, copy_at: self.copies.get(&id).map(|(host, _)| host.clone()) }
         };
         let own = self.mesh.feed().origin();
         let others = self.mesh.infos(now_ms).into_iter().map(|link| peer(link.node, link.term, Some(link)));

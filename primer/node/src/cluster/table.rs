@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer_mesh::{id::Stamp, replica::claim};
+use primer_mesh::{id::Stamp, limits::DELETIONS_MEMORY_PART, replica::claim};
 
 use super::{
     Cluster,
@@ -21,11 +21,13 @@ use crate::journal::Journal;
 
 /// # The replicated table
 impl Cluster {
-    /// Writes the rows that the last process has saved.
-    pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>) {
-        let found = saved.lock().take_found();
+    /// Writes the rows that the last process has saved. Deletions get a part of the node's memory limit.
+    pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
+        let (found, writers) = saved.lock().take_found();
         let steady_ms = self.0.clock.stamp().steady_ms;
         self.0.act_now(|state, now_ms| {
+            state.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
+            writers.into_iter().for_each(|writer| state.mesh.restore_writer(writer));
             for SavedRow { key, value, stamp, saved_steady_ms } in found {
                 state.mesh.restore(now_ms, &key, value, stamp, steady_ms.saturating_sub(saved_steady_ms));
             }

@@ -50,7 +50,7 @@ pub(super) fn observation(cluster_ms: u64, peers: Vec<Peer>, has_backlog: bool) 
 
 fn observed(peer: Peer) -> ObservedMember {
     let is_steady = peer.is_steady();
-    let Peer { id, term, member, link } = peer;
+    let Peer { id, term, member, link, .. } = peer;
     let is_slow = link.as_ref().is_some_and(|link| link.is_slow);
     let candidate = Candidate {
         node: id,
@@ -69,6 +69,7 @@ fn observed(peer: Peer) -> ObservedMember {
         is_slow,
         is_witness: member.is_witness,
         has_queues: member.level >= 1,
+        has_users: member.has_users,
         logs: member.logs,
     }
 }

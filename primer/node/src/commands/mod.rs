@@ -24,6 +24,11 @@ pub trait Commands: Send + Sync + std::fmt::Debug {
     /// Carries out a command. The result takes about `room` bytes at most; an error is a sentence for people to read.
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c>;
 
+    /// Returns the commands that are left out of the audit trail, because they only read, or only carry messages.
+    fn unaudited(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// Returns the maximum number of bytes of a request with these commands.
     fn request_bytes_max(&self) -> usize {
         REQUEST_BYTES_MAX

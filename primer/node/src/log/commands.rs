@@ -53,6 +53,10 @@ impl LogCommands {
 }
 
 impl Commands for LogCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listLogs", "getLog", "append", "read", "readLast"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move { carry_out(&self.0, command, fields, room).await.map_err(|error| error.to_string()) })
     }

@@ -25,6 +25,9 @@ use crate::{
     journal::{Change, CommitId, Draft, Whereabouts, content},
 };
 
+/// Divisor of the memory limit for the identifiers that one queue remembers to detect duplicates.
+const DEDUPE_MEMORY_PART: usize = 8;
+
 /// Approximate memory of a queue without its messages, in bytes.
 const QUEUE_BYTES: usize = 2_048;
 
@@ -61,7 +64,7 @@ impl SharedQueue {
         if state.kept.is_some() {
             state.machine.chill_large();
         }
-        state.forget_ids();
+        state.forget_ids(inner);
         if let Some(deferred) = &mut state.deferred {
             // The store has to know a message before the message moves.
             write_deferred(inner, deferred.advance(now_ms, !state.dead_letters.is_empty() || inner.is_stopping()));
@@ -222,7 +225,7 @@ impl QueueState {
 
     /// Forgets the identifier of a message that was not accepted, so that a repeated publish is not a duplicate.
     fn unremember(&mut self, item: &Item, position: Position) {
-        let Some(id) = item.id() else { return };
+        let Some(id) = &item.unique_id() else { return };
         if self.machine.unremember(id, position)
             && let Some(kept) = &self.kept
         {
@@ -230,7 +233,8 @@ impl QueueState {
         }
     }
 
-    fn forget_ids(&mut self) {
+    fn forget_ids(&mut self, inner: &Inner) {
+        self.machine.limit_ids(inner.budget.limit() / DEDUPE_MEMORY_PART);
         let forgotten = self.machine.take_forgotten_ids();
         let Some(kept) = &self.kept else { return };
         for id in forgotten {

@@ -229,6 +229,11 @@ impl Item {
         self.rare.as_ref()?.id.as_deref()
     }
 
+    /// Returns the identifier in the name space of the publisher's user, as the queue knows it.
+    pub(crate) fn unique_id(&self) -> Option<Box<[u8]>> {
+        Some(primer_core::queue::id_of_user(self.user.as_deref(), self.id()?))
+    }
+
     pub(crate) fn dead(&self) -> Option<&DeadLetter> {
         self.rare.as_ref()?.dead.as_ref()
     }

@@ -268,7 +268,6 @@ impl SharedQueue {
         let Wishes { priority, delay_ms, ttl_ms, mut extra } = offer.wishes;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
         extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
-        let id = extra.id.clone();
         let at = match (&state.kept, offer.ticket) {
             (Some(_), Some(ticket)) => {
                 let keeps = !state.machine.may_evict() && !offer.is_own;
@@ -290,6 +289,7 @@ impl SharedQueue {
             record::note(&mut note, priority, time_unix_ms, &extra, dot);
         }
         let item = Item::new(message, at, time_unix_ms, priority, extra);
+        let id = item.unique_id();
         let machine = &mut state.machine;
         let item = Shared(Arc::new(item));
         let pushed = match offer.copy_of {

@@ -27,6 +27,10 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 pub(super) struct QueueCommands(pub(super) Node);
 
 impl Commands for QueueCommands {
+    fn unaudited(&self) -> &'static [&'static str] {
+        &["listQueues", "getQueue", "browse", "stats"]
+    }
+
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move { carry_out(&self.0, parse::command(command, fields)?, room).await })
     }

@@ -5,6 +5,7 @@ mod cards;
 mod exchanges;
 mod exclusive;
 mod groups;
+mod hostile;
 mod leaving;
 mod logs;
 mod merges;

@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::{
     STEP, Time,
-    software::Parts,
+    software::{Access, Parts},
     system::{SimulatedSystem, WallClock},
 };
 use crate::{
@@ -37,6 +37,8 @@ pub(crate) struct Machine {
     pub(crate) level: u32,
     /// Policy for too few copies, from the next start on.
     pub(crate) short: Short,
+    /// Users and their rights, from the next start on; `None` lets everybody do everything.
+    pub(crate) access: Option<Access>,
     pub(crate) process: Option<Process>,
     does_disk_hang: Arc<AtomicBool>,
     dice: Dice,
@@ -65,6 +67,7 @@ impl Machine {
             clock: WallClock::new(time.clone()),
             level,
             short: Short::Accept,
+            access: None,
             process: None,
             does_disk_hang: Arc::default(),
         };

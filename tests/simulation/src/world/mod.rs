@@ -205,6 +205,7 @@ impl World {
             disk: Arc::new(machine.disk.clone()),
             transport: Arc::new(Interface::plug_in(&self.network, at, machine.id)),
             dialer: network::dialer(&self.network, at),
+            access: machine.access.clone(),
         };
         if let Err(error) = machine.boot(|| software::start(configuration)) {
             self.network.lock().unplug(at);

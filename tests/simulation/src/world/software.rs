@@ -10,7 +10,7 @@ use primer::{
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
     Broker, DataOptions, Options, StartError,
-    access::{Anonymous, Open},
+    access::{Anonymous, Attempt, Authenticator, Credentials, Guard, Open, ReasonCode, Standing},
     bridging::Bridging,
     cluster::{ClusterOptions, Secret},
     options::Ports,
@@ -44,6 +44,36 @@ pub(crate) struct Configuration<'w> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) dialer: Dialer,
+    pub(crate) access: Option<Access>,
+}
+
+/// Rights of the users of a site, and the memory that they share at each node.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    pub(crate) rights: Guard,
+    pub(crate) memory_bytes_max: usize,
+}
+
+/// Authenticator for which each user name counts as proven.
+#[derive(Debug)]
+struct ByName;
+
+impl Authenticator for ByName {
+    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode> {
+        Ok(if attempt.username.is_some() { Standing::Proven } else { Standing::Claimed })
+    }
+
+    fn is_slow(&self) -> bool {
+        false
+    }
+
+    fn credentials(&self, _: &str) -> Option<Credentials> {
+        None
+    }
+
+    fn offers_scram(&self) -> bool {
+        false
+    }
 }
 
 /// Parts beside the broker. They end when they are dropped.
@@ -56,7 +86,7 @@ pub(crate) struct Parts {
 
 /// Starts the broker of a node, with the parts that the workloads use.
 pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
-    let Configuration { node, workloads, log_copies, disk, transport, dialer } = configuration;
+    let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
     let mut options = Options {
         data: Some(DataOptions { directory: "simulated".into(), store: small(), probe: None }),
         ports: Ports { disk: Some(disk), transport: Some(transport) },
@@ -81,9 +111,14 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
         options.logs.push((LOG.to_owned(), LogDefinition { bind, copies: log_copies, ..LogDefinition::default() }));
     }
     let mut parts = Parts::default();
-    let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
-        parts = Parts::start(bridging, workloads, dialer);
-    })?;
+    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer);
+    let broker = match access {
+        Some(Access { rights, memory_bytes_max }) => {
+            options.node.memory_bytes_max = memory_bytes_max;
+            Broker::start_bridging(options, ByName, rights, prepare)
+        }
+        None => Broker::start_bridging(options, Anonymous, Open, prepare),
+    }?;
     Ok((broker, parts))
 }
 

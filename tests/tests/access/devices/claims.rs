@@ -164,3 +164,22 @@ fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
         assert!(publish("vault").to_lowercase().contains("not authorized"));
     }
 }
+
+/// Regression: anybody could join the share groups of the site as the user `provision`.
+#[test]
+fn the_user_for_claims_may_subscribe_to_its_response_topic_alone() {
+    let place = Place::new();
+    let broker = broker(&place, "", "--count 1");
+    let mut client = stranger(&broker);
+    for filter in ["$share/workers/#", "$share/g//provision/response", "#", "/provision/+", "$queue/jobs"] {
+        assert_eq!(client.subscribe(filter, 0), NOT_AUTHORIZED, "{filter}");
+    }
+}
+
+#[test]
+fn the_secret_of_the_guide_is_refused() {
+    let guide = include_str!("../../../../docs/guides/devices.md");
+    let secret = guide.lines().find_map(|line| line.strip_prefix("provisionDeviceSecret")).expect("an example").trim();
+    let words = format!("device claim create --secret {secret} --names m-* --count 1");
+    ran::against(&Broker::start(), &words).failed(1, &["published example"]);
+}

@@ -168,6 +168,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         hub.replication.retained_wills.lock().by_topic.insert(will.topic().into(), entry);
     }
     client_ids::tell(rows.cluster, claim, identity);
+    client_ids::protect(rows.cluster, &mut state);
     let new = rows.row_of(&state);
     if new.is_some() || row.is_some() {
         rows.write(client_id, new.as_deref(), claim);

@@ -174,7 +174,6 @@ impl<'h> Rows<'h> {
             if self.must_record(&key, value.as_deref()) {
                 self.write(&key, value.as_deref(), self.cluster.next_claim(&key));
             }
-            session.lock().announce(self.hub, whole);
             keys.push(key);
         }
         self.barrier(keys)
@@ -200,7 +199,7 @@ impl<'h> Rows<'h> {
         let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };
         let view = self.hub.replication.view();
         let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
-        Confirmation::all(answers.chain(self.cluster.subscribe(std::iter::empty())))
+        Confirmation::all(answers.chain(self.cluster.routes_known()))
     }
 }
 

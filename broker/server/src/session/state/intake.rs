@@ -99,10 +99,10 @@ impl SessionState {
         batch: &mut Batch<'_>,
         wish: &Wish<'_>,
         burst: Burst<'_, '_>,
-        which: impl ExactSizeIterator<Item = usize>,
+        which: impl ExactSizeIterator<Item = usize> + Clone,
         answer: &mut impl FnMut(usize, Delivered),
     ) {
-        let mut credit = if self.has_next() { 0 } else { self.machine.credit() };
+        let mut credit = if self.has_next() { 0 } else { self.credit(hub) };
         let mut room = PUMP_BYTES_MAX.saturating_sub(self.backlog());
         let goes_at_all = credit > 0 && room > 0;
         // Messages that are sent immediately take no memory for long.
@@ -112,13 +112,13 @@ impl SessionState {
         // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
         // are not refused because of this session: its oldest messages are dropped instead.
         let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));
-        if hub.plane.budget.is_spent() || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
+        if self.membership.is_at_its_end(&hub.plane.budget) || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
             self.count_drops(hub, Reason::MemoryFull, which.len() as u64);
             which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
             return;
         }
         if is_greedy {
-            self.queue.thin_out(); // as at the high watermark of the queue
+            self.make_way(which.clone().map(|index| burst.get(index).len()).sum());
             self.account(hub);
         }
         // Messages that are sent immediately share the memory of their read. Waiting messages must not pin that memory.
@@ -160,6 +160,17 @@ impl SessionState {
                 self.queue.chill();
             }
             self.count_dropped(hub);
+        }
+    }
+
+    /// Drops the oldest messages, as at the high watermark of the queue. A queue in memory frees at least `bytes` if it
+    /// can, so that large messages in place of small ones do not make it grow.
+    fn make_way(&mut self, bytes: usize) {
+        let goal = self.queue.memory().saturating_sub(bytes);
+        while self.queue.thin_out() > 0 {
+            if self.durable.is_some() || self.queue.memory() <= goal {
+                break;
+            }
         }
     }
 

@@ -54,6 +54,14 @@ impl SessionState {
         self.queue.has_ready() && !self.is_waiting_for_older()
     }
 
+    /// Returns the number of further messages that may be in flight.
+    pub(super) fn credit(&self, hub: &Hub) -> usize {
+        // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
+        // window that acknowledges nothing would take the memory of all others.
+        let must_acknowledge = self.queue.leased_bytes() > PUMP_BYTES_MAX && self.has_no_memory(hub);
+        if must_acknowledge { 0 } else { self.machine.credit() }
+    }
+
     /// Moves messages from the queue to the buffer, as far as the client's window and the buffer allow.
     pub(crate) fn pump(&mut self, hub: &Hub, now_ms: u64) {
         let mut tally = Tally::default();
@@ -113,7 +121,7 @@ impl SessionState {
         let reader = self.restricted_reader();
         let mut held = Vec::new();
         let mut holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
-        while self.backlog() + held.len() < PUMP_BYTES_MAX && self.machine.credit() > 0 {
+        while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(hub) > 0 {
             let leased = if self.replica.is_some() {
                 self.next_in_memory(hub, now_ms).and_then(|position| self.queue.lease_at(position))
             } else {

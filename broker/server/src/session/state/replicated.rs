@@ -1,10 +1,8 @@
-//! Upkeep of a replicated session: keeps the queue, the store and the routes of the cluster in line with the replica.
-
-use std::collections::BTreeSet;
+//! Upkeep of a replicated session: keeps the queue and the store in line with the replica.
 
 use primer::{
     cluster::{
-        Interest, NodeId,
+        NodeId,
         replica::{
             Dot, DotSet, Purpose, Report, new_actor,
             ownership::Moving,
@@ -25,11 +23,7 @@ use crate::{
     hub::Hub,
     limits::{EXPIRY_GRACE_MS, SCATTERED_RUNS_MIN, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
-    session::{
-        delivery::Queued,
-        replica::SessionReplica,
-        subscription_rights::{is_routed, split},
-    },
+    session::{delivery::Queued, replica::SessionReplica},
 };
 
 impl SessionState {
@@ -302,37 +296,6 @@ impl SessionState {
     pub(super) fn forget_retained_will(&self, hub: &Hub) {
         if let Some(will) = self.will.as_ref().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
             hub.replication.forget_will(&self.client_id, will);
-        }
-    }
-
-    /// Updates the routes of the cluster for all filters, after the beginning or the end of a connection.
-    pub(crate) fn announce_all(&mut self, hub: &Hub) {
-        if self.replica.is_some() {
-            self.subscriptions.all().iter().for_each(|whole| self.announce(hub, whole));
-        }
-    }
-
-    /// Updates the routes of the cluster for one filter. A connected client needs routes for QoS 0 and for its share
-    /// groups. All other messages are addressed by name.
-    pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
-        let Some(cluster) = hub.plane.node.cluster().filter(|_| self.replica.is_some()) else { return };
-        let exists = !self.has_ended()
-            && self.subscriptions.contains(whole)
-            && is_routed(&hub.plane.node, hub.address_of(whole));
-        let is_online = exists && self.is_connected();
-        let Some(replica) = &mut self.replica else { return };
-        let set = |known: &mut BTreeSet<Box<str>>, interest, route: &str, is_wanted| {
-            if if is_wanted { known.insert(whole.into()) } else { known.remove(whole) } {
-                cluster.set_interest(interest, route, is_wanted);
-            }
-        };
-        match split(whole) {
-            (filter, Some(group)) => {
-                let route = format!("{SHARE}{group}/{filter}");
-                set(&mut replica.groups, Interest::AbsentMember, &route, exists);
-                set(&mut replica.announced, Interest::All, &route, is_online);
-            }
-            (filter, None) => set(&mut replica.announced, Interest::Live, filter, is_online),
         }
     }
 }

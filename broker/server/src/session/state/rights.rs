@@ -17,7 +17,7 @@ use crate::{
     hub::{Hub, Timer},
     limits::SWEEP_INTERVAL,
     schema,
-    session::{delivery::Queued, subscription_rights},
+    session::{delivery::Queued, subscription_rights::is_readable},
 };
 
 impl SessionState {
@@ -72,15 +72,15 @@ impl SessionState {
     /// messages may then be unreadable, even if all subscriptions are readable. The session stays restricted until
     /// these messages are gone.
     pub(crate) fn ask_anew(&mut self, hub: &Hub, has_changed: bool) {
-        let Some(reader) = self.reader.clone().filter(|reader| hub.decider.restricts(reader)) else {
-            self.is_restricted = false;
-            return;
-        };
         let is_left = (has_changed || self.is_restricted) && !self.queue.is_empty();
-        self.is_restricted = is_left
-            || self
-                .subscriptions
-                .any(|whole| !subscription_rights::is_readable(&*hub.decider, hub.options.dialect, &reader, whole));
+        self.is_restricted =
+            self.reader.as_ref().filter(|reader| hub.decider.restricts(reader)).is_some_and(|reader| {
+                let is_readable = |whole: &str| is_readable(&*hub.decider, hub.options.dialect, reader, whole);
+                is_left || self.subscriptions.any(|whole| !is_readable(whole))
+            });
+        if has_changed {
+            self.announce_all(hub);
+        }
     }
 
     /// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and
@@ -119,7 +119,7 @@ impl SessionState {
     }
 
     /// Drops a will that the client may not publish any more.
-    fn ask_about_will(&mut self, hub: &Hub) {
+    pub(crate) fn ask_about_will(&mut self, hub: &Hub) {
         if let (Some(will), Some(reader)) = (&self.will, &self.reader)
             && !will.is_allowed(hub, reader)
         {
@@ -130,6 +130,11 @@ impl SessionState {
                 durable.note(journal);
             }
         }
+    }
+
+    /// Returns true if the session counts as a subscriber for a topic that matches one of its filters.
+    pub(crate) fn takes(&self, hub: &Hub, topic: &str) -> bool {
+        !self.has_ended() && (!self.is_restricted || self.may_read(hub, topic))
     }
 
     /// Returns true if the client may read messages of this topic.

@@ -92,3 +92,16 @@ fn a_refused_message_leaves_no_identifier() {
     queue.purge();
     assert!(push_id(&mut queue, 1, "b"));
 }
+
+#[test]
+fn the_user_with_the_most_identifiers_loses_the_oldest() {
+    let mut queue = deduped(1_000);
+    let mut is_new = |user: &str, id: usize| {
+        let id = id_of_user(Some(user), id.to_string().as_bytes());
+        let pushed = queue.push(0, 4, None, Some(&id), letter(0)).unwrap();
+        queue.limit_ids(2_000);
+        matches!(pushed, Pushed::New(..))
+    };
+    assert!(is_new("y", 0) && (0..50).all(|id| is_new("x", id)));
+    assert_eq!([is_new("y", 0), is_new("x", 49), is_new("x", 0)], [false, false, true]);
+}

@@ -176,7 +176,8 @@ impl QueueState {
                 }
                 Event::Gone { position, fate: Fate::Dead(_), .. } => replicated.begin_move(position.0),
                 Event::Gone { position, fate, left, .. } => {
-                    let id = if let Left::Item(item) = left { item.0.id() } else { None };
+                    let id = if let Left::Item(item) = left { item.0.unique_id() } else { None };
+                    let id = id.as_deref();
                     let is_own = replicated
                         .replica
                         .dot_at(position.0)

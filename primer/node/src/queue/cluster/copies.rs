@@ -93,7 +93,7 @@ impl SharedQueue {
         part.finished_ids = std::mem::take(&mut peer.finished_ids);
         part.update = replica.poll(now_ms, to, |position, dot| {
             let copy = |item: &Item| QueueMessage {
-                window_ms: state.machine.window_left_ms(now_ms, item.id(), Position(position)),
+                window_ms: state.machine.window_left_ms(now_ms, item.unique_id().as_deref(), Position(position)),
                 ..encode(inner, now_ms, item, Some(dot))
             };
             let copy = match (state.machine.get(Position(position)), peer.loaded.get(&position)) {
@@ -215,8 +215,8 @@ impl SharedQueue {
         // ends only with that original: if it ended at once, the nodes would end each other's message and lose both. An
         // original that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
         match item
-            .id()
-            .and_then(|id| state.machine.original(now_ms, id, copy.window_ms, LOST_MS))
+            .unique_id()
+            .and_then(|id| state.machine.original(now_ms, &id, copy.window_ms, LOST_MS))
             .map(|first| (first, state.machine.get(first)))
         {
             Some((_, Some(Left::Item(first)))) if first.is_void() => {}

@@ -1,13 +1,14 @@
 //! Bans of clients, users and networks. Bans are entries of a shared table, so all nodes of a cluster know them.
 
+pub(crate) mod enforcing;
+
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use primer::{Node, error::TableError};
-use primer_mqtt::ReasonCode;
+use primer::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::{access::Identity, heavy, hub::Hub, options::quota::network, session::SharedSession};
+use crate::{access::Identity, options::quota::network};
 
 const TABLE: &str = "bans";
 
@@ -104,36 +105,4 @@ pub(crate) fn is_banned(node: &Node, identity: &Identity) -> bool {
             || identity.username.as_ref().is_some_and(|name| is(BanKind::Username, name))
             || is(BanKind::PeerHost, &ip.to_string())
             || networks.any(|network| is(BanKind::Network, &network.to_string())))
-}
-
-/// Sets or lifts a ban, and removes the ended bans.
-pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-    let table = hub.plane.node.shared_table(TABLE);
-    for (key, _) in table.entries("").iter().filter(|(_, value)| in_force(&hub.plane.node, value).is_none()) {
-        table.set(key, None)?;
-    }
-    table.set(&key(kind, who), ban.and_then(|ban| serde_json::to_vec(ban).ok()).as_deref())?;
-    enforce(hub);
-    Ok(())
-}
-
-/// Enforces the new bans of other nodes. `known` is the number of their changes at the last call.
-pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
-    let changes = hub.plane.node.find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
-    if std::mem::replace(known, changes) != changes {
-        heavy::run(true, || enforce(hub));
-    }
-}
-
-fn enforce(hub: &Hub) {
-    hub.registry.all().iter().for_each(|session| enforce_on(hub, session));
-}
-
-pub(crate) fn enforce_on(hub: &Hub, session: &SharedSession) {
-    let identity = session.lock().identity().cloned();
-    if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
-        let mut state = session.lock();
-        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-        state.wake();
-    }
 }

@@ -1,0 +1,131 @@
+//! Publications, and bursts of them.
+
+use std::sync::Arc;
+
+use primer::face::SubscriberKey;
+use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_mqtt::{codec::packet::QoS, session::Delivery};
+
+use crate::session::delivery::Wish;
+
+/// A publish on its way to its destinations, in the bytes in which it arrived.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Publication<'a> {
+    pub(crate) topic: &'a str,
+    /// Encoded properties, forwarded unchanged.
+    pub(crate) forward: &'a [u8],
+    pub(crate) payload: &'a [u8],
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) expires_at_ms: u64,
+    pub(crate) expiry_s: Option<u32>,
+    /// Session of the publisher, for No Local and sticky share groups.
+    pub(crate) from: Option<SubscriberKey>,
+    /// Client identifier of the publisher, for queues.
+    pub(crate) publisher: Option<&'a Arc<str>>,
+    /// User name of the publisher, for queues.
+    pub(crate) user: Option<&'a Arc<str>>,
+    /// Retain flag of the frame that subscribers share.
+    pub(crate) shared_retain: bool,
+}
+
+/// Returns the time at which a message that arrives at `now_ms` expires.
+pub(crate) fn expires_at_ms(now_ms: u64, expiry_s: Option<u32>) -> u64 {
+    expiry_s.map_or(NEVER_MS, |seconds| now_ms + u64::from(seconds) * 1000)
+}
+
+/// Publications that are routed together. Invariant: at least one publication; the same topic, QoS and publisher for
+/// all; the retain flag only in a burst of one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Burst<'p, 'a>(&'p [Publication<'a>]);
+
+impl<'p, 'a> Burst<'p, 'a> {
+    /// Creates a burst; `None` without publications.
+    pub(crate) fn new(publications: &'p [Publication<'a>]) -> Option<Self> {
+        let first = publications.first()?;
+        debug_assert!(publications.iter().all(|other| (other.topic, other.qos) == (first.topic, first.qos)));
+        debug_assert!(publications.len() == 1 || publications.iter().all(|one| !one.retain));
+        Some(Self(publications))
+    }
+
+    pub(crate) const fn one(publication: &'p Publication<'a>) -> Self {
+        Self(std::slice::from_ref(publication))
+    }
+
+    /// Returns the first publication. Its topic, QoS and publisher are those of all publications.
+    pub(crate) fn first(self) -> &'p Publication<'a> {
+        &self.0[0]
+    }
+
+    pub(crate) const fn len(self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn get(self, index: usize) -> &'p Publication<'a> {
+        &self.0[index]
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'p Publication<'a>> {
+        self.0.iter()
+    }
+}
+
+impl<'a> Publication<'a> {
+    /// Creates the publication of an existing message.
+    pub(crate) fn of_message(message: &'a Message, qos: QoS, retain: bool, now_ms: u64) -> Self {
+        Self {
+            topic: message.topic(),
+            forward: message.properties(),
+            payload: message.payload(),
+            qos,
+            retain,
+            expires_at_ms: message.expires_at_ms(),
+            expiry_s: message.seconds_left(now_ms),
+            from: None,
+            publisher: None,
+            user: None,
+            shared_retain: false,
+        }
+    }
+
+    /// Returns the bytes of topic, properties and payload.
+    pub(crate) const fn len(&self) -> usize {
+        self.topic.len() + self.forward.len() + self.payload.len()
+    }
+
+    pub(crate) const fn parts(&self) -> Parts<'a> {
+        Parts { topic: self.topic, properties: self.forward, payload: self.payload, expires_at_ms: self.expires_at_ms }
+    }
+
+    pub(crate) const fn as_delivery<'w>(&self, qos: QoS, wish: &Wish<'w>) -> Delivery<'w>
+    where
+        'a: 'w,
+    {
+        Delivery {
+            topic: self.topic,
+            forward: self.forward,
+            payload: self.payload,
+            expiry_s: self.expiry_s,
+            qos,
+            retain: wish.retain,
+            subscription_ids: wish.ids,
+        }
+    }
+}
+
+/// Creates the publication of a message that did not arrive in a packet.
+pub(crate) fn of_program<'a>(built: &'a Message, message: &primer::Message, now_ms: u64) -> Publication<'a> {
+    let sent = message.sent();
+    let publication = Publication::of_message(built, qos_of(sent.qos), sent.retain, now_ms);
+    let expiry_s = publication.expiry_s.filter(|_| built.expires_at_ms() != NEVER_MS);
+    Publication { expiry_s, ..publication }
+}
+
+/// Converts the number of a quality of service.
+pub(crate) const fn qos_of(qos: u8) -> QoS {
+    match qos {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        _ => QoS::ExactlyOnce,
+    }
+}

@@ -1,0 +1,76 @@
+//! `primer audit`: the audit trail of a running broker.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use primer_broker::inspect::model::AuditEntry;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{CHANNEL, ask};
+use crate::{
+    control::{Control, Target, print},
+    table::{Align, Table, plain},
+};
+
+/// Number of entries that one command asks for.
+const PAGE: usize = 500;
+
+/// Options of `primer audit`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Audit {
+    /// Show only the entries of this kind.
+    #[arg(long, value_parser = ["change", "sign_in", "refusal"])]
+    kind: Option<String>,
+    /// Show only the entries of this user or API key.
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    /// Number of entries, from the newest.
+    #[arg(long, default_value_t = 50)]
+    limit: usize,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Deserialize)]
+struct Page {
+    entries: Vec<AuditEntry>,
+}
+
+pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
+    let mut control = Control::connect(&audit.target, &CHANNEL)?;
+    let mut entries = Vec::new();
+    for skip in (0..audit.limit).step_by(PAGE) {
+        let limit = PAGE.min(audit.limit - skip);
+        let fields = json!({"kind": audit.kind, "user": audit.by, "skip": skip, "limit": limit});
+        let page: Page = ask(&mut control, "listAudit", fields)?;
+        if page.entries.is_empty() {
+            break;
+        }
+        entries.extend(page.entries);
+    }
+    print(&audit.target, &json!({"entries": entries}), |_| text(&entries))?;
+    control.end()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a table with the newest entry at its end.
+fn text(entries: &[AuditEntry]) -> String {
+    let mut table = Table::new(&["TIME", "NODE", "KIND", "WHO", "FROM", "WHAT"].map(|title| (title, Align::Left)));
+    for AuditEntry { unix_ms, kind, node, user, client, from, what, count } in entries.iter().rev() {
+        let time = jiff::Timestamp::from_second((unix_ms / 1_000).cast_signed()).unwrap_or_default();
+        let kind = json!(kind).as_str().unwrap_or_default().to_owned();
+        let who = user.clone().unwrap_or_else(|| format!("client {client}"));
+        let times = if *count > 1 { format!("{count} × ") } else { String::new() };
+        table.row(vec![
+            time.to_string(),
+            plain(node),
+            kind,
+            plain(&who),
+            from.to_string(),
+            format!("{times}{}", plain(what)),
+        ]);
+    }
+    table.print(None)
+}

@@ -1,0 +1,122 @@
+//! The secret of a cluster and the identity of a node: in dumps, in copies, and over a rotation.
+
+use std::process::Command;
+
+use primer_harness::{Broker, Client, Launch, TIMEOUT, port::free_port, program};
+
+use crate::cluster::fixture::{
+    Cluster, DATA, SECRET, await_ready, cluster_args, eventually, expect_numbers, json, primer, publish_numbers,
+    status_of, worker,
+};
+
+fn stop(node: &mut Broker) {
+    node.terminate();
+    assert!(node.wait(TIMEOUT).is_some());
+}
+
+fn run_beside(node: &Broker, arguments: &[&str]) {
+    let output = program::command().args(arguments).current_dir(node.dir()).output().expect("the program runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Starts a further broker with a name and arguments.
+fn start(name: &str, arguments: &[&str]) -> Broker {
+    let own = cluster_args(name, free_port());
+    Broker::with_args(&own.iter().map(String::as_str).chain(arguments.iter().copied()).collect::<Vec<_>>())
+}
+
+fn invitation(node: &Broker, command: &str) -> String {
+    json(node, &["cluster", command])["join"].as_str().expect("a line").to_owned()
+}
+
+fn node_count(node: &Broker) -> usize {
+    json(node, &["cluster", "status"])["nodes"].as_array().expect("a list").len()
+}
+
+/// Regression: a dump that was tried out on a spare machine joined the cluster in place of the original.
+#[test]
+fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let join = invitation(&cluster.nodes[0], "invite");
+    let far = Broker::start();
+    let remote = format!("mqtt://{}", far.addr());
+    json(&cluster.nodes[0], &["bridge", "create", "up", &remote, "--in", "do/#", "username=u", "password=hunter2"]);
+    let node = &mut cluster.nodes[0];
+    stop(node);
+    for (option, has_secrets) in [(&["--with-secrets"][..], true), (&[], false)] {
+        run_beside(node, &[&["dump", "--data", "data", "all.jsonl"], option].concat());
+        let dump = std::fs::read_to_string(node.dir().join("all.jsonl")).expect("a dump");
+        // In base64, a text has one of three forms.
+        let has_password = ["aHVudGVy", "h1bnRlcj", "odW50ZXIy"].iter().any(|form| dump.contains(form));
+        assert_eq!([has_password, dump.contains(r#""name":"$cluster""#)], [has_secrets; 2]);
+    }
+    run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
+    node.start_again();
+
+    let data = cluster.nodes[0].dir().join("spare");
+    let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
+    let _line = spare.wait_for_line("`primer cluster join` connects it");
+    let _line = spare.wait_for_line("a dump has left out its secrets");
+    json(&spare, &["bridge", "update", "up", "password=hunter2"]);
+    assert_eq!(json(&spare, &["bridge", "show", "up"])["state"], "paused");
+    assert!(!primer(&spare, &["cluster", "status"]).status.success());
+    json(&spare, &["bridge", "resume", "up"]);
+    eventually("the bridge connects", || json(&spare, &["bridge", "show", "up"])["counters"]["connects"] != 0);
+    assert_eq!(node_count(&cluster.nodes[1]), 2);
+    json(&spare, &["cluster", "join"]);
+    eventually("it is a node of its own", || node_count(&cluster.nodes[1]) == 3);
+}
+
+#[test]
+fn two_machines_with_one_identity_are_named() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let join = invitation(&cluster.nodes[1], "invite");
+    await_ready(&cluster.nodes[0]);
+    let original = &mut cluster.nodes[0];
+    stop(original);
+    let copied = Command::new("cp").args(["-a", "data", "copy"]).current_dir(original.dir()).status();
+    assert!(copied.expect("cp runs").success());
+    original.start_again();
+    let data = original.dir().join("copy");
+    let _copy = start("node0", &["--data", data.to_str().expect("a path"), "--join", &join]);
+    let third = &cluster.nodes[1];
+    assert!(third.wait_for_line("Two machines run as node node0").contains("the second one at 127.0.0.1"));
+    assert_eq!(status_of(third, 0)["copy_at"], "127.0.0.1");
+}
+
+#[test]
+fn the_secret_is_rotated_without_a_stop() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    let old = invitation(&cluster.nodes[0], "invite");
+    await_ready(&cluster.nodes[2]);
+    stop(&mut cluster.nodes[2]);
+    let mut reader = worker(&cluster.nodes[1], "n");
+    invitation(&cluster.nodes[0], "rotate");
+    let new = invitation(&cluster.nodes[0], "rotate");
+    assert!(old.contains(SECRET) && !new.contains(SECRET));
+    publish_numbers(&cluster.nodes[0], "n", 0..5);
+    expect_numbers(&mut reader, 0..5);
+
+    let stranger = start("stranger", &[]);
+    assert!(String::from_utf8_lossy(&primer(&stranger, &["cluster", "join", &old]).stderr).contains("another secret"));
+    // Both have the old secret in their arguments, and one has missed the rotations.
+    cluster.nodes[0].restart();
+    cluster.nodes[2].start_again();
+    let secret_of = |line: &str| line.split_once('@').expect("a line").0.to_owned();
+    eventually("the late node has the secret", || {
+        secret_of(&invitation(&cluster.nodes[2], "invite")) == secret_of(&new)
+    });
+    let newcomer = start("newcomer", &["--join", &new]);
+    eventually("all nodes are connected", || node_count(&newcomer) == 4);
+    Client::v5(newcomer.addr(), "").publish("n", "5", 1);
+    expect_numbers(&mut reader, 5..6);
+}
+
+#[test]
+fn a_secret_from_the_guides_is_refused() {
+    let guide = include_str!("../../../docs/guides/clusters.md");
+    let line = guide.lines().find_map(|line| line.trim().strip_prefix("primer serve --join ")).expect("an example");
+    assert!(Launch::new().args(&["--join", line]).refusal().contains("published example"));
+    let refused = primer(&start("alone", &[]), &["cluster", "join", line]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("published example"));
+}
