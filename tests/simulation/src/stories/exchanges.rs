@@ -87,6 +87,25 @@ fn a_client_that_changes_sides_gets_its_pubrel_after_the_split() {
     }
 }
 
+/// Regression: a node that has slept holds back the end of a connection, and it had sent its last report by then. The
+/// new home never heard of the PUBREC that the node had read on waking.
+#[test]
+fn a_pubrec_that_waits_at_a_sleeping_node_gets_its_pubrel() {
+    let (mut world, mut meter) = start(2);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    let pid = deliver(&mut world, 0, &mut meter);
+    world.machines[0].process.as_mut().unwrap().fall_asleep();
+    meter.send(&wire::pubrec(pid));
+    drop(meter);
+    world.heal();
+    let mut meter = world.connect(1, persistent("meter"), &[]);
+    world.run(2 * SECOND);
+    world.machines[0].process.as_mut().unwrap().wake_up();
+    expect_release(&mut world, &mut meter, pid);
+    complete(&mut world, meter, pid);
+}
+
 /// Regression: two nodes that had not heard of each other's connection began with the same packet identifier. The
 /// client took the second message for a repetition of the first.
 #[test]

@@ -157,6 +157,7 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     if !state.is_free() || state.has_ended() {
         return hub.replication.defer(&session.client_id);
     }
+    state.offer_orphans(hub); // the connection may have ended after the last report
     let is_new = state.replica.is_none();
     if is_new {
         if let Some(journal) = hub.plane.journal().filter(|_| state.durable.is_none()) {

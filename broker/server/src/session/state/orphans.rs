@@ -26,9 +26,10 @@ impl SessionState {
     }
 
     /// Schedules a report to the home if the local node has orphans.
-    pub(super) fn offer_orphans(&mut self) {
+    pub(crate) fn offer_orphans(&mut self, hub: &Hub) {
         if !self.orphans().is_empty() {
             self.replica.iter_mut().for_each(|replica| replica.messages.offer(0));
+            self.schedule(hub);
         }
     }
 

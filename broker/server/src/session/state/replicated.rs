@@ -89,7 +89,7 @@ impl SessionState {
         if replica.exchanges.has_exactly_once() {
             replica.messages.offer(0); // a new follower lacks the exchanges, and so may a home that has restarted
         }
-        self.offer_orphans();
+        self.offer_orphans(hub);
         self.schedule(hub);
     }
 
