@@ -54,6 +54,9 @@ fn an_empty_retained_message_is_delivered_and_wipes_the_kept_one() {
     assert_eq!(kept(&broker, "wipe/#"), ["other"]);
     publisher.publish_retained("wipe/other", "", 0);
     publisher.ping();
+    // Over two nodes, the empty message may still be on its way to the subscription that has just ended. A message at
+    // QoS 1 takes the same way, and is acknowledged at its end.
+    publisher.publish("wipe/other", "not kept", 1);
     assert!(kept(&broker, "wipe/#").is_empty());
 }
 
