@@ -136,7 +136,7 @@ impl Parties {
         self.by_name.lock().get(&Name::of(identity)).is_some_and(|party| party.is_greedy(node))
     }
 
-    /// Removes parties without sessions and queues.
+    /// Removes parties without sessions, queues and kept messages.
     pub(crate) fn give_back(&self) {
         self.by_name.lock().retain(|_, party| is_used(party));
     }

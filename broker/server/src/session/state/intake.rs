@@ -110,7 +110,7 @@ impl SessionState {
         let keeps_dead = hub.options.overflow_to_dead_letters;
         let rejects = hub.options.queue.overflow == OverflowPolicy::Reject;
         // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
-        // are not refused because of this session: its oldest messages are dropped instead.
+        // are refused only at twice the share. Until then, the oldest messages of this session are dropped instead.
         let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));
         if self.membership.is_at_its_end(&hub.plane.budget) || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
             self.count_drops(hub, Reason::MemoryFull, which.len() as u64);
