@@ -341,9 +341,22 @@ pub(crate) const PACKET_ID_SPREAD: u64 = 7_001;
 /// Bytes of the wills that wait for a store that refuses messages. Enough for 15,000 short ones.
 pub(crate) const WAITING_WILLS_BYTES_MAX: usize = 4 << 20;
 
+/// Bytes that a connection may send for the links in a busy period, although its user has spent the share. Local
+/// programs often have one user name, or none.
+pub(crate) const MODEST_BYTES_MAX: usize = 2 << 10;
+
+/// Approximate bytes on the links for the start and the end of a connection, without its identifier and its will.
+pub(crate) const CONNECTION_ROW_BYTES: usize = 200;
+
+/// Highest charge for each byte that a client sends. A message crosses several links, and a short filter becomes a row.
+pub(crate) const LINK_BYTES_PER_BYTE_MAX: usize = 4;
+
 /// Bytes by which a retained message may exceed the stored one while the disk of a node in a cluster takes no writes.
 /// Such a message is not charged to this node, so it must not grow without bounds.
 pub(crate) const UNSTORED_GROWTH_BYTES_MAX: usize = 1024;
+
+/// Number of topics with such a message from which no new topic gets one.
+pub(crate) const UNSTORED_TOPICS_MAX: usize = 1024;
 
 /// Maximum number of entries of each kind in the audit trail: about 1 MB.
 pub(crate) const AUDIT_ENTRIES_MAX: usize = 5_000;

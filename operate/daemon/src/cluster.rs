@@ -93,6 +93,9 @@ pub(crate) struct Forget {
     /// Let a forgotten node in again, with the messages on its disk. Needs the identifier.
     #[arg(long)]
     undo: bool,
+    /// Throw out a node that is connected, such as a stolen one. Messages that only this node has are lost.
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -149,12 +152,16 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             };
             format!("the broker has left the cluster{rest}\n")
         }),
-        Cluster::Forget(Forget { node, undo: true, target }) => {
+        Cluster::Forget(Forget { node, undo: true, target, .. }) => {
             tell(&target, "readmit", &json!({"node": node}), |_| "the node may be started again\n".to_owned())
         }
-        Cluster::Forget(Forget { node, target, .. }) => tell(&target, "forget", &json!({"node": node}), |data| {
-            format!("the cluster has forgotten the node {}\n", plain(text(&data["name"])))
-        }),
+        Cluster::Forget(Forget { node, force, target, .. }) => {
+            // Older brokers refuse a field that they do not know.
+            let fields = if force { json!({"node": node, "force": true}) } else { json!({"node": node}) };
+            tell(&target, "forget", &fields, |data| {
+                format!("the cluster has forgotten the node {}\n", plain(text(&data["name"])))
+            })
+        }
     }
 }
 

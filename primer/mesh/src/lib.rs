@@ -9,6 +9,7 @@ pub mod frame;
 pub mod id;
 pub mod last_values;
 pub mod limits;
+pub mod link_shares;
 pub mod log;
 pub mod membership;
 pub mod mesh;

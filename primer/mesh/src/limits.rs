@@ -39,6 +39,12 @@ pub const READERS_BYTES_MAX: usize = 8 << 10;
 /// fill the memory of the others.
 pub const OUTGOING_BYTES_MAX: usize = 16 << 20;
 
+/// Waiting bytes from which a link is busy: one write to its socket.
+pub const BUSY_LINK_BYTES: usize = 64 << 10;
+
+/// Bytes that a user may add to the links in a busy period. At 10 Mbit/s they delay the others by 50 ms.
+pub const LINK_SHARE_BYTES: usize = 64 << 10;
+
 /// Number of bytes between two heartbeats that shows that a connection works in both directions: 4 KiB.
 /// Heartbeats alone are shorter.
 pub const BUSY_BYTES_MIN: usize = 4 << 10;
@@ -88,6 +94,17 @@ pub const TIME_TOLERANCE_MS: u64 = 2;
 /// Highest time of another node that the cluster time follows, in milliseconds: the year 2096. The cluster time never
 /// goes back, and actors have 42 bits for it, so one damaged frame must not use it up.
 pub const TIME_MS_MAX: u64 = 4_000_000_000_000;
+
+/// Lag of a node's time at its start from which the rows that it has written since get new stamps, in milliseconds.
+/// Two right clocks differ a little too, and new stamps cost a write of each row.
+pub const RESTAMPED_LAG_MS_MIN: u64 = 300;
+
+/// Time after the last commit of a process by which its wills are dated, in milliseconds. A device says `online` just
+/// after its CONNECT, which may have been that commit.
+pub const WILL_AFTER_COMMIT_MS: u64 = 1_000;
+
+/// Steps of its own clock that a node remembers until it first hears another node's time.
+pub const TIME_STEPS_MAX: usize = 16;
 
 /// Lead of a stamp from which the cluster time follows the stamp, in milliseconds. A smaller lead comes from writes to
 /// one key in quick succession, and following it would make the side with more writes win a merge.

@@ -166,6 +166,11 @@ impl Clock {
         self.shared.boot.lock().map_or(0, |Boot { last, .. }| cluster_ms_after(last, wall_ms()))
     }
 
+    /// Returns the cluster time of the last commit of the earlier process.
+    pub(crate) fn last_cluster_ms(&self) -> Option<u64> {
+        self.shared.boot.lock().map(|Boot { last, .. }| last.cluster_ms)
+    }
+
     /// Returns the time without a process that the start has missed, beyond `counted_ms`, and adds it to that sum.
     ///
     /// A box without a clock battery starts in 1970, or with the time of its shutdown. It learns how long it was off

@@ -240,7 +240,7 @@ impl Node {
             if let Some(cluster) = cluster {
                 let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
                 if let (Some(Receivers::Awaited(sent)), Some(along)) =
-                    (cluster.publish(&[forwarded], &Reach::default(), &mut wakers).pop(), &mut along)
+                    (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut along)
                 {
                     along.confirmations.push(sent);
                 }

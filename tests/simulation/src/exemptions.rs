@@ -32,8 +32,14 @@ pub(crate) enum Reason {
     Unwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,
-    /// The node has started with a wrong clock and could not ask another node, so it did not know the time.
+    /// The node has started with a wrong clock and could not ask another node, so it did not know the time. Changes of
+    /// subscriptions keep the stamps of that time.
     TimeUnknown,
+    /// The same for all other changes, if the node has not learnt the right time afterwards: it has stopped again
+    /// first, the other node's clock was wrong too, or the link has held up that node's hello.
+    TimeNeverLearnt,
+    /// The node is on one side of a split, and a session that returns to it may have no copy there.
+    CutOff,
     /// The node may lack messages that other nodes have, so a client that moves there can get newer ones first.
     Behind,
     /// The node's disk took no writes, so only other nodes have what was published at it. It was cut off before it had
@@ -65,8 +71,14 @@ impl Exemptions {
                 Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, spell),
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
                     for steps in time_unknown(schedule, spell) {
+                        if never_learns_time(schedule, node, &steps) {
+                            all.add(Reason::TimeNeverLearnt, node, steps.clone());
+                        }
                         all.add(Reason::TimeUnknown, node, steps);
                     }
+                }
+                fault if fault.is_split() => {
+                    (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
                 }
                 fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
                 _ => {}
@@ -184,7 +196,11 @@ fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Range<u64> {
 fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Vec<Range<u64>> {
     let boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
     let until_met = |boot: u64| {
-        let met_at = (boot..wrong.steps.end).find(|step| !is_alone(schedule, wrong.node, *step));
+        let has_met = |step: &u64| {
+            let is_held_up = schedule.spells.iter().any(|spell| holds_up_hellos(spell) && spell.steps.contains(step));
+            !is_held_up && !is_alone(schedule, wrong.node, *step)
+        };
+        let met_at = (boot..wrong.steps.end).find(has_met);
         // A node that starts on a hung disk, or is frozen at once, meets nobody and does not look at its clock.
         let is_hung = |spell: &&Spell| matches!(spell.fault, Fault::DiskHangs | Fault::Sleep) && spell.hits(wrong.node);
         let hangs = schedule.spells.iter().filter(is_hung).filter(|hang| hang.steps.contains(&boot));
@@ -193,6 +209,20 @@ fn time_unknown(schedule: &Schedule, wrong: &Spell) -> Vec<Range<u64>> {
         (known_at > boot).then_some(boot..known_at + SECOND)
     };
     if schedule.nodes == 1 { Vec::new() } else { boots.filter_map(until_met).collect() }
+}
+
+/// Returns true if the end of a time in which a node does not know the time need not bring the right one.
+fn never_learns_time(schedule: &Schedule, node: usize, unknown: &Range<u64>) -> bool {
+    let misleads = |spell: &Spell| match spell.fault {
+        Fault::BootsWith(_) | Fault::JumpsTo(_) => spell.node != node,
+        _ => holds_up_hellos(spell) && spell.steps.end > unknown.start,
+    };
+    restarts(schedule, node).any(|off| unknown.contains(&off.start))
+        || schedule.spells.iter().any(|spell| spell.steps.start < unknown.end && misleads(spell))
+}
+
+fn holds_up_hellos(spell: &Spell) -> bool {
+    spell.fault == Fault::LargePacketsLost
 }
 
 fn is_alone(schedule: &Schedule, node: usize, step: u64) -> bool {

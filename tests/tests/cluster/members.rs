@@ -30,6 +30,19 @@ fn a_removed_node_is_refused_and_says_how_to_come_back() {
     await_ready(&cluster.nodes[0]);
 }
 
+/// A thief does not stop the node, which then got each new secret.
+#[test]
+fn a_connected_node_is_thrown_out_by_force() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    let refusal = primer(&cluster.nodes[0], &["cluster", "forget", "node2"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("--force"), "{refusal:?}");
+    json(&cluster.nodes[0], &["cluster", "forget", "--force", "node2"]);
+    assert_eq!(cluster.nodes[2].wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+    for node in &cluster.nodes[..2] {
+        eventually("the node is not listed", || status_of(node, 2).is_null());
+    }
+}
+
 /// Members were known only from the rows of running nodes, and so were the wills of clients without a session.
 #[test]
 fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and_can_be_forgotten() {

@@ -6,7 +6,7 @@
 //! {"command":"join","join":"SECRET@HOST"}  join a cluster; without "join", the one from before a restore
 //! {"command":"rotate"}                     give all nodes a new secret
 //! {"command":"leave"}                      leave it
-//! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node
+//! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node; with "force", any node
 //! {"command":"readmit","node":"ID"}        let a forgotten node in again
 //! {"command":"ready","node":"NAME"}        whether the node may be stopped now; without "node", the local one
 //! {"command":"drain"}                      hand the sessions of the local node to the other nodes
@@ -66,9 +66,11 @@ impl Commands for ClusterCommands {
                 }
                 "forget" | "readmit" => {
                     let name = fields.text("node")?;
+                    let is_forget = command == "forget";
+                    let is_forced = is_forget && fields.flag("force")?;
                     fields.finish()?;
                     let done =
-                        if command == "forget" { forget(cluster()?, &name) } else { readmit(cluster()?, &name) }?;
+                        if is_forget { forget(cluster()?, &name, is_forced) } else { readmit(cluster()?, &name) }?;
                     if hub.plane.node.sync().await { Ok(done) } else { Err(NOT_STORED.to_owned()) }
                 }
                 "ready" => {
@@ -246,10 +248,16 @@ fn identifier(text: &str) -> Option<NodeId> {
     u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
 }
 
-fn forget(cluster: &Cluster, name: &str) -> Result<Value, String> {
+fn forget(cluster: &Cluster, name: &str, is_forced: bool) -> Result<Value, String> {
     let node = match find(cluster, name) {
-        Ok(peer) if peer.is_steady() => {
-            return Err(format!("the node {name:?} is connected: stop it first, or run `primer cluster leave` there"));
+        Ok(peer) if peer.id == cluster.node() => {
+            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster"));
+        }
+        Ok(peer) if peer.is_steady() && !is_forced => {
+            return Err(format!(
+                "the node {name:?} is connected: stop it first, or run `primer cluster leave` there. If it is not \
+                 yours, `--force` throws it out"
+            ));
         }
         Ok(peer) => peer.id,
         Err(why) => identifier(name).ok_or(why)?, // no node that has heard of it may be running any more

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
     Node,
     cluster::{
-        Cluster, Confirmation, LOST_MS, Membership, NodeId,
+        Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
         last_values::{LastValues, Recipient},
         replica::View,
     },
@@ -39,6 +39,8 @@ pub(crate) struct Replication {
     pub(super) has_work: Notify,
     /// Permits for serving the requests of other nodes for messages.
     pub(super) fetches: Semaphore,
+    /// Share of the links for all messages that leave the backlog of a session: that of one user.
+    backlog_share: LinkShare,
     pub(super) retained_wills: Mutex<RetainedWills>,
     pub(super) kept_wills: Mutex<KeptWills>,
     pub(super) last_values: Mutex<LastValues>,
@@ -86,6 +88,7 @@ impl Replication {
             work: Mutex::default(),
             has_work: Notify::new(),
             fetches: Semaphore::new(FETCHES_MAX),
+            backlog_share: LinkShare::default(),
             retained_wills: Mutex::default(),
             kept_wills: Mutex::default(),
             last_values: Mutex::default(),
@@ -158,6 +161,20 @@ impl Replication {
         let copied = Confirmation::of(1);
         self.work.lock().awaiting_copies.push(Arc::clone(&copied));
         copied
+    }
+
+    /// Returns the confirmation that the links have room for a page of a backlog; `None` if they have room now.
+    ///
+    /// A wait ends for all backlogs at once, and the first page may take the room. The caller therefore asks again.
+    pub(crate) fn await_links(&self) -> Option<Arc<Confirmation>> {
+        self.cluster.get()?.await_share(&self.backlog_share)
+    }
+
+    /// Records that a page of a backlog has gone to the links.
+    pub(crate) fn charge_links(&self, bytes: usize) {
+        if let Some(cluster) = self.cluster.get() {
+            cluster.charge(&self.backlog_share, bytes);
+        }
     }
 
     /// Lists something that both sides of a partition have changed, for the next report.

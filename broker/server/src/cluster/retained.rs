@@ -21,10 +21,10 @@ use super::retained_notes::Notes;
 use crate::{
     access,
     hub::Hub,
-    limits::UNSTORED_GROWTH_BYTES_MAX,
+    limits::{UNSTORED_GROWTH_BYTES_MAX, UNSTORED_TOPICS_MAX},
     publish::{
-        batch::{Batch, Burst, Publication, qos_of},
-        retaining::{self, Keeping, RetainedChange},
+        batch::{Batch, Burst, Publication, RetainedChange, qos_of},
+        retaining::{self, Keeping},
     },
     schema,
     session::{Subscription, delivery::Delivered},
@@ -58,6 +58,7 @@ pub(crate) fn retain(
     hub.replication.before_retained(Recipient::LIVE, topic);
     let stamp = match change {
         RetainedChange::Published => cluster.next_retained_stamp(topic),
+        RetainedChange::RecoveredWill => cluster.stored_will_stamp(topic),
         RetainedChange::Quiet => cluster.next_retained_stamp(topic).quiet(),
     };
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
@@ -72,7 +73,7 @@ pub(crate) fn retain(
     let kept = retaining::answer(hub, kept);
     let message = batch.own_message(Burst::one(publication), 0);
     if is_refused {
-        if !counts_despite_refusal(hub, cluster, &message) {
+        if !counts_despite_refusal(hub, cluster, &notes, &message) {
             return Retention { kept, has_row: false, confirmation: None };
         }
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
@@ -84,14 +85,14 @@ pub(crate) fn retain(
 
 /// Returns true if a message that the store has refused becomes the retained one of the cluster all the same.
 ///
-/// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. New
-/// topics stay refused, so that the rows cannot pile up.
-fn counts_despite_refusal(hub: &Hub, cluster: &Cluster, message: &Message) -> bool {
+/// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. No
+/// store is charged for such messages, so their growth and the number of new topics have limits of their own.
+fn counts_despite_refusal(hub: &Hub, cluster: &Cluster, notes: &Notes, message: &Message) -> bool {
     let is_fault_of_disk = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
-    let is_known = cluster.retained(message.topic()).is_some();
+    let has_place = cluster.retained(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = hub.plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
     let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !hub.plane.budget.lacks_room_to_keep();
-    is_fault_of_disk && is_known && has_room
+    is_fault_of_disk && has_place && has_room
 }
 
 /// Takes over the retained messages of topics that other nodes have changed.

@@ -66,6 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if std::mem::take(&mut self.has_rest) {
                 self.work_on_pending()?;
             }
+            self.stop_waiting_for_links();
             match self.read_once(cx) {
                 Poll::Pending => return Ok(!self.has_rest),
                 Poll::Ready(read) => self.last_bytes = self.last_bytes.saturating_sub(read?),

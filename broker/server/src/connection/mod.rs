@@ -7,6 +7,7 @@
 mod durable;
 pub(crate) mod finish;
 mod limiter;
+mod link_use;
 mod pace;
 mod unconfirmed;
 mod work;
@@ -35,7 +36,7 @@ use tokio::{
     time::Sleep,
 };
 
-use self::{limiter::Limiter, unconfirmed::Unconfirmed};
+use self::{limiter::Limiter, link_use::LinkUse, unconfirmed::Unconfirmed};
 use crate::{
     access::Identity,
     front::authentication::Exchange,
@@ -103,6 +104,8 @@ pub(crate) struct Connection<S> {
     /// True if data was read since the last check for silence.
     has_heard: bool,
     limiter: Option<Box<Limiter>>,
+    /// Use of the links to other nodes; `None` without a cluster.
+    link_use: Option<Box<LinkUse>>,
     acks: Acks,
     /// Acknowledgements that wait for the store, by the commit of their publishes.
     awaiting: Pending<CommitId, Vec<PendingAck>>,
@@ -166,6 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             silence_ms_max,
             has_heard: false,
             limiter,
+            link_use: None,
             acks: Acks::default(),
             awaiting: Pending::default(),
             pace: None,
@@ -307,7 +311,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reads and handles input, a few times at most. Returns true if there may be more.
     fn read_some(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
-        if self.awaits_suback() {
+        if self.is_held_up() {
             return Ok(false);
         }
         if std::mem::take(&mut self.has_rest) {

@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct Unconfirmed {
     publishes: VecDeque<(Arc<Confirmation>, PendingAck)>,
     subacks: VecDeque<HeldSuback>,
-    /// Record of a congested log, until whose confirmation the client is not read.
+    /// Confirmation until which the client is not read: of a record for a congested log, or of room on the links.
     pause: Option<Arc<Confirmation>>,
 }
 
@@ -45,12 +45,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Stops reading the client until a confirmation is complete.
+    pub(super) fn pause_until(&mut self, confirmation: Arc<Confirmation>) {
+        self.unconfirmed.get_or_insert_default().pause.get_or_insert(confirmation);
+    }
+
     /// Holds a SUBACK until all nodes know the subscriptions.
     pub(super) fn hold_suback(&mut self, held: HeldSuback) {
         self.unconfirmed.get_or_insert_default().subacks.push_back(held);
     }
 
-    /// Returns true while the client is not read, because a SUBACK waits or a log is congested.
+    /// Returns true while the client is not read, because a SUBACK waits, or a log or a link is congested.
     #[inline]
     pub(super) fn is_held_up(&self) -> bool {
         self.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())

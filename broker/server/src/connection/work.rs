@@ -3,6 +3,7 @@
 
 use std::{cell::RefCell, sync::Arc};
 
+use primer::drops::Reason;
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
@@ -13,7 +14,7 @@ use primer_mqtt::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Connection;
+use super::{Connection, link_use::Admission};
 use crate::{
     front::authentication::{Exchange, Reply},
     heavy,
@@ -63,12 +64,15 @@ fn burst_len(steps: &[Step<'_>]) -> usize {
     1 + along
 }
 
+#[derive(Default)]
 struct Parsed {
     used: usize,
     /// True if no complete packet is left.
     is_drained: bool,
     /// True if the broker waits for further answers of the client.
     awaits_answers: bool,
+    /// True if the next packet waits until the user has a share of the links again.
+    needs_share: bool,
     violation: Option<Violation>,
 }
 
@@ -113,14 +117,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let hub = Arc::clone(&self.hub);
         let mut batch = Batch::of_read(&hub, bytes);
         batch.by = Some(Arc::clone(&self.identity));
+        let admission = self.admit_to_links(&mut batch, bytes.len());
         self.session.set_heard(batch.now_ms);
         self.has_heard = true;
         let mut used = 0;
+        let mut topic_bytes = 0;
         let mut tally = Tally::default();
         let result = loop {
             let mut steps = recycle(STEPS.take());
             let answerable_before = tally.answerable();
-            let parsed = self.parse(bytes.get(used..).unwrap_or_default(), &mut steps, &mut tally, batch.now_ms);
+            let rest = bytes.get(used..).unwrap_or_default();
+            let parsed = self.parse(rest, admission, &mut steps, &mut tally, batch.now_ms);
             if hub.watch.is_on() {
                 let read = bytes.get(used..used + parsed.used).unwrap_or_default();
                 if let Some((at, answer)) =
@@ -132,6 +139,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             used += parsed.used;
+            if batch.link_share.is_some() {
+                // An alias of two bytes can stand for a long topic.
+                topic_bytes += steps.iter().filter_map(arrival).map(|one| one.incoming.topic.len()).sum::<usize>();
+            }
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
             self.is_unflushed |= parsed.awaits_answers;
             self.observe_pace(&mut batch, tally.answerable() - answerable_before);
@@ -145,7 +156,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if result.is_err() || parsed.is_drained {
                 break result;
             }
-            if self.awaits_suback() {
+            if parsed.needs_share {
+                self.await_link_share();
+            }
+            if parsed.needs_share || self.awaits_suback() {
                 self.has_rest = true;
                 break result;
             }
@@ -153,6 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.submit(&mut batch);
         self.await_nodes(&mut batch);
         batch.finish(&hub);
+        self.charge_links(admission, used + topic_bytes);
         hub.counters.packets_received.add(tally.packets);
         hub.counters.packets_sent.add(tally.answers);
         hub.counters.publishes_received.add(tally.publishes);
@@ -171,8 +186,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Decodes packets and passes them to the session machine, under the session's lock. Collects the remaining
     /// work as steps.
-    fn parse<'b>(&self, bytes: &'b [u8], steps: &mut Vec<Step<'b>>, tally: &mut Tally, now_ms: u64) -> Parsed {
-        let mut parsed = Parsed { used: 0, is_drained: false, awaits_answers: false, violation: None };
+    fn parse<'b>(
+        &self,
+        bytes: &'b [u8],
+        admission: Admission,
+        steps: &mut Vec<Step<'b>>,
+        tally: &mut Tally,
+        now_ms: u64,
+    ) -> Parsed {
+        let mut parsed = Parsed::default();
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
@@ -193,7 +215,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if matches!(packet, Packet::PingReq) && !steps.is_empty() {
                 break; // earlier packets are answered first
             }
+            let is_held_back = admission.holds_back(&packet);
+            parsed.needs_share = is_held_back && !admission.is_cut_short;
+            if parsed.needs_share {
+                break;
+            }
             parsed.used += len;
+            if is_held_back {
+                self.hub.plane.drops.add(Reason::NodeBehind, u64::from(matches!(packet, Packet::Publish(_))));
+                continue;
+            }
             tally.count(&packet);
             match state.handle(&self.hub, packet) {
                 Ok(Step::Nothing) => {}
@@ -228,18 +259,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
-        if tally.answerable() > 0
-            && let Some(connected) = state.attachment.connected_mut()
-            && connected.ack_timer.is_none()
-        {
-            connected.ack_timer = AckTimer::sample(steps, self.acks.len());
+        if tally.answerable() > 0 {
+            self.time_an_answer(state, steps);
         }
-        if state.never_reads(&self.hub) && parsed.violation.is_none() {
-            self.hub.counters.slow_closed.add(1);
-            let detail = "the client causes answers and does not read them";
-            parsed.violation = Some(Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail));
+        if parsed.violation.is_none() {
+            parsed.violation = self.check_reading(state);
         }
         parsed
+    }
+
+    /// Begins to measure the time until the acknowledgement of one of the publishes, unless a measurement is running.
+    fn time_an_answer(&self, state: &mut SessionState, steps: &[Step<'_>]) {
+        if let Some(connected) = state.attachment.connected_mut().filter(|connected| connected.ack_timer.is_none()) {
+            connected.ack_timer = AckTimer::sample(steps, self.acks.len());
+        }
+    }
+
+    /// Returns the violation of a client that does not read its answers.
+    fn check_reading(&self, state: &SessionState) -> Option<Violation> {
+        state.never_reads(&self.hub).then(|| {
+            self.hub.counters.slow_closed.add(1);
+            let detail = "the client causes answers and does not read them";
+            Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
+        })
     }
 
     /// Routes publishes and changes subscriptions without the session's lock, then writes the acknowledgements

@@ -21,7 +21,7 @@ use crate::{
     hub::Hub,
     publish::{
         ack_collector::{AckCollector, Acks},
-        batch::{Batch, Burst, Publication},
+        batch::{Batch, Burst, Publication, RetainedChange},
         pipeline::{self, Arrival, Publisher},
         refusal, retaining, targets,
     },
@@ -120,7 +120,7 @@ impl Console {
             Publication { payload: &[], ..Publication::of_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms) };
         let ack = acks.open(PublishToken::DETACHED);
         let mut collector = AckCollector::of(&mut acks, Some(ack));
-        let change = retaining::RetainedChange::Quiet;
+        let change = RetainedChange::Quiet;
         retaining::give_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector, change);
         collector.close(&self.hub, &mut batch, Burst::one(&empty));
         outcome(Arc::clone(&self.hub), batch, acks).await.map(drop)

@@ -183,6 +183,7 @@ async fn open(
         if terms.session_expiry_s > 0 && hub.replication.is_draining() {
             return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "this node is draining: use another node"));
         }
+        Box::pin(connecting::use_links(hub, identity, will)).await;
         if Box::pin(client_ids::is_anothers_elsewhere(hub, identity)).await {
             return Err(opening::ANOTHERS);
         }

@@ -15,7 +15,7 @@ use std::{
 
 use primer::{
     cluster::{
-        Cluster, Confirmation, Forwarded, NodeId, Reach, Receivers, Short,
+        Cluster, Confirmation, Forwarded, LinkShare, NodeId, Reach, Receivers, Short,
         replica::{Dot, wire::Addressee},
     },
     face::{Along, SubscriberKey},
@@ -38,6 +38,17 @@ use crate::{
     session::delivery::{Delivered, Wish},
 };
 
+/// Cause of a change of a retained message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetainedChange {
+    /// A publish, which subscribers get as well.
+    Published,
+    /// A will from the store or from a row, which may have been due long ago.
+    RecoveredWill,
+    /// An operator's deletion, of which subscribers are not told.
+    Quiet,
+}
+
 /// Work of a connection that results from one read. Borrows the bytes of the read for new messages.
 #[derive(Debug)]
 pub(crate) struct Batch<'b> {
@@ -48,6 +59,10 @@ pub(crate) struct Batch<'b> {
     pub(crate) is_shared: bool,
     /// Identity of the publisher, if a connection has read the batch.
     pub(crate) by: Option<Arc<Identity>>,
+    /// Share of the publisher in the links to other nodes.
+    pub(crate) link_share: Option<Arc<LinkShare>>,
+    /// Cause of the current burst, if it is retained.
+    pub(crate) retained_change: RetainedChange,
     /// True if heavy work may run beside the runtime's workers. False in calls of the host program.
     may_step_aside: bool,
     deliveries: usize,
@@ -141,6 +156,8 @@ impl<'b> Batch<'b> {
             is_shared: false,
             has_many: true,
             by: None,
+            link_share: None,
+            retained_change: RetainedChange::Published,
             may_step_aside: true,
             deliveries: 0,
             run: Run::of(bytes),
@@ -327,7 +344,8 @@ impl<'b> Batch<'b> {
             retain: *retain,
         });
         let forwarded: Vec<Forwarded> = forwarded.collect();
-        for (index, receivers) in cluster.publish(&forwarded, reach, &mut self.wakers).into_iter().enumerate() {
+        let receivers = cluster.publish(&forwarded, reach, self.link_share.as_deref(), &mut self.wakers);
+        for (index, receivers) in receivers.into_iter().enumerate() {
             answer(index, self.elsewhere(receivers));
         }
     }

@@ -331,9 +331,7 @@ fn give_to_all(
 ) {
     let mut routed = burst;
     let unretained;
-    if burst.first().retain
-        && retaining::give_to_retained(hub, batch, burst, collector, retaining::RetainedChange::Published)
-    {
+    if burst.first().retain && retaining::give_to_retained(hub, batch, burst, collector, batch.retained_change) {
         // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
         unretained = Publication { retain: false, ..*burst.first() };
         routed = Burst::one(&unretained);

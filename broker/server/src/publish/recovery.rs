@@ -122,8 +122,11 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
-    refused_wills::hand_over(hub);
-    publish_waiting_wills(hub, batch);
+    // After a cut, the wills may be those of clients on the other side, whose nodes are about to say that they live.
+    if !hub.replication.membership().is_healing(batch.now_ms) {
+        refused_wills::hand_over(hub);
+        publish_waiting_wills(hub, batch);
+    }
 }
 
 /// Publishes the wills again that came while the store refused messages, up to the work of one turn.
@@ -207,7 +210,9 @@ impl Due {
             // No Local applies to wills as well.
             let from = hub.registry.get(&self.client_id).map(|session| session.key);
             let publication = will.publication(from, &self.client_id, batch.now_ms);
+            let usual = std::mem::replace(&mut batch.retained_change, will.change);
             is_refused = pipeline::publish_unacknowledged(hub, batch, &publication, Via::Ingress);
+            batch.retained_change = usual;
         }
         if let Some(will) = self.will.take_if(|_| is_refused && !(was_admitting && may_publish(hub))) {
             hub.waiting_wills.add(&self.client_id, will);

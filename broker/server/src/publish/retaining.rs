@@ -21,21 +21,12 @@ use crate::{
     limits::SHOWN_BYTES_MAX,
     publish::{
         ack_collector::AckCollector,
-        batch::{Batch, Burst, Publication},
+        batch::{Batch, Burst, Publication, RetainedChange},
         uncommitted::{Moved, Replaced},
     },
     schema,
     session::{delivery::Delivered, party::kept::Keeper},
 };
-
-/// Cause of a change of a retained message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RetainedChange {
-    /// A publish, which subscribers get as well.
-    Published,
-    /// An operator's deletion, of which subscribers are not told.
-    Quiet,
-}
 
 /// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if a cluster does
 /// not retain it, and stays at an older value or deletion.

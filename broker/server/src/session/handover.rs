@@ -13,7 +13,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     hub::Hub,
-    limits::LOAD_MESSAGES_MAX,
+    limits::{FETCH_BYTES_MAX, LOAD_MESSAGES_MAX},
     publish::{
         batch::{Batch, Burst, Publication},
         share_groups,
@@ -75,9 +75,18 @@ impl Handover {
             self.rest = std::mem::take(&mut self.taken);
             self.undeliverable = 0;
         }
+        self.load_next(hub);
+    }
+
+    /// Loads the next few messages as soon as the links to other nodes have room.
+    fn load_next(mut self, hub: &Hub) {
+        if let Some((room, hub)) = hub.replication.await_links().zip(hub.me()) {
+            return room.then(move |_| self.load_next(&hub));
+        }
         if !self.take_next() {
             return;
         }
+        hub.replication.charge_links(self.taken.iter().map(|stub| stub.cost as usize).sum());
         let queue = self.queue;
         let want = |stub: &Stub| Want { sequence: stub.reference, queue, position: stub.position.0 };
         let wants = self.taken.iter().map(want).collect();
@@ -92,7 +101,14 @@ impl Handover {
 
     /// Selects the next few messages. Returns false if there are none.
     fn take_next(&mut self) -> bool {
-        let rest = self.rest.split_off(self.rest.len().min(LOAD_MESSAGES_MAX));
+        let mut bytes = 0;
+        let fits = |stub: &&Stub| {
+            let has_room = bytes < FETCH_BYTES_MAX;
+            bytes += stub.cost as usize;
+            has_room
+        };
+        let len = self.rest.iter().take(LOAD_MESSAGES_MAX).take_while(fits).count();
+        let rest = self.rest.split_off(len);
         self.taken = std::mem::replace(&mut self.rest, rest);
         !self.taken.is_empty()
     }

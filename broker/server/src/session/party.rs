@@ -15,6 +15,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Node, Queue,
+    cluster::LinkShare,
     face::{Budget, Charge, Deposit},
 };
 
@@ -56,12 +57,13 @@ pub(crate) struct Party {
     /// clone.
     kept: Arc<Budget>,
     delayed: Arc<Budget>,
+    link_share: Arc<LinkShare>,
 }
 
 impl Party {
     fn new() -> Self {
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
-        Self { memory: Budget::new(usize::MAX), queues, kept, delayed }
+        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share: Arc::default() }
     }
 
     /// Returns true if the party exceeds its share.
@@ -117,6 +119,11 @@ impl Parties {
     /// Returns the party of a client.
     fn of(&self, identity: &Identity) -> Arc<Party> {
         self.named(Name::of(identity))
+    }
+
+    /// Returns the share of a client's party in the links to other nodes.
+    pub(crate) fn link_share(&self, identity: &Identity) -> Arc<LinkShare> {
+        Arc::clone(&self.of(identity).link_share)
     }
 
     fn named(&self, name: Name) -> Arc<Party> {
@@ -183,10 +190,14 @@ impl Membership {
         self.party.as_ref().is_some_and(|party| party.is_greedy(node))
     }
 
-    /// Returns true if the party must not get another message: the node's budget is spent, or the party has twice its
-    /// share. A burst can come faster than old messages make way, and the rest of the budget belongs to others.
-    pub(crate) fn is_at_its_end(&self, node: &Budget) -> bool {
-        node.is_spent() || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
+    /// Returns true if the party must not get a message of `bytes`: the node's budget is spent, or the party has twice
+    /// its share. A burst can come faster than old messages make way, and the rest of the budget belongs to others.
+    pub(crate) fn is_at_its_end(&self, node: &Budget, bytes: usize) -> bool {
+        // A message that is sent is both in the queue and in the buffer. It must not take the last bytes from smaller
+        // ones, but a node with enough memory takes a message of any size.
+        let is_short = node.excess(node.used()) > 0;
+        let takes_the_rest = is_short && node.used() + 2 * bytes >= node.limit();
+        takes_the_rest || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
     }
 
     /// Returns true if a client belongs to the same party.

@@ -418,7 +418,9 @@ impl SessionState {
     pub(crate) fn has_room_for_retained(&self) -> bool {
         let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
             || self.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
-        self.is_connected() && !holds && !self.has_next() && self.backlog() < PUMP_BYTES_MAX
+        // While the queue waits for older messages, each retained message may add to it.
+        let piles_up = self.queue.has_ready() && self.queue.memory() > PUMP_BYTES_MAX;
+        self.is_connected() && !holds && !piles_up && !self.has_next() && self.backlog() < PUMP_BYTES_MAX
     }
 
     /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays

@@ -16,7 +16,7 @@ use crate::{
     hub::Hub,
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publish::{
-        batch::{Publication, expires_at_ms},
+        batch::{Publication, RetainedChange, expires_at_ms},
         targets,
     },
     schema::{self, WillTerms},
@@ -82,6 +82,8 @@ pub(crate) struct Will {
     retain: bool,
     /// Seconds between the end of the connection and the publication.
     pub(crate) delay_s: u32,
+    /// Cause that the retained store is told.
+    pub(crate) change: RetainedChange,
 }
 
 impl Will {
@@ -95,7 +97,7 @@ impl Will {
     pub(crate) fn from_stored(value: &[u8]) -> Option<Self> {
         let (terms, message) = schema::read_will(value)?;
         let WillTerms { qos, retain, delay_s, expiry_s } = terms;
-        Some(Self { message, expiry_s, qos, retain, delay_s })
+        Some(Self { message, expiry_s, qos, retain, delay_s, change: RetainedChange::RecoveredWill })
     }
 
     pub(crate) fn from_connect(will: &packet::Will<'_>) -> Self {
@@ -108,6 +110,7 @@ impl Will {
             qos: will.qos,
             retain: will.retain,
             delay_s: will.properties.will_delay().unwrap_or(0),
+            change: RetainedChange::Published,
         }
     }
 

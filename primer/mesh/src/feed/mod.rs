@@ -21,6 +21,7 @@
 
 mod deletions;
 mod history;
+mod restamping;
 mod row;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,7 @@ use std::{
     sync::Arc,
 };
 
-use self::{deletions::Deletions, history::History};
+use self::{deletions::Deletions, history::History, restamping::Restamping};
 pub use self::{
     history::{SavedWriter, Writer, WriterTimes},
     row::{Row, RowValue},
@@ -145,6 +146,7 @@ pub struct Feed<V> {
     lead_ms: u64,
     /// Time that each new stamp exceeds.
     observed_ms: u64,
+    restamping: Restamping,
     deletions: Deletions,
     deletion_bytes_max: usize,
     history: History,
@@ -164,6 +166,7 @@ impl<V: RowValue> Feed<V> {
             forgotten_ms: 0,
             lead_ms: 0,
             observed_ms: FIRST_MS,
+            restamping: Restamping::default(),
             deletions: Deletions::default(),
             deletion_bytes_max: DELETION_BYTES_MAX,
             history: History::default(),
@@ -189,7 +192,9 @@ impl<V: RowValue> Feed<V> {
     }
 
     /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
-    pub fn end_restoring(&mut self) {
+    pub fn end_restoring(&mut self, now_ms: u64) {
+        let own = self.rows.values().filter(|row| row.stamp.is_by(self.origin.node));
+        self.restamping.stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
         let restored = self.rows.values().filter(|row| V::is_restored_first(&row.key));
         restored.for_each(|row| self.history.handle_restored(row.stamp));
     }
@@ -235,7 +240,9 @@ impl<V: RowValue> Feed<V> {
     /// Writes or deletes a value with a given stamp, which comes from a store or from [`next_stamp`](Self::next_stamp).
     /// Returns `None` if the key has a row with the same stamp or a later one.
     pub fn write_at(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp) -> Option<Batch<V>> {
-        if self.rows.get(key).is_some_and(|present| present.stamp >= stamp) {
+        let present = self.rows.get(key);
+        let stamp = present.map_or(stamp, |present| self.stamp_against(present, stamp));
+        if present.is_some_and(|present| present.stamp >= stamp) {
             return None;
         }
         Some(self.add(now_ms, stamp, key, value))
@@ -281,6 +288,7 @@ impl<V: RowValue> Feed<V> {
     fn follow(&mut self, now_ms: u64, stamp: Stamp) {
         if stamp.unix_ms > self.time_ms(now_ms).saturating_add(STAMP_LEAD_MS) {
             self.advance(now_ms, stamp.unix_ms);
+            self.restamping.stored_ms = self.restamping.stored_ms.max(stamp.unix_ms);
         }
     }
 
@@ -393,7 +401,7 @@ impl<V: RowValue> Feed<V> {
         // Rows that the sender has not seen may be older than a forgotten deletion. It judges restored rows by itself.
         let unknown = unknown.iter().filter_map(|mark| self.by_mark.get(mark).cloned());
         for row in unknown.filter(|row| !self.history.is_restored(row.stamp)).collect::<Vec<_>>() {
-            if row.value.as_ref().is_some_and(V::may_be_restamped) && row.stamp.unix_ms <= theirs.forgotten_ms {
+            if row.may_be_written_again() && row.stamp.unix_ms <= theirs.forgotten_ms {
                 let stamp = self.stamp_after(theirs.forgotten_ms);
                 merged.written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }
@@ -481,10 +489,7 @@ impl<V: RowValue> Feed<V> {
             }
             changed.push(Arc::clone(row));
             // The row may be older than a forgotten deletion.
-            if is_absent
-                && row.value.as_ref().is_some_and(V::may_be_restamped)
-                && row.stamp.unix_ms <= self.forgotten_ms
-            {
+            if is_absent && row.may_be_written_again() && row.stamp.unix_ms <= self.forgotten_ms {
                 let stamp = self.stamp_after(self.forgotten_ms);
                 written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }

@@ -9,8 +9,8 @@ pub trait RowValue: Clone {
     /// Returns the approximate length of the encoded value, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Returns false if the stamp has a meaning for the host, so that the feed must not write the value again.
-    fn may_be_restamped(&self) -> bool {
+    /// Returns false if the stamps of this key have a meaning for the host, so that the feed must not change them.
+    fn may_be_restamped(_key: &[u8]) -> bool {
         true
     }
 
@@ -64,6 +64,11 @@ impl<V: RowValue> Row<V> {
 
     pub(super) fn table(&self) -> &[u8] {
         self.key.get(..V::table_len(&self.key)).unwrap_or_default()
+    }
+
+    /// Returns true for a value that the feed may save from a forgotten deletion by a later stamp.
+    pub(super) fn may_be_written_again(&self) -> bool {
+        self.value.is_some() && V::may_be_restamped(&self.key)
     }
 
     pub(super) fn is_saved(&self) -> bool {

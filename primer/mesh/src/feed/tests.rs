@@ -386,7 +386,7 @@ fn restarted(before: &Feed<u32>, writers: &[SavedWriter], now_ms: u64) -> Feed<u
     let mut feed = Feed::new(origin(before.origin.node.0, before.origin.term + 1));
     writers.iter().for_each(|saved| feed.restore_writer(*saved));
     before.rows.values().for_each(|row| feed.restore(now_ms, &row.key, row.value, row.stamp, 0));
-    feed.end_restoring();
+    feed.end_restoring(now_ms);
     feed
 }
 
@@ -437,4 +437,32 @@ fn a_node_that_has_joined_after_a_deletion_was_forgotten_knows_of_it() {
     feeds[1] = restarted(&feeds[1], &[], 400);
     exchange(&mut feeds, 1, 2, 400);
     assert_eq!(feeds[2].get(b"a"), None);
+}
+
+#[test]
+fn rows_from_before_the_time_was_known_move_with_it_and_stored_rows_stay() {
+    let mut before = Feed::new(origin(1, 1));
+    before.write(1_000, b"stored", 1);
+    let mut feed = restarted(&before, &[], 1_000);
+    feed.write(1_500, b"new", 2);
+    let under_way = feed.next_stamp(1_600, b"new");
+    feed.learn_time(1_600, 61_600);
+    let time_of = |feed: &Feed<u32>, key: &[u8]| feed.row(key).unwrap().stamp.unix_ms;
+    assert_eq!((time_of(&feed, b"stored"), time_of(&feed, b"new")), (1_000, 61_500));
+    assert!(feed.write_at(1_600, b"new", Some(3), under_way).is_some());
+    assert_eq!((feed.get(b"new"), time_of(&feed, b"new")), (Some(&3), 61_600));
+}
+
+/// Regression: a wall clock that jumped ahead took the earlier rows along, which then beat later ones.
+#[test]
+fn a_step_of_the_own_clock_leaves_each_row_its_age() {
+    for (their_ms, expected_ms) in [(2_000, 1_500), (62_000, 61_500)] {
+        let mut feed = restarted(&Feed::new(origin(1, 1)), &[], 1_000);
+        feed.write(1_500, b"early", 1);
+        feed.advance_alone(1_600, 61_600);
+        feed.write(1_700, b"late", 2);
+        feed.learn_time(2_000, their_ms);
+        let times = [&b"early"[..], b"late"].map(|key| feed.row(key).unwrap().stamp.unix_ms);
+        assert_eq!(times, [expected_ms, 61_700]);
+    }
 }

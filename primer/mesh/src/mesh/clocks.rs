@@ -3,11 +3,11 @@
 //! The *cluster time* orders writes, and the [`Feed`](crate::feed::Feed) keeps it. A wall clock orders nothing. It
 //! gives records the time that people read, and it counts only while most members have the same time.
 
-use super::{Mesh, Presence};
+use super::{Mesh, Presence, host_key};
 use crate::{
     feed::RowValue,
     frame::Times,
-    id::NodeId,
+    id::{NodeId, Stamp},
     limits::{AGREEMENT_MS, WHOLE_MS},
     wall_clock::{WallClock, WallTime},
 };
@@ -55,8 +55,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// alone learns that way how long it was off.
     pub fn advance_alone(&mut self, now_ms: u64, time_ms: u64) {
         if !self.has_heard_time {
-            self.feed.advance(now_ms, time_ms);
+            self.feed.advance_alone(now_ms, time_ms);
         }
+    }
+
+    /// Returns the stamp for a new value of the host that was due at `time_ms`, before the start. Returns `None` once
+    /// another node has been heard, which may have later values.
+    #[must_use]
+    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time_ms: u64) -> Option<Stamp> {
+        (!self.has_heard_time).then(|| self.feed.past_stamp(now_ms, &host_key(key), time_ms))
     }
 
     /// Returns true if all members have answered without a break for [`WHOLE_MS`], and so have all older rows.
@@ -73,8 +80,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     pub(super) fn on_times(&mut self, now_ms: u64, from: NodeId, times: Times) {
         let Some(peer) = self.peers.get_mut(&from).filter(|_| times != Times::default()) else { return };
         peer.life.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
-        self.has_heard_time = true;
-        self.feed.advance(now_ms, times.cluster_ms);
+        if std::mem::replace(&mut self.has_heard_time, true) {
+            return self.feed.advance(now_ms, times.cluster_ms);
+        }
+        self.feed.learn_time(now_ms, times.cluster_ms).iter().for_each(|row| self.tell_host(row));
     }
 
     /// Returns the local wall clock, and then those of the nodes that are not lost. Older versions tell none.

@@ -305,14 +305,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         merged.written.iter().for_each(|batch| self.broadcast(batch));
         for row in &merged.changed {
             match row.key.first() {
-                Some(&HOST) => {
-                    let value = match &row.value {
-                        Some(Value::Host(value)) => Some(value.clone()),
-                        _ => None,
-                    };
-                    let key = row.key.get(1..).unwrap_or_default().into();
-                    self.tell(Event::Changed { key, value });
-                }
+                Some(&HOST) => self.tell_host(row),
                 Some(&MEMBER) => self.on_member(now_ms, from, row),
                 _ => self.on_route(now_ms, row),
             }
@@ -321,6 +314,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.compare_with(from);
         } else {
             self.confirm(from);
+        }
+    }
+
+    /// Tells the host of a changed row, if the row is one of the host's.
+    pub(super) fn tell_host(&mut self, row: &Row<Value<V>>) {
+        if let Some(key) = row.key.strip_prefix(&[HOST]) {
+            self.tell(Event::Changed { key: key.into(), value: row.value.as_ref().and_then(Value::of_host).cloned() });
         }
     }
 

@@ -1,6 +1,8 @@
 //! Members of the cluster: what a node knows about the others, and how a node leaves.
 
-use super::{Connection, Event, Former, LIVE_ROUTE, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of};
+use super::{
+    Connection, ConnectionId, Event, Former, LIVE_ROUTE, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of,
+};
 use crate::{feed::RowValue, id::NodeId, mesh::peer::Life, routes::RoutingTable, wall_clock::Skew};
 
 /// Another node, as this node sees it.
@@ -77,6 +79,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             .iter()
             .filter(|(_, peer)| peer.life.is_unsteady && peer.presence == Presence::Steady)
             .map(|(node, _)| *node)
+    }
+
+    /// Returns true if publishers wait for the node at the other end of a connection.
+    #[must_use]
+    pub fn is_awaited(&self, connection: ConnectionId) -> bool {
+        let origin = self.connections.get(&connection).and_then(|connection| connection.origin);
+        let peer = origin.and_then(|origin| self.peers.get(&origin.node));
+        peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.life.is_unsteady)
     }
 
     /// Adds a member that the host knows from its store, unless the rows say more about it. The member is lost until

@@ -52,8 +52,8 @@ impl<V: RowValue> RowValue for Value<V> {
         }
     }
 
-    fn may_be_restamped(&self) -> bool {
-        !matches!(self, Self::Host(value) if !value.may_be_restamped())
+    fn may_be_restamped(key: &[u8]) -> bool {
+        key.strip_prefix(&[HOST]).is_none_or(V::may_be_restamped)
     }
 
     /// Routes and members count as one table.

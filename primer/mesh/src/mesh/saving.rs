@@ -21,8 +21,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Records that the host has written all rows of its store. Call this before the first connection.
-    pub fn end_restoring(&mut self) {
-        self.feed.end_restoring();
+    pub fn end_restoring(&mut self, now_ms: u64) {
+        self.feed.end_restoring(now_ms);
     }
 
     /// Lowers the bytes that the remembered deletions may take.

@@ -123,8 +123,8 @@ impl RowValue for Common {
         }
     }
 
-    fn may_be_restamped(&self) -> bool {
-        !matches!(self, Self::Session(_))
+    fn may_be_restamped(key: &[u8]) -> bool {
+        key.first() != Some(&SESSION)
     }
 
     fn returns_groups(&self) -> bool {
@@ -266,16 +266,16 @@ mod tests {
             feed::Feed,
             id::{NodeId, Origin},
             limits::DELETIONS_KEPT_MS,
-            mesh::Value,
         };
         let [mut old, mut restarted] = [1, 2].map(|node| Feed::new(Origin { node: NodeId(node), term: 1 }));
-        old.write(100, b"gone", Value::Route(primer_mesh::routes::Readers::default()));
+        old.write(100, b"gone", Common::Text([1].into()));
         old.delete(100, b"gone");
         old.forget_deletions(2 * DELETIONS_KEPT_MS);
-        restarted.write(5, b"session", Value::Host(Common::Session([1].into())));
-        restarted.write(6, b"text", Value::Host(Common::Text([1].into())));
+        let [session, text] = [[SESSION, b'a'], [COMMON, b'a']];
+        restarted.write(5, &session, Common::Session([1].into()));
+        restarted.write(6, &text, Common::Text([1].into()));
         restarted.apply(0, old.difference(restarted.known()));
         let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.unix_ms);
-        assert_eq!((time(b"session"), time(b"text")), (Some(5), Some(101)));
+        assert_eq!((time(&session), time(&text)), (Some(5), Some(101)));
     }
 }

@@ -24,7 +24,8 @@ use super::{
     content::{Common, Forwarded},
     host::Departure,
     link::LinkTask,
-    state::{Link, Target},
+    outflow::Link,
+    state::Target,
 };
 
 /// Maximum number of attempts to connect to one target at the same time. A new attempt finds a path that has just come
@@ -65,8 +66,12 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 /// Tells the state machine what the store and the wall clock know, and the node's clock what the cluster agrees on.
 pub(super) fn look_around(shared: &Arc<Shared>) {
     shared.host.keep_members(&Cluster(Arc::clone(shared)));
+    // A node that was removed by force is still connected, and has announced itself again.
+    let mut removed: Vec<_> = shared.state.lock().mesh.peers().map(|(node, _)| node).collect();
+    removed.retain(|node| shared.host.departure(*node) == Some(Departure::Removed));
     let clock = &shared.clock;
     shared.act_now(|state, now_ms| {
+        removed.into_iter().for_each(|node| state.mesh.forget(now_ms, node));
         state.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
         state.compare_clocks(now_ms, clock);
         state.tell_troubles(now_ms);
@@ -182,7 +187,7 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         }
         state.next_link += 1;
         let id = ConnectionId(state.next_link);
-        state.links.insert(id, Link { address: peer.address.clone(), ..Link::default() });
+        state.outflow.links.insert(id, Link::to(peer.address.clone()));
         state.learn_address(now_ms, &peer.reached_at);
         state.mesh.handle_opened(now_ms, id, dialled.is_some(), seed);
         Some(id)
@@ -202,7 +207,7 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
             _ => tracing::debug!("The connection to {address} has ended: {why}"),
         }
         shared.act_now(|state, _| {
-            if state.links.remove(&id).is_some() {
+            if state.outflow.links.remove(&id).is_some() {
                 state.mesh.handle_closed(id);
             }
         });

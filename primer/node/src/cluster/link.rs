@@ -5,7 +5,7 @@ use std::{
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use primer_mesh::{
@@ -55,21 +55,30 @@ impl LinkTask {
         }
         self.output.clear();
         self.written = 0;
-        {
-            let mut state = self.cluster.state.lock();
-            let Some(link) = state.links.get_mut(&self.id) else {
-                return Poll::Ready(Err(io::Error::other("the connection is not used any more")));
-            };
-            link.encoder.take(&mut self.output, BUFFER_BYTES);
-            if self.output.is_empty() {
-                link.waker = Some(cx.waker().clone());
-            }
-        }
+        self.take_output(cx)?;
         if self.output.is_empty() {
             ready!(Pin::new(&mut self.peer.stream).poll_flush(cx))?;
             return Poll::Pending;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Takes the next bytes of the link, and wakes the users who have waited for that.
+    fn take_output(&mut self, cx: &Context<'_>) -> io::Result<()> {
+        let mut guard = self.cluster.state.lock();
+        let state = &mut *guard;
+        let now_ms = self.cluster.clock.now_ms();
+        let Some(link) = state.outflow.take(now_ms, self.id, &mut self.output, BUFFER_BYTES) else {
+            return Err(io::Error::other("the connection is not used any more"));
+        };
+        if self.output.is_empty() {
+            link.waker = Some(cx.waker().clone());
+        }
+        let mut wakers = Vec::new();
+        state.outflow.update(&state.mesh, &mut wakers);
+        drop(guard);
+        wakers.into_iter().for_each(Waker::wake);
+        Ok(())
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -10,6 +10,7 @@ pub(crate) mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
+mod outflow;
 mod peer;
 mod redundancy;
 pub(crate) mod saved_rows;
@@ -22,7 +23,7 @@ mod view;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Waker,
     time::Duration,
@@ -58,6 +59,7 @@ pub use self::{
     channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
     content::{FEATURE_LEVEL, Forwarded, Member},
+    outflow::LinkShare,
     peer::Peer,
     redundancy::{CopySync, Redundancy},
     state::{Arrived, Receivers, ReplyTo},
@@ -109,6 +111,8 @@ struct Shared {
     view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
+    /// Copy of [`Outflow::added_bytes`](outflow::Outflow::added_bytes). Read without the lock.
+    busy_bytes: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
     /// True once the node has stopped or has left the cluster.
@@ -159,7 +163,7 @@ impl Cluster {
 
     /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
-        self.0.state.lock().mesh.end_restoring();
+        self.0.state.lock().mesh.end_restoring(self.0.now_ms());
         driver::run(&self.0, is_numbered);
     }
 
@@ -168,6 +172,8 @@ impl Cluster {
         self.0.has_ended.store(true, Ordering::Release);
         self.0.view.update(Membership::end);
         self.0.ended.notify_waiters();
+        let held_up = self.0.state.lock().outflow.release();
+        held_up.into_iter().for_each(Waker::wake);
         self.0.became_ready.notify_waiters();
     }
 
@@ -184,9 +190,15 @@ impl Cluster {
     }
 
     /// Sends messages to the nodes with subscribers for their topics. The caller wakes `wakers` when it has no more
-    /// messages, so that several leave together.
-    pub fn publish(&self, messages: &[Forwarded], reach: &Reach, wakers: &mut Vec<Waker>) -> Vec<Receivers> {
-        self.0.act(wakers, |state, _| messages.iter().map(|message| state.publish(message, reach)).collect())
+    /// messages, so that several leave together. `share` belongs to the user who has published, if a user has.
+    pub fn publish(
+        &self,
+        messages: &[Forwarded],
+        reach: &Reach,
+        share: Option<&LinkShare>,
+        wakers: &mut Vec<Waker>,
+    ) -> Vec<Receivers> {
+        self.0.act_for(share, wakers, |state, _| messages.iter().map(|message| state.publish(message, reach)).collect())
     }
 
     /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the
@@ -284,7 +296,7 @@ impl Cluster {
         self.0.transport.node()
     }
 
-    /// Deletes all that the cluster knows about a lost node. The node is refused from then on.
+    /// Deletes all that the cluster knows about a node. All nodes close its connections, and refuse it from then on.
     pub fn forget(&self, node: NodeId) {
         self.0.act_now(|state, now_ms| state.mesh.forget(now_ms, node));
         self.0.host.set_departure(node, Some(Departure::Removed));
@@ -386,6 +398,7 @@ impl Shared {
             state: Mutex::new(state),
             view,
             has_routes: AtomicBool::new(false),
+            busy_bytes: AtomicU64::new(0),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
             has_ended: AtomicBool::new(false),
@@ -402,12 +415,23 @@ impl Shared {
 
     /// Passes an input to the state machines, and carries out everything that follows.
     fn act<R>(self: &Arc<Self>, wakers: &mut Vec<Waker>, input: impl FnOnce(&mut State, u64) -> R) -> R {
+        self.act_for(None, wakers, input)
+    }
+
+    /// Like [`act`](Self::act), for the user with this share of the links.
+    fn act_for<R>(
+        self: &Arc<Self>,
+        share: Option<&LinkShare>,
+        wakers: &mut Vec<Waker>,
+        input: impl FnOnce(&mut State, u64) -> R,
+    ) -> R {
         let mut state = self.state.lock();
         let now_ms = self.clock.now_ms();
         let mesh_ms = self.base_ms + now_ms;
         let result = input(&mut state, mesh_ms);
         self.clock.advance_cluster_time(state.mesh.time_ms(self.base_ms));
-        let mut todo = state.carry_out(now_ms, wakers);
+        let mut todo = state.carry_out(now_ms, share, wakers);
+        self.busy_bytes.store(state.outflow.added_bytes, Ordering::Relaxed);
         let has_unsaved = state.mesh.feed().has_unsaved();
         // Under the lock, so that a waiter whom a change has woken finds the new view.
         if state.mesh.take_member_change() {

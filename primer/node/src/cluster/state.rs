@@ -9,18 +9,17 @@ use std::{
 use primer_core::commit::Refused;
 use primer_mesh::{
     forwards::{Parcel, QUOTA_EXCEEDED},
-    frame::Frame,
     id::{NodeId, Origin, Stamp},
-    limits::{LOST_MS, OUTGOING_BYTES_MAX},
-    mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent, Value},
+    limits::LOST_MS,
+    mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent},
     routes::{Audience, Reach},
     wall_clock::Skew,
-    wire::Encoder,
 };
 
 use super::{
     confirmation::Confirmation,
     content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
+    outflow::{Link, LinkShare, Outflow, Sending},
     peer::Peer,
 };
 use crate::clock::Clock;
@@ -105,21 +104,11 @@ pub(super) struct Todo {
     pub(super) dropped: u64,
 }
 
-/// Connection to another node.
-#[derive(Debug, Default)]
-pub(super) struct Link {
-    /// Address of the other end, for people.
-    pub(super) address: String,
-    pub(super) encoder: Encoder,
-    pub(super) waker: Option<Waker>,
-}
-
 /// State of a node in its cluster.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) mesh: Mesh<Common, Forwarded>,
-    /// Open connections. The task of a connection that is missing here ends.
-    pub(super) links: BTreeMap<ConnectionId, Link>,
+    pub(super) outflow: Outflow,
     pub(super) next_link: u64,
     /// Number of attempts to connect that have not ended, by target.
     pub(super) dialling: BTreeMap<Target, usize>,
@@ -158,7 +147,7 @@ impl State {
         let learns_addresses = member.addresses.is_empty();
         Self {
             mesh: Mesh::new(unix_ms, origin, Common::Member(member), seeds),
-            links: BTreeMap::new(),
+            outflow: Outflow::default(),
             next_link: 0,
             dialling: BTreeMap::new(),
             publishes: BTreeMap::new(),
@@ -260,17 +249,19 @@ impl State {
         Some(confirmation)
     }
 
-    /// Carries out the outputs of the state machines. Returns the rest, for which the lock has to be released.
-    pub(super) fn carry_out(&mut self, now_ms: u64, wakers: &mut Vec<Waker>) -> Todo {
+    /// Carries out the outputs of the state machines. Returns the rest, for which the lock has to be released. `share`
+    /// belongs to the user whose publishes have caused the outputs.
+    pub(super) fn carry_out(&mut self, now_ms: u64, share: Option<&LinkShare>, wakers: &mut Vec<Waker>) -> Todo {
         let mut todo = Todo::default();
         for output in self.mesh.take_outputs() {
             match output {
                 Output::Send(connection, frame) => {
-                    let is_sent = self.send(now_ms, connection, &frame, wakers);
+                    let sending = Sending { now_ms, mesh: &self.mesh, share };
+                    let is_sent = self.outflow.send(sending, connection, frame, wakers);
                     self.dropped += u64::from(!is_sent);
                 }
                 Output::Close(connection) => {
-                    let closed = self.links.remove(&connection);
+                    let closed = self.outflow.links.remove(&connection);
                     wakers.extend(closed.and_then(|link| link.waker));
                 }
                 Output::Dial(node) => todo.dials.push(Target::Node(node)),
@@ -278,6 +269,7 @@ impl State {
                 Output::Event(event) => self.on_event(event, &mut todo, wakers),
             }
         }
+        self.outflow.update(&self.mesh, wakers);
         todo.dropped = std::mem::take(&mut self.dropped);
         if !todo.retained.is_empty() || !todo.sessions.is_empty() {
             self.next_change += 1;
@@ -296,26 +288,6 @@ impl State {
             }
         }
         todo
-    }
-
-    /// Sends a frame. Returns false if a message was dropped because the connection is too slow. Rows and relayed
-    /// frames may be dropped as well: the receiver asks for missing rows, and the sender repeats what a relay has lost.
-    fn send(
-        &mut self,
-        now_ms: u64,
-        connection: ConnectionId,
-        frame: &Frame<Value<Common>, Forwarded>,
-        wakers: &mut Vec<Waker>,
-    ) -> bool {
-        let Some(link) = self.links.get_mut(&connection) else { return true };
-        let may_be_lost = matches!(frame, Frame::Live(..) | Frame::Rows(_) | Frame::Relay { .. });
-        if may_be_lost && link.encoder.len() > OUTGOING_BYTES_MAX {
-            let inner = if let Frame::Relay { frame, .. } = frame { frame } else { frame };
-            return !matches!(inner, Frame::Live(..));
-        }
-        link.encoder.push(now_ms, frame);
-        wakers.extend(link.waker.take());
-        true
     }
 
     fn on_event(&mut self, event: Event<Common, Forwarded>, todo: &mut Todo, wakers: &mut Vec<Waker>) {
@@ -362,7 +334,7 @@ impl State {
     }
 
     fn on_copy(&mut self, node: NodeId, connection: ConnectionId) {
-        let address = self.links.get(&connection).map_or("", |link| &link.address);
+        let address = self.outflow.links.get(&connection).map_or("", |link| &link.address);
         // The port of a connection that the copy has opened says nothing.
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
         if !self.copies.contains_key(&node) {
@@ -414,7 +386,7 @@ impl State {
     /// Returns true if no message and no frame waits for a node that answers.
     pub(super) fn is_idle(&self, now_ms: u64) -> bool {
         let is_answered = |info: &PeerInfo| info.presence != Presence::Steady || info.waiting_bytes == 0;
-        self.links.values().all(|link| link.encoder.is_empty()) && self.mesh.infos(now_ms).iter().all(is_answered)
+        self.outflow.links.values().all(Link::is_idle) && self.mesh.infos(now_ms).iter().all(is_answered)
     }
 
     /// Forgets lost nodes whose name and address this node has now: the same machine has started with an empty disk.
@@ -506,33 +478,5 @@ impl State {
             Some(Common::Member(Member { name, .. })) if !name.is_empty() => format!("node {name} ({node})"),
             _ => format!("node {node}"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use primer_core::message::{Message, NEVER_MS, Parts};
-    use primer_mesh::feed::Feed;
-
-    use super::*;
-
-    /// Regression: retained messages at QoS 0 filled the memory if they came faster than a slow link took them.
-    #[test]
-    fn the_bytes_that_wait_for_a_slow_connection_are_bounded() {
-        let origin = Origin { node: NodeId(1), term: 1 };
-        let id = ConnectionId(1);
-        let mut state = State::new(0, origin, Member::default(), 0);
-        state.links.insert(id, Link::default());
-        let parts = Parts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };
-        let forwarded = Forwarded { message: Message::new(&parts), qos: 0, retain: true };
-        let mut feed: Feed<Value<Common>> = Feed::new(origin);
-        for _ in 0..40 {
-            let rows = feed.write(0, b"picture", Value::Host(Common::Retained(forwarded.clone())));
-            assert!(state.send(0, id, &Frame::Rows(rows), &mut Vec::new()), "the receiver asks for missing rows");
-        }
-        let live = Frame::Live(Audience::subscribers(), forwarded);
-        assert!(!state.send(0, id, &live, &mut Vec::new()), "a dropped message is counted");
-        let waiting = state.links[&id].encoder.len();
-        assert!(waiting < OUTGOING_BYTES_MAX + (2 << 20), "{waiting} bytes");
     }
 }

@@ -8,7 +8,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer_mesh::{id::Stamp, limits::DELETIONS_MEMORY_PART, replica::claim};
+use primer_mesh::{
+    id::Stamp,
+    limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
+    replica::claim,
+};
 
 use super::{
     Cluster,
@@ -59,6 +63,15 @@ impl Cluster {
     #[must_use]
     pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
         self.0.state.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
+    }
+
+    /// Returns the stamp for a retained will from the store. A node that has heard no other one since its start dates
+    /// the will by the end of its last process, because the client may have gone on elsewhere.
+    #[must_use]
+    pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
+        let ended_ms = self.0.clock.last_cluster_ms().map(|last_ms| last_ms + WILL_AFTER_COMMIT_MS);
+        let past = |ended_ms| self.0.state.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_ms);
+        ended_ms.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
     }
 
     /// Returns true if no member has been away of late. Only then may old deletions be forgotten.

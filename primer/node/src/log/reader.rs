@@ -286,12 +286,14 @@ impl Logs {
         }
         // Records are given up only if no node has them, or if the node that may have them counts as lost.
         let status = member.ok_or(LogError::Blocked)?;
-        let gap = status.gaps.iter().find(|gap| offset < gap.end).map(|gap| gap.end);
+        // A node that is present and gives no answer may be reconciling, and have the records before a gap.
+        let is_given_up = |first: u64| have_all_answered || offset >= first;
+        let gap = status.gaps.iter().find(|gap| offset < gap.end).filter(|gap| is_given_up(gap.first));
         let is_evicted = status.may_have_evicted && status.next_held(status.first).is_none_or(|oldest| offset < oldest);
         if have_all_answered && (is_whole || is_evicted && self.are_absent_for_long()) {
             return skipped(&status, next.min(status.end));
         }
-        skipped(&status, next.min(gap.ok_or(LogError::Blocked)?))
+        skipped(&status, next.min(gap.ok_or(LogError::Blocked)?.end))
     }
 
     /// Returns true if the nodes that do not answer have all been silent for [`EVICTED_PATIENCE_MS`].

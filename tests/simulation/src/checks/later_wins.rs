@@ -4,7 +4,7 @@
 use super::{Evidence, Verdict};
 use crate::{
     exemptions::Reason,
-    load::registers::Operation,
+    load::registers::{Kind, Operation},
     world::{SECOND, seconds},
 };
 
@@ -48,11 +48,16 @@ fn is_binding(evidence: &Evidence<'_>, operation: &Operation) -> bool {
         let mut steps = [Some(operation.sent_at), operation.ended_at].into_iter().flatten();
         steps.any(|step| evidence.exemptions.covers(reason, operation.node, step))
     };
-    operation.is_acknowledged && !is_exempt(Reason::OnlyCopy) && !is_exempt(Reason::TimeUnknown)
+    operation.is_acknowledged && !is_exempt(Reason::OnlyCopy) && !is_exempt(misdated(operation))
 }
 
 /// Returns true if nobody can know that an operation took effect well before the last one.
 fn may_win(evidence: &Evidence<'_>, operation: &Operation, last: &Operation) -> bool {
     let is_older = operation.ended_at.is_some_and(|ended_at| ended_at + SECOND < last.sent_at);
-    !is_older || evidence.exemptions.covers(Reason::TimeUnknown, operation.node, operation.sent_at)
+    !is_older || evidence.exemptions.covers(misdated(operation), operation.node, operation.sent_at)
+}
+
+/// Returns the reason for which an operation may have the stamp of another time.
+fn misdated(operation: &Operation) -> Reason {
+    if operation.register.kind == Kind::Subscription { Reason::TimeUnknown } else { Reason::TimeNeverLearnt }
 }

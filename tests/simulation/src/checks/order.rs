@@ -11,6 +11,7 @@ use crate::{
     load::numbers::{Number, Numbers},
     load::subscribers::Subscriber,
     schedule::Workload,
+    world::SECOND,
 };
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
@@ -26,6 +27,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     for (at, state) in &evidence.survey.nodes {
         let mut seen = BTreeSet::new();
         let first_records = state.records.iter().map(|(_, number)| *number).filter(|number| seen.insert(*number));
+        let first_records = first_records.filter(|number| !may_return_from_image(evidence, *number));
         in_order(numbers, &format!("the log at node{at}"), first_records)?;
     }
     Ok(())
@@ -33,14 +35,23 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
 
 /// Returns the arrivals until the subscriber has moved to a node that may have lacked older messages.
 fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -> &'s [Number] {
-    let is_behind = |node, step| evidence.exemptions.covers(Reason::Behind, node, step);
-    let exempt = subscriber.moves.iter().find(|one| one.steps.clone().any(|step| is_behind(one.node, step)));
+    let exempt = subscriber.moves.iter().find(|one| {
+        let reason = if one.is_return { Reason::CutOff } else { Reason::Behind };
+        one.steps.clone().any(|step| evidence.exemptions.covers(reason, one.node, step))
+    });
     &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |one| one.arrivals)]
 }
 
 fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
     let sent = evidence.load.numbers.get(number);
     sent.is_some_and(|sent| evidence.exemptions.covers(Reason::OwnMessagesElsewhere, sent.node, sent.sent_at))
+}
+
+/// Returns true for a record that may be lost with its only replica, and still wait in the outbox on an old image.
+fn may_return_from_image(evidence: &Evidence<'_>, number: Number) -> bool {
+    let Some(sent) = evidence.load.numbers.get(number) else { return false };
+    let in_outbox = sent.sent_at..sent.sent_at + SECOND / 2;
+    in_outbox.into_iter().any(|step| evidence.exemptions.covers(Reason::OnlyReplica, sent.node, step))
 }
 
 fn in_order(numbers: &Numbers, who: &str, arrivals: impl Iterator<Item = Number>) -> Verdict {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
+use primer::cluster::LOST_MS;
 use primer_harness::wire::{self, Connect, Version};
 
 use super::{
@@ -63,8 +64,9 @@ pub(crate) fn persistent(id: &str) -> Connect {
     wire::connect(Version::V5, id).clean(false).session_expiry(3600)
 }
 
-/// A change to another node.
+/// A change to another node, or a return to a node that was off so long that others have taken the session over.
 pub(crate) struct Move {
+    pub(crate) is_return: bool,
     pub(crate) node: usize,
     /// Steps from the CONNECT to the CONNACK.
     pub(crate) steps: RangeInclusive<u64>,
@@ -122,9 +124,12 @@ impl Subscriber {
     }
 
     fn reconnect(&mut self, world: &World, node: usize) {
+        let is_return = node == self.client.node;
+        let was_taken_over =
+            self.closed_at.is_some_and(|closed_at| world.steps >= closed_at + LOST_MS * SECOND / 1_000);
         // A subscriber that was away has got nothing at its first node.
-        if node != self.client.node && self.role.habit != Habit::Away {
-            self.moves.push(Move { node, steps: world.steps..=world.steps, arrivals: self.arrivals.len() });
+        if (!is_return || was_taken_over) && self.role.habit != Habit::Away {
+            self.moves.push(Move { is_return, node, steps: world.steps..=world.steps, arrivals: self.arrivals.len() });
         }
         self.client.dial(world, node, persistent(self.role.name));
     }

@@ -171,13 +171,21 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         break_card(world, error);
         drop(devices);
         assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers do not wait for the disk");
-        let _back = device(world, world.all().end - 1, "back");
+        let mut back = device(world, world.all().end - 1, "back");
+        let mut expected = vec!["dead"];
+        // A cluster has retained the will in spite of the card, so the device has to replace it.
+        if world.all().len() > 1 {
+            back.send(&wire::publish(Version::V5, "n/back", b"online").retain().qos(1, 1).build());
+            expected.push("online");
+        }
         world.run(SECOND);
         mend_card(world);
         for at in world.all() {
             world.run(2 * SECOND);
             let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("n/#", 1)]);
-            assert_eq!(receive(world, &mut reader, 1), ["dead"]);
+            let mut retained = receive(world, &mut reader, expected.len());
+            retained.sort();
+            assert_eq!(retained, expected);
             world.run(SECOND / 4);
             assert_eq!(reader.next(), None, "the will of a client that is back");
         }

@@ -31,7 +31,7 @@ const SENSOR: &str = "sensor";
 
 const STEPS: u64 = 4 * SECOND;
 
-/// Steps after the last publish. The messages of `x` can fill the link, and others then wait behind them.
+/// Steps after the last publish. The broker reads the rest of what `x` has sent at the pace of the links.
 const SETTLING: u64 = 30 * SECOND;
 
 fn comes(user: &str, client_id: &str) -> Connect {
@@ -135,6 +135,24 @@ fn honest_publish(step: u64) -> Vec<u8> {
     publish.qos(1, u16::try_from(step + 1).unwrap()).build()
 }
 
+fn access(memory_bytes_max: usize) -> Access {
+    let folder = ScratchDir::new("hostile");
+    folder.write("acl", ACL);
+    let rights = Guard::load(AccessOptions { acl_file: Some(folder.file("acl")), ..AccessOptions::default() });
+    Access { rights: rights.unwrap(), memory_bytes_max }
+}
+
+/// Restarts all nodes with access rules, and with sockets that take as many unsent bytes as those of the real program.
+fn restart_with(world: &mut World, access: &Access) {
+    world.network.lock().buffer_bytes = 128 << 10;
+    for at in world.all() {
+        world.kill(at);
+        world.machines[at].access = Some(access.clone());
+        world.boot(at);
+    }
+    world.await_whole();
+}
+
 /// Runs the site, and returns what each honest client has received.
 fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -> Vec<Vec<String>> {
     let world = &mut World::start_with(seed, &vec![FEATURE_LEVEL; nodes], [].into(), Observers::default());
@@ -143,10 +161,8 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
         dedupe_window: std::time::Duration::from_secs(600),
         ..Definition::default()
     };
+    restart_with(world, access);
     for at in world.all() {
-        world.kill(at);
-        world.machines[at].access = Some(access.clone());
-        world.boot(at);
         world.with(at, |node| node.define("jobs", jobs.clone()).and_then(|()| node.queue("jobs")).unwrap());
     }
     world.await_whole();
@@ -179,10 +195,7 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
 
 /// Runs the site of a seed without and with `x`, whose largest payloads have `bytes_max`.
 fn compare(world: &World, bytes_max: usize) {
-    let folder = ScratchDir::new("hostile");
-    folder.write("acl", ACL);
-    let rights = Guard::load(AccessOptions { acl_file: Some(folder.file("acl")), ..AccessOptions::default() });
-    let access = Access { rights: rights.unwrap(), memory_bytes_max: MEMORY_BYTES_MAX };
+    let access = access(MEMORY_BYTES_MAX);
     let hostile = Hostile { dice: Dice::new(world.seed, "hostile"), connections: Vec::new(), pid: 0, bytes_max };
     let [alone, beside] = [None, Some(hostile)].map(|hostile| run(world.seed, world.machines.len(), &access, hostile));
     assert!(alone.iter().all(|got| got.len() as u64 >= STEPS / 20), "{alone:?}");
@@ -196,15 +209,79 @@ fn a_hostile_user_changes_nothing_for_the_others() {
     simulate(8, FEATURE_LEVEL, |world| compare(world, 2_000));
 }
 
-/// Regression: `x` spent the memory with messages that it did not acknowledge, and with large messages in place of
-/// small ones. A message of `y` was then dropped. These two seeds have room on their links.
+/// Regression: `x` spent the memory with messages that it did not acknowledge, with large messages in place of small
+/// ones, and with retained messages for many filters. It filled the links, also by leaving its share groups. Messages
+/// of `y` were then dropped or repeated, and `x` could take the client identifiers of others.
 #[test]
-fn a_hostile_user_leaves_memory_for_the_others() {
-    simulate(2, FEATURE_LEVEL, |world| compare(world, 100_000));
+fn a_hostile_user_leaves_memory_and_links_for_the_others() {
+    simulate(12, FEATURE_LEVEL, |world| compare(world, 100_000));
 }
 
+/// Regression: the messages of `x` filled the link with 16 MiB, and those of `y` waited 13 s behind them.
 #[test]
-#[ignore = "fails: users have no shares of the links between nodes yet"]
-fn a_user_who_fills_the_links_changes_nothing_for_the_others() {
-    simulate(16, FEATURE_LEVEL, |world| compare(world, 100_000));
+fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
+    const FLOOD: u16 = 300;
+    for (qos, is_retained, user) in [(0, false, "y"), (0, true, "y"), (1, false, "y"), (1, false, "x")] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        restart_with(world, &access(256 << 20));
+        let mut sinks = [0, 1].map(|at| world.connect(at, comes("x", &format!("sink{at}")), &[("dev/x/p/#", 0)]));
+        let mut screen = world.connect(1, comes("office", "screen"), &[("dev/+/alarm", 1)]);
+        let mut sensor = world.connect(0, comes(user, SENSOR), &[]);
+        let mut cameras = [0, 1, 2].map(|number| world.connect(0, comes("x", &format!("camera{number}")), &[]));
+        for pid in 1..=FLOOD {
+            let picture = wire::publish(Version::V5, &format!("dev/x/p/{pid}"), &[7; 40_000]);
+            let picture = if qos == 0 { picture } else { picture.qos(qos, pid) };
+            let picture = if is_retained { picture.retain() } else { picture };
+            cameras[usize::from(pid) % 3].send(&picture.build());
+        }
+        let mut pictures = [0; 2];
+        let mut count_pictures = || {
+            for (sink, count) in sinks.iter_mut().zip(&mut pictures) {
+                *count += std::iter::from_fn(|| sink.next()).count();
+            }
+            for camera in &mut cameras {
+                while camera.next().is_some() {}
+            }
+            pictures
+        };
+        for _ in 0..3 * SECOND {
+            world.step();
+            count_pictures();
+        }
+        let is_held_back = count_pictures()[0] < usize::from(FLOOD);
+        assert_eq!(is_held_back, qos > 0 || is_retained, "QoS 0 goes on for local subscribers");
+        let case = format!("QoS {qos}, retained: {is_retained}, sensor of {user}");
+        for pid in 1..=3 {
+            sensor.send(&wire::publish(Version::V5, &format!("dev/{user}/alarm"), b"fire").qos(1, pid).build());
+            let alarm = world.within(SECOND / 2, |_| {
+                count_pictures();
+                screen.next()
+            });
+            assert!(alarm.is_some(), "{case}");
+        }
+        for _ in 0..30 * SECOND {
+            world.step();
+            count_pictures();
+        }
+        assert_eq!(count_pictures(), [usize::from(FLOOD); 2], "{case}");
+    }
+}
+
+/// The last publishes of an ending connection do not pass the share, and the DISCONNECT behind them still counts.
+#[test]
+fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    restart_with(world, &access(256 << 20));
+    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
+    let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);
+    let mut camera = world.connect(0, comes("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
+    for pid in 1..=20 {
+        camera.send(&wire::publish(Version::V5, "dev/x/picture", &[7; 40_000]).qos(1, pid).build());
+    }
+    camera.send(&wire::disconnect());
+    world.run(5);
+    let _successor = world.connect(0, comes("x", "camera"), &[]);
+    assert_eq!(world.within(5 * SECOND, |_| watcher.next()), None);
+    let acknowledged = std::iter::from_fn(|| camera.next()).filter(|packet| packet.reason() == Some(0)).count();
+    assert!(acknowledged < 20, "the connection has ended while it waited");
 }

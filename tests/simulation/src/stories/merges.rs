@@ -155,6 +155,80 @@ fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
     assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
 }
 
+/// Regression: a new topic got no row at a full disk, so nothing told that its subscriber had a value.
+#[test]
+fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    fill_disk(world, 1);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    retain(world, 1, "valve", "open", 1);
+    world.run(2 * SECOND);
+    retain(world, 0, "valve", "", 0);
+    world.heal();
+    world.run(10 * SECOND);
+    assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
+}
+
+/// Regression: the box went on from the time of its power cut, so its later value lost against one from its absence.
+#[test]
+fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value() {
+    for is_clock_set_in_cut in [false, true] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        world.run(2 * SECOND);
+        world.cut_power(1);
+        world.run(20 * SECOND);
+        retain(world, 0, "valve", "open", 1);
+        retain(world, 0, "alarm", "on", 1);
+        world.cut_off(0);
+        world.machines[1].clock.set_to_1970();
+        world.boot(1);
+        world.run(5 * SECOND);
+        retain(world, 1, "valve", "closed", 1);
+        retain(world, 1, "alarm", "", 1);
+        retain(world, 1, "lamp", "off", 1);
+        world.run(2 * SECOND);
+        retain(world, 0, "lamp", "on", 1);
+        if is_clock_set_in_cut {
+            world.machines[1].clock.set_ahead(0);
+        }
+        world.run(2 * SECOND);
+        world.heal();
+        world.run(5 * SECOND);
+        for at in world.all() {
+            let mut newcomer = world.connect(at, clean(""), &[("+", 1)]);
+            let mut retained = payloads(world, &mut newcomer);
+            retained.sort();
+            assert_eq!(retained, ["closed", "on"], "node{at}, {is_clock_set_in_cut}");
+        }
+    }
+}
+
+/// Regression: the box dated the will by its start, and the will beat what the device had said elsewhere since.
+#[test]
+fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
+    for has_battery in [true, false] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
+        retain(world, 1, "state", "online", 1);
+        world.run(2 * SECOND);
+        world.cut_power(1);
+        world.run(10 * SECOND);
+        retain(world, 0, "state", "sleeping", 1);
+        world.cut_off(0);
+        if !has_battery {
+            world.machines[1].clock.set_to_1970();
+        }
+        world.boot(1);
+        world.run(10 * SECOND);
+        let mut local = world.connect(1, clean(""), &[("state", 1)]);
+        assert_eq!(payloads(world, &mut local), ["offline"]);
+        world.heal();
+        assert_eq!(payloads(world, &mut local), ["sleeping"], "with a battery: {has_battery}");
+    }
+}
+
 /// Regression: a node without a message for the topic acknowledged from memory, and its restart brought the value back.
 #[test]
 fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {

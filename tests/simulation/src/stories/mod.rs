@@ -10,6 +10,7 @@ mod leaving;
 mod logs;
 mod merges;
 mod outages;
+mod schedules;
 mod sickness;
 mod take_overs;
 mod upgrade;

@@ -28,6 +28,9 @@ const FAST_BYTES: usize = 1 << 14;
 /// The same for a slow cable: 160 kbit/s.
 pub(crate) const SLOW_BYTES: usize = 200;
 
+/// Size of a socket's buffer that holds all bytes of a run.
+const WHOLE_RUN_BYTES: usize = 1 << 24;
+
 /// Most bytes that pass together where large packets are lost.
 const SMALL_PACKET_BYTES: usize = 1400;
 
@@ -38,7 +41,11 @@ pub(crate) struct Socket(DuplexStream);
 impl Socket {
     /// Returns both ends of a connection.
     pub(crate) fn pair() -> (Self, DuplexStream) {
-        let (near, far) = duplex(1 << 24);
+        Self::pair_with(WHOLE_RUN_BYTES)
+    }
+
+    fn pair_with(buffer_bytes: usize) -> (Self, DuplexStream) {
+        let (near, far) = duplex(buffer_bytes);
         (Self(near), far)
     }
 
@@ -81,6 +88,8 @@ struct Plug {
 
 #[derive(Debug)]
 pub(crate) struct Network {
+    /// Size of the buffers at the ends of new cables. With small ones, each node has to keep reading.
+    pub(crate) buffer_bytes: usize,
     /// Machines that have power.
     listeners: BTreeMap<usize, (NodeId, mpsc::Sender<PeerStream>)>,
     cables: Vec<[Plug; 2]>,
@@ -95,6 +104,7 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn new(dice: Dice, trace: Trace) -> Self {
         Self {
+            buffer_bytes: WHOLE_RUN_BYTES,
             listeners: BTreeMap::new(),
             cables: Vec::new(),
             for_remote: Vec::new(),
@@ -136,7 +146,7 @@ impl Network {
     /// Lays a cable, and returns its ends at the two machines.
     fn connect(&mut self, machines: [usize; 2]) -> [DuplexStream; 2] {
         let [(one, near), (other, far)] = machines.map(|machine| {
-            let (socket, stream) = Socket::pair();
+            let (socket, stream) = Socket::pair_with(self.buffer_bytes);
             (Plug { machine, socket, stuck: Vec::new() }, stream)
         });
         self.cables.push([one, other]);

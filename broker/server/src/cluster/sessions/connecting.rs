@@ -26,7 +26,7 @@ use crate::{
     access::Identity,
     cluster::client_ids,
     hub::Hub,
-    limits::{MOVE_PATIENCE, REPLICA_TURN},
+    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_PATIENCE, REPLICA_TURN},
     session::{SessionState, SharedSession, will::Will},
 };
 
@@ -42,6 +42,22 @@ pub(crate) async fn await_nodes(hub: &Hub, stream: &mut (impl AsyncRead + Unpin)
     hub.replication.awake(&hub.plane.clock).await;
     let may_be_gone = rest.is_empty() && begun.elapsed() >= REPLICA_TURN;
     !(may_be_gone && matches!(timeout(REPLICA_TURN, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
+}
+
+/// Charges the user of a client with the rows about the connection. Large rows wait for the user's share of the links.
+pub(crate) async fn use_links(hub: &Hub, identity: &Identity, will: Option<&Will>) {
+    let Some(cluster) = hub.plane.node.cluster() else { return };
+    let share = hub.parties.link_share(identity);
+    // The will crosses twice: in its row, and when it is published.
+    let will_bytes = will.map_or(0, |will| 2 * will.bytes());
+    let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
+    while bytes > MODEST_BYTES_MAX
+        && let Some(renewed) = cluster.await_share(&share)
+    {
+        // Room on a link is never refused.
+        let _ = renewed.wait().await;
+    }
+    cluster.charge(&share, bytes);
 }
 
 /// Moves the persistent session of a client to the local node, if there is such a session elsewhere.

@@ -49,6 +49,11 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let _ = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TURN));
     }
     let messages = read(&hub, &session, page.unwrap_or_default()).await;
+    let bytes = messages.iter().map(|(_, message, _)| message.len()).sum();
+    while let Some(room) = hub.replication.await_links() {
+        // Room on a link is never refused.
+        let _ = room.wait().await;
+    }
     let report = {
         let mut state = session.lock();
         let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
@@ -62,6 +67,7 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let all = vec![Addressee { client_id, epoch, actor, number, note, ..Addressee::default() }];
         last = Some(cluster.send_copy(to, message, &Addressees { all, is_repair: true }, &mut wakers));
     }
+    hub.replication.charge_links(bytes);
     wakers.into_iter().for_each(Waker::wake);
     // The next page is requested once this page is stored, which leaves the link and the disk to publishers in between.
     if let Some(last) = last {

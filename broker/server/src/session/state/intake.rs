@@ -112,7 +112,8 @@ impl SessionState {
         // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
         // are refused only at twice the share. Until then, the oldest messages of this session are dropped instead.
         let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));
-        if self.membership.is_at_its_end(&hub.plane.budget) || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
+        let is_at_its_end = self.membership.is_at_its_end(&hub.plane.budget, burst.first().len());
+        if is_at_its_end || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
             self.count_drops(hub, Reason::MemoryFull, which.len() as u64);
             which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
             return;

@@ -156,6 +156,7 @@ impl SessionState {
                 self.count_dropped(hub);
                 return true; // counted; the message exceeds the bounds of the queue, or those in flight fill it
             }
+            self.account(hub); // the pump stops at the share of the user
             self.pump(hub, now_ms);
             return true;
         }

@@ -1,0 +1,93 @@
+//! Use of the links to other nodes by a connection. A user who has spent the [`LinkShare`] is not read for a while.
+
+use std::sync::Arc;
+
+use primer::cluster::LinkShare;
+use primer_mqtt::codec::packet::Packet;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Connection;
+use crate::{
+    limits::{LINK_BYTES_PER_BYTE_MAX, MODEST_BYTES_MAX},
+    publish::batch::Batch,
+};
+
+#[derive(Debug)]
+pub(super) struct LinkUse {
+    share: Arc<LinkShare>,
+    /// Last busy period in which this connection has added to the links, and the bytes that it has sent in it.
+    period: u64,
+    bytes: usize,
+    /// True if the last read has ended at a packet that waits for the share.
+    is_waiting: bool,
+    /// True once the connection has to end, and cannot wait any more.
+    is_cut_short: bool,
+}
+
+impl LinkUse {
+    const fn bytes_in(&self, period: u64) -> usize {
+        if period == self.period { self.bytes } else { 0 }
+    }
+}
+
+/// Terms on which the packets of one read are handled.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Admission {
+    is_share_spent: bool,
+    /// True if the packets that would have to wait are dropped.
+    pub(super) is_cut_short: bool,
+    /// [`Cluster::busy_bytes`](primer::cluster::Cluster::busy_bytes) before the read.
+    busy_bytes: u64,
+}
+
+impl Admission {
+    /// Returns true if a packet has to wait, with all behind it. A client that only subscribes is never held up.
+    pub(super) const fn holds_back(self, packet: &Packet<'_>) -> bool {
+        self.is_share_spent && matches!(packet, Packet::Publish(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
+    pub(super) fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> Admission {
+        let Some(cluster) = self.hub.plane.node.cluster() else { return Admission::default() };
+        let first_use = || {
+            let share = self.hub.parties.link_share(&self.identity);
+            Box::new(LinkUse { share, period: 0, bytes: 0, is_waiting: false, is_cut_short: false })
+        };
+        let own = self.link_use.get_or_insert_with(first_use);
+        own.is_waiting = false;
+        batch.link_share = Some(Arc::clone(&own.share));
+        let is_modest = |period| own.bytes_in(period) + len <= MODEST_BYTES_MAX;
+        let is_share_spent = cluster.spent_period(&own.share).is_some_and(|period| !is_modest(period));
+        let is_cut_short = own.is_cut_short;
+        Admission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
+    }
+
+    /// Stops reading until the user has a share again.
+    pub(super) fn await_link_share(&mut self) {
+        let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
+        own.is_waiting = true;
+        cluster.await_share(&own.share).into_iter().for_each(|renewed| self.pause_until(renewed));
+    }
+
+    /// Gives up the publishes of an ending connection if they wait for the share. None of them has an acknowledgement.
+    /// The other packets are still handled, because a DISCONNECT cancels the will.
+    pub(super) fn stop_waiting_for_links(&mut self) {
+        if let Some(own) = &mut self.link_use {
+            own.is_cut_short |= own.is_waiting;
+        }
+    }
+
+    /// Charges the user with what `len` bytes of input have added to busy links.
+    pub(super) fn charge_links(&mut self, admission: Admission, len: usize) {
+        let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
+        // Other threads add bytes too.
+        let added = (cluster.busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
+        if added > 0 {
+            let period = cluster.charge(&own.share, added as usize);
+            own.bytes = own.bytes_in(period) + len;
+            own.period = period;
+        }
+    }
+}
