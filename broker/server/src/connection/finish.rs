@@ -66,7 +66,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if std::mem::take(&mut self.has_rest) {
                 self.work_on_pending()?;
             }
-            self.stop_waiting_for_links();
+            if self.stop_waiting_for_links() {
+                continue; // the next read may find the end of the stream, so the packets that wait come first
+            }
             match self.read_once(cx) {
                 Poll::Pending => return Ok(!self.has_rest),
                 Poll::Ready(read) => self.last_bytes = self.last_bytes.saturating_sub(read?),

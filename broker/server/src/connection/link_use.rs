@@ -41,7 +41,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Returns true if a packet has to wait, with all behind it. A client that only subscribes is never held up.
+    /// Returns true if a packet has to wait, with all behind it. Acknowledgements and pings before it pass.
     pub(super) const fn holds_back(self, packet: &Packet<'_>) -> bool {
         self.is_share_spent && matches!(packet, Packet::Publish(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_))
     }
@@ -72,11 +72,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Gives up the publishes of an ending connection if they wait for the share. None of them has an acknowledgement.
-    /// The other packets are still handled, because a DISCONNECT cancels the will.
-    pub(super) fn stop_waiting_for_links(&mut self) {
-        if let Some(own) = &mut self.link_use {
-            own.is_cut_short |= own.is_waiting;
-        }
+    /// The other packets are still handled, because a DISCONNECT cancels the will. Returns true if packets wait.
+    pub(super) fn stop_waiting_for_links(&mut self) -> bool {
+        let Some(own) = self.link_use.as_mut().filter(|own| own.is_waiting) else { return false };
+        own.is_cut_short = true;
+        true
     }
 
     /// Charges the user with what `len` bytes of input have added to busy links.

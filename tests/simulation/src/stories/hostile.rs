@@ -285,3 +285,21 @@ fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {
     let acknowledged = std::iter::from_fn(|| camera.next()).filter(|packet| packet.reason() == Some(0)).count();
     assert!(acknowledged < 20, "the connection has ended while it waited");
 }
+
+/// Regression: the connection found the end of its stream before it had handled the packets that waited.
+#[test]
+fn a_publisher_that_closes_while_it_waits_for_its_share_leaves_no_will() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    restart_with(world, &access(256 << 20));
+    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
+    let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);
+    let mut flood = world.connect(0, comes("x", "flood"), &[]);
+    let mut camera = world.connect(0, comes("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
+    let picture = |pid, bytes| wire::publish(Version::V5, "dev/x/picture", &vec![7; bytes]).qos(1, pid).build();
+    (1..=3).for_each(|pid| flood.send(&picture(pid, 500_000)));
+    world.run(2);
+    // The answer to the ping cannot be written, and so the connection has to end at once.
+    camera.send(&[wire::pingreq(), picture(1, 4_000), wire::disconnect()].concat());
+    drop(camera);
+    assert_eq!(world.within(5 * SECOND, |_| watcher.next()), None);
+}
