@@ -201,6 +201,46 @@ fn a_home_on_an_old_image_takes_the_latest_exchanges_that_any_node_has() {
     }
 }
 
+/// Lets a client exchange messages with itself, so that the replicas of its node have to wait for their next turn.
+fn keep_busy(world: &mut World, lamp: &mut Connection) {
+    for pid in 1..=5 {
+        lamp.send(&wire::publish(Version::V5, "light", b"on").qos(1, pid).build());
+        world.run(1);
+        while let Some(packet) = lamp.next() {
+            if let Packet::Publish(message) = packet {
+                lamp.send(&wire::puback(message.pid.unwrap()));
+            }
+        }
+    }
+}
+
+/// Regression: the home had stored that the message was gone, and not yet that it was done. The follower had stored the
+/// exchange, and not yet the message. As the next home, it waited for ever for a message that nobody had.
+#[test]
+fn a_follower_that_knows_an_exchange_without_its_message_sends_the_pubrel_after_a_power_cut_of_all() {
+    for (origin, follower, steps) in (1..=5).flat_map(|steps| [(1, 2, steps), (2, 1, steps)]) {
+        let (mut world, mut meter) = start(3);
+        let mut lamp = world.connect(0, persistent("lamp"), &[("light", 1)]);
+        let mut publisher = world.connect(origin, wire::connect(Version::V5, ""), &[]);
+        world.network.lock().links.cut.insert((origin, follower));
+        publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(2, 1).build());
+        let Packet::Publish(message) = world.until("the message", |_| meter.next()) else { panic!("no PUBLISH") };
+        let pid = message.pid.unwrap();
+        world.run(SECOND / 5);
+        world.machines[follower].set_disk_hangs(true);
+        keep_busy(&mut world, &mut lamp);
+        meter.send(&wire::pubrec(pid));
+        world.run(steps);
+        world.all().for_each(|at| world.cut_power_losing_unsynced(at));
+        world.heal();
+        world.boot(follower);
+        let mut meter = world.connect(follower, persistent("meter"), &[]);
+        world.boot(origin);
+        world.boot(0);
+        world.until("the PUBREL or the message", |_| meter.next());
+    }
+}
+
 #[test]
 fn an_exchange_that_has_moved_is_no_orphan() {
     let (mut world, mut meter) = start(3);

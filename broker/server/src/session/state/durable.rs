@@ -297,6 +297,7 @@ impl SessionState {
         let delivered = match step {
             Step::Delivered { position, reason } => {
                 self.end_delivery(hub, position, reason);
+                self.store_done_now();
                 Some(reason)
             }
             _ => None,

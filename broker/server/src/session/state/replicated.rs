@@ -4,7 +4,7 @@ use primer::{
     cluster::{
         NodeId,
         replica::{
-            Dot, DotSet, Purpose, Report, new_actor,
+            Dot, DotSet, Purpose, Replica, Report, new_actor,
             ownership::Moving,
             wire::{Message as _, Runs, SessionReport},
         },
@@ -142,9 +142,7 @@ impl SessionState {
         let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
         // Messages that came and went without a write do not justify one now.
         let must_write = self.durable.as_mut().is_some_and(|durable| std::mem::take(&mut durable.has_stored_gone));
-        for (actor, done) in replica.messages.take_unstored() {
-            store_done(&mut self.durable, actor, &done, must_write);
-        }
+        store_changed_done(&mut self.durable, &mut replica.messages, must_write);
         if let (Some(durable), Some(missing)) = (&mut self.durable, replica.messages.take_unstored_gaps()) {
             // Not worth a write of its own, because it matters only beside a later message that is written.
             let value = Runs::from(missing).encode_to_vec().into();
@@ -159,6 +157,14 @@ impl SessionState {
         self.count_dropped(hub); // also notifies the store
         self.account(hub);
         reports.into_iter().map(|(node, report)| (node, self.encode(hub, &report))).collect()
+    }
+
+    /// Adds the done messages to the commit of a PUBREC. A later home that knows the exchange without its message waits
+    /// until a node has the message, or says that it is done. The disk must always allow one of the two.
+    pub(super) fn store_done_now(&mut self) {
+        if let Some(replica) = &mut self.replica {
+            store_changed_done(&mut self.durable, &mut replica.messages, true);
+        }
     }
 
     /// Returns a report with the name and the exchanges of the session.
@@ -297,6 +303,12 @@ impl SessionState {
         if let Some(will) = self.will.as_ref().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
             hub.replication.forget_will(&self.client_id, will);
         }
+    }
+}
+
+fn store_changed_done(durable: &mut Option<Box<durable::Durable>>, messages: &mut Replica, must_write: bool) {
+    for (actor, done) in messages.take_unstored() {
+        store_done(durable, actor, &done, must_write);
     }
 }
 
