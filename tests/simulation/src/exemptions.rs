@@ -30,6 +30,9 @@ pub(crate) enum Reason {
     OnlyCopyOfWill,
     /// Two nodes have failed: one has lost its disk, and the other has not written the copies of its last moments.
     Unwritten,
+    /// The node's disk took no writes, and another node lost its power just after this CONNECT. The CONNACK waits for
+    /// no other disk, so the will was in memory at both (decision 0066).
+    ConnectUnwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,
     /// The node has started with a wrong clock and could not ask another node, so it did not know the time. Changes of
@@ -82,6 +85,13 @@ impl Exemptions {
                 }
                 fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
                 _ => {}
+            }
+            if stops_writing(spell.fault) {
+                let others = (0..schedule.nodes).filter(|other| *other != node);
+                let ends = others.flat_map(|other| restarts(schedule, other)).map(|off| off.start);
+                for end in ends.filter(|end| spell.steps.contains(end)) {
+                    all.add(Reason::ConnectUnwritten, node, end.saturating_sub(FOLLOWER_LAG)..end);
+                }
             }
             if spell.fault == Fault::NeverReturns {
                 all.add(Reason::MayHaveClients, node, spell.steps_off());

@@ -39,11 +39,12 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
             key: None,
             hops: batch.hops,
         };
-        if batch.has_publisher() || collector.is_awaited() {
-            collector.count(index, append(hub, batch, appender, &parts, origin, one.qos));
-        } else if let Err(why) = appender.append_with(&hub.plane.node, &parts, origin, &mut batch.draft) {
-            collector.count(index, Delivered::Queued(Err(why))); // a will is then published again
-        }
+        let delivered = if batch.has_publisher() || collector.is_awaited() {
+            append(hub, batch, appender, &parts, origin, one.qos)
+        } else {
+            append_through_outbox(hub, batch, appender, &parts, origin, one.qos)
+        };
+        collector.count(index, delivered);
     }
 }
 
@@ -84,4 +85,21 @@ fn append(
             }
         }
     }
+}
+
+/// Appends a will or a delayed message, which leaves its old place in the commit of the batch.
+fn append_through_outbox(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    appender: &Arc<Appender>,
+    parts: &Parts<'_>,
+    origin: Origin<'_>,
+    qos: QoS,
+) -> Delivered {
+    let node = &hub.plane.node;
+    if let Err(why) = appender.append_with(node, parts, origin, &mut batch.draft) {
+        return Delivered::Queued(Err(why)); // a will is then published again
+    }
+    let forwarded = (qos != QoS::AtMostOnce).then(|| appender.when_forwarded(node)).flatten();
+    batch.elsewhere(forwarded.map_or(Receivers::None, Receivers::Awaited))
 }

@@ -251,7 +251,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     }
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
         packet.filters.iter().for_each(|(whole, _)| durable.remove(schema::filter_key(whole)));
-        let has_removed = codes.contains(&ReasonCode::SUCCESS.0);
+        let has_removed = codes.contains(&ReasonCode::SUCCESS.0) || is_in_cut(hub);
         let group = if has_removed { durable.submit_filters(journal) } else { durable.submit(journal) };
         durable.hold(group, held);
     }
@@ -262,8 +262,8 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
     let journal = hub.plane.journal().filter(|journal| journal.is_read_only());
     let Some((journal, durable)) = journal.zip(state.durable.as_ref()) else { return false };
-    let mut filters = packet.filters.iter();
-    if !filters.any(|(whole, _)| state.subscriptions.contains(whole)) && !durable.has_unsaved_filters(journal) {
+    let removes_any = packet.filters.iter().any(|(whole, _)| state.subscriptions.contains(whole)) || is_in_cut(hub);
+    if !removes_any && !durable.has_unsaved_filters(journal) {
         return false;
     }
     let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
@@ -274,6 +274,11 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
         state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
     }
     true
+}
+
+/// Returns true while a member is away. A session may then have subscriptions there that this node does not know.
+fn is_in_cut(hub: &Hub) -> bool {
+    hub.plane.node.cluster().is_some_and(|cluster| !cluster.is_whole())
 }
 
 /// Tells the cluster about changed subscriptions, each with its stored value; `None` after a removal. Returns the

@@ -52,7 +52,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             presence: peer.presence,
             is_unsteady: peer.life.is_unsteady,
             is_slow: peer.life.is_slow || peer.life.is_slow_there && peer.presence == Presence::Steady,
-            is_syncing: peer.presence == Presence::Steady && !peer.life.has_told,
+            is_syncing: peer.presence == Presence::Steady && (!peer.life.has_told || peer.life.is_resuming),
             through: match peer.sending {
                 Some(Path::Relay(through)) => Some(through),
                 _ => None,

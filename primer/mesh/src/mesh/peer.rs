@@ -79,6 +79,8 @@ pub(super) struct Life {
     /// True while a [`Difference`](crate::feed::Difference) is requested from the peer.
     pub(super) is_comparing: bool,
     pub(super) merge: Merge,
+    /// True from the end of a short silence until the end of the merge.
+    pub(super) is_resuming: bool,
     /// True if the peer has left the cluster, and its connection is about to end.
     pub(super) has_left: bool,
     /// Nodes that the peer knows and does not reach directly.
@@ -114,7 +116,7 @@ pub(super) struct Life {
     pub(super) is_slow_there: bool,
 }
 
-/// Progress of the merge with which each new path to a peer begins.
+/// Progress of the merge with which each new path to a peer begins, and each silence ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Merge {
     /// Rows are on their way in both directions. The peer has to confirm the own rows up to this number.

@@ -71,8 +71,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         } else if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNSTEADY_MS) {
             peer.life.is_unsteady = false;
         }
-        if std::mem::replace(&mut peer.presence, presence) == presence {
+        let before = std::mem::replace(&mut peer.presence, presence);
+        if before == presence {
             return;
+        }
+        if (before, presence) == (Presence::Quiet, Presence::Steady) {
+            // Nobody has waited for the rows of the silence, and heartbeats overtake them on the same connection.
+            peer.life.merge = Merge::Rows(self.feed.written());
+            peer.life.is_resuming = true;
         }
         self.has_member_change = true;
         peer.steady_since_ms = Some(now_ms).filter(|_| presence == Presence::Steady);
@@ -117,7 +123,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 life.merge = Merge::Backlog;
                 self.compare_with(node);
             }
-            Merge::Backlog => life.merge = Merge::Done,
+            Merge::Backlog => {
+                life.merge = Merge::Done;
+                life.is_resuming = false;
+            }
             Merge::Rows(_) | Merge::Done => {}
         }
     }

@@ -60,6 +60,11 @@ impl CatchUp {
         self.must_ask = true;
     }
 
+    /// Makes sure that a node that has just returned is asked before the search ends.
+    pub(super) const fn handle_new_view(&mut self) {
+        self.ask_at_ms = Some(0);
+    }
+
     /// Records missing messages, which are usually on their way.
     pub(super) fn add_gaps(&mut self, now_ms: u64, gaps: &DotSet) {
         if self.gaps.is_empty() {

@@ -139,6 +139,7 @@ impl Replica {
         self.placement = view.checksum(&self.holders);
         self.owed.clear();
         self.gaps.handle_new_view();
+        self.catch_up.iter_mut().for_each(|catch_up| catch_up.handle_new_view());
         self.order.handle_change();
         if !self.leftovers.is_empty() {
             self.untold.extend(self.done.runs().map(|(first, _)| first.actor));

@@ -17,15 +17,15 @@ use primer_core::{address::Address, commit::Refused, message::Parts};
 use primer_mesh::log::wire::{Append, Receipt, Submission};
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
     copies::{self, Waiters},
     error::LogError,
     limits::{
-        BACKLOG_BYTES_MAX, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, RECORD_OVERHEAD_BYTES,
-        REQUEST_BYTES,
+        BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, RECORD_OVERHEAD_BYTES,
+        REQUEST_BYTES, RETRY,
     },
     logs::Logs,
     outbox, record,
@@ -54,6 +54,8 @@ pub struct Appender {
     /// Earliest time of the next warning about duplicates.
     warn_at_ms: AtomicU64,
     waiters: Arc<Waiters>,
+    /// Confirmation of [`Self::when_forwarded`] whose wait has not begun, and which further callers can share.
+    next_forwarding: Mutex<Option<Arc<Confirmation>>>,
     /// Locked by the task that empties the outbox.
     pub(super) draining: tokio::sync::Mutex<()>,
 }
@@ -198,6 +200,7 @@ impl Appender {
             has_record: Notify::new(),
             warn_at_ms: AtomicU64::new(0),
             waiters: Arc::default(),
+            next_forwarding: Mutex::default(),
             draining: Default::default(),
         })
     }
@@ -243,6 +246,27 @@ impl Appender {
             outbox::push_in_draft(node, &self.log, &request, draft)
         };
         self.prepare(message, origin).and_then(push).inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+    }
+
+    /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
+    /// far, or is out of reach; `None` without a cluster. The outbox is on one disk only, so the other nodes have to
+    /// keep their copies of a will or a delayed message until then.
+    #[must_use]
+    pub fn when_forwarded(self: &Arc<Self>, node: &Node) -> Option<Arc<Confirmation>> {
+        node.cluster()?;
+        let mut next = self.next_forwarding.lock();
+        let confirmation = next.get_or_insert_with(|| {
+            node.logs().spawn(Arc::clone(self).confirm_forwarding(node.clone()));
+            Confirmation::of(1)
+        });
+        Some(Arc::clone(confirmation))
+    }
+
+    async fn confirm_forwarding(self: Arc<Self>, node: Node) {
+        sleep(RETRY).await; // the wills of one failed switch share a wait
+        let confirmation = self.next_forwarding.lock().take();
+        outbox::await_empty(&node, &self, OUTBOX_PATIENCE).await;
+        confirmation.inspect(|confirmation| confirmation.confirm(Ok(())));
     }
 
     pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
@@ -377,7 +401,8 @@ impl Appender {
         if short == Short::Reject && copies::is_chain_short(node, &self.log) {
             return Err(Refused::TooFewCopies);
         }
-        let is_behind = self.has_outbox && !outbox::catch_up(node, self).await;
+        // Without this wait, steady publishers could keep the outbox in use for ever.
+        let is_behind = self.has_outbox && !outbox::await_empty(node, self, BEAT / 2).await;
         let is_unawaited = chunk.patience.is_none();
         let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
         let sent = if is_behind {

@@ -1,7 +1,10 @@
 //! Outbox of a log: a local queue with the requests of its appender while the log is out of reach. The requests keep
 //! their numbers, so that each record is appended once, also after a crash.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use primer_core::{
     commit::Refused,
@@ -46,9 +49,8 @@ pub(super) fn delete(node: &Node, log: &str) {
     let _ = find(node, log).map(|queue| node.delete_queue(queue.name()));
 }
 
-/// Returns true if the outbox is empty. Waits a moment while the log takes records, so that steady publishers cannot
-/// keep the outbox in use for ever.
-pub(super) async fn catch_up(node: &Node, appender: &Appender) -> bool {
+/// Returns true if the outbox is empty. Waits up to `patience` for that, unless the log is out of reach.
+pub(super) async fn await_empty(node: &Node, appender: &Appender, patience: Duration) -> bool {
     let is_open = || {
         node.logs().catalog.borrow().named(&appender.log).is_some_and(|log| log.state.lock().blocked_from_ms.is_none())
     };
@@ -57,7 +59,7 @@ pub(super) async fn catch_up(node: &Node, appender: &Appender) -> bool {
             sleep(RETRY).await;
         }
     };
-    timeout(BEAT / 2, emptied).await.is_ok() && bytes(node, &appender.log) == 0
+    timeout(patience, emptied).await.is_ok() && bytes(node, &appender.log) == 0
 }
 
 /// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.

@@ -203,12 +203,10 @@ impl Provisional {
         Some(progress)
     }
 
-    /// Returns the records of the restored tail from a provisional offset on.
-    fn tail_from(&self, from: u64) -> Vec<(u64, u64, Bytes)> {
+    /// Returns the records of the restored tail, with their provisional offsets.
+    fn tail_rows(&self) -> Vec<(u64, u64, Bytes)> {
         let rows = shared_log::rows(self.tail.iter().flat_map(|tail| &tail.batches));
-        let numbered =
-            rows.zip(PROVISIONAL_OFFSETS_FROM..).map(|((_, unix_ms, record), offset)| (offset, unix_ms, record));
-        numbered.filter(|(offset, ..)| *offset >= from).collect()
+        rows.zip(PROVISIONAL_OFFSETS_FROM..).map(|((_, unix_ms, record), offset)| (offset, unix_ms, record)).collect()
     }
 
     /// Returns the number of an outbox. The progress of groups in an earlier outbox means nothing in this one.
@@ -291,6 +289,13 @@ fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Queue, u64)> {
 /// Reads the restored tail, or else a few requests, beginning with that of the record before `from`. Returns the first
 /// offset that it has found, and the records from `from` on.
 async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<(u64, Vec<(u64, u64, Bytes)>)> {
+    if from < OUTBOX_OFFSETS_FROM {
+        let mut tail = tail_without_outbox(log, queue).await?;
+        tail.retain(|(offset, ..)| *offset >= from);
+        if !tail.is_empty() {
+            return Some((PROVISIONAL_OFFSETS_FROM, tail));
+        }
+    }
     let before = from.saturating_sub(OUTBOX_OFFSETS_FROM + 1);
     let requests = queue.peek(Position(before >> PLACE_BITS), PROVISIONAL_REQUESTS).await?;
     let unix_ms = logs.clock.wall_time().unix_ms();
@@ -300,20 +305,31 @@ async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<
         rows.extend((offset_of(*position)..).zip(records).map(|(offset, one)| (offset, unix_ms, one.record)));
     }
     let provisional = &mut log.state.lock().provisional;
-    let mut tail = provisional.tail_from(from);
-    if !tail.is_empty() {
-        // A request that has failed at the head is in its tail, and has then gone to the outbox.
-        let waiting: BTreeSet<Bytes> = rows.iter().map(|(.., record)| record::undated(record)).collect();
-        tail.retain(|(.., record)| !waiting.contains(&record::undated(record)));
-    }
-    if !tail.is_empty() {
-        return Some((PROVISIONAL_OFFSETS_FROM, tail));
-    }
     rows.retain(|(offset, ..)| *offset >= from);
     if let Some((last, ..)) = rows.last().filter(|_| provisional.tail.is_some()) {
         provisional.repeated_below = provisional.repeated_below.max(last + 1);
     }
     Some((offset_of(requests.first()?.0), rows))
+}
+
+/// Returns the records of the restored tail that do not wait in the outbox as well.
+///
+/// The head has in its tail the requests that it has taken and not answered. Those are the oldest of the outbox.
+async fn tail_without_outbox(log: &SharedLog, queue: &Queue) -> Option<Vec<(u64, u64, Bytes)>> {
+    let mut tail = log.state.lock().provisional.tail_rows();
+    let mut next = Position(0);
+    while !tail.is_empty() {
+        let requests = queue.peek(next, PROVISIONAL_REQUESTS).await?;
+        let records = requests.iter().flat_map(|(_, one)| Append::decode(one.payload()).unwrap_or_default().records);
+        let waiting: BTreeSet<Bytes> = records.map(|one| record::undated(&one.record)).collect();
+        let count_before = tail.len();
+        tail.retain(|(.., record)| !waiting.contains(&record::undated(record)));
+        match requests.last() {
+            Some((last, _)) if tail.len() < count_before => next = Position(last.0 + 1),
+            _ => break,
+        }
+    }
+    Some(tail)
 }
 
 /// Returns the provisional offset of the first record of a request.

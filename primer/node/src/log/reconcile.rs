@@ -122,12 +122,25 @@ impl Comparison<'_> {
             // Records in a gap that both histories have are older than the fork.
             let mut new_gaps = theirs.gaps.iter().filter(|gap| !own.gaps.contains(gap));
             let is_in_new_gap = new_gaps.any(|gap| (gap.first..gap.end).contains(&offset));
+            if offset >= theirs.end || is_in_new_gap {
+                return Some(true);
+            }
+            if offset < self.log.state.lock().restored_end {
+                return Some(false);
+            }
             // The replica may not have fetched the last real records before their only disk went back. Readers may have
-            // had them, so a record that this process has taken must not fill their place.
-            let has_nothing_to_compare = theirs.next_held(offset).is_none_or(|next| next >= own.end);
-            let is_taken_on_image = offset >= self.log.state.lock().restored_end;
-            return Some(offset >= theirs.end || is_in_new_gap || has_nothing_to_compare && is_taken_on_image);
+            // had them, so a record that this process has taken fills their place only if a later record agrees.
+            return match theirs.next_held(offset).filter(|next| own.next_held(*next) == Some(*next)) {
+                Some(trimmed) if trimmed < theirs.first => Some(false), // the times have decided above
+                Some(next) => self.records_differ(next).await,
+                None => Some(true),
+            };
         }
+        self.records_differ(offset).await
+    }
+
+    /// Compares the records at an offset that both nodes hold.
+    async fn records_differ(&self, offset: u64) -> Option<bool> {
         let of_log = self.their_page(offset).await?;
         let of_node = self.log.read(offset).await.ok()??;
         Some(of_log.rows().next() != of_node.rows().next())

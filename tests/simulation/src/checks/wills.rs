@@ -8,7 +8,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         let covers =
             |reason| will.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(reason, will.node, step));
         // The node may have lost its disk, with the CONNECT, before the client has noticed.
-        let is_connect_lost = evidence.exemptions.covers(Reason::OnlyCopy, will.node, will.sent_at);
+        let is_connect_lost = [Reason::OnlyCopy, Reason::ConnectUnwritten]
+            .into_iter()
+            .any(|reason| evidence.exemptions.covers(reason, will.node, will.sent_at));
         is_connect_lost || covers(Reason::WillInMemory) || covers(Reason::OnlyCopyOfWill)
     };
     let wills = acknowledged::owed(evidence).filter(|sent| sent.publisher.is_none() && !is_exempt(sent));

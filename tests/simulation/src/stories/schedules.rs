@@ -41,3 +41,64 @@ fn refused_wills_from_a_cut_wait_until_the_rows_have_merged() {
     ];
     replay(122_962, 3, &[Workload::Subscriptions, Workload::Rule, Workload::Bridge, Workload::Devices], &faults);
 }
+
+/// The will was in the outbox of the log, on one disk, when the other node was told that it was published.
+#[test]
+fn a_will_stays_in_its_row_until_the_log_has_it() {
+    let faults = [(Fault::OldImage, 1, 900..1386), (Fault::JumpsTo(WrongTime::Year1970), 1, 1350..1426)];
+    replay(129_755, 2, &[Workload::Log, Workload::Wills], &faults);
+}
+
+/// The other replica had a hole where the histories had parted. New records filled the place of the real ones, which
+/// the reader had passed.
+#[test]
+fn records_from_an_old_image_do_not_fill_a_hole_of_the_real_history() {
+    let faults = [
+        (Fault::Sleep, 0, 900..2108),
+        (Fault::Isolation, 1, 2475..2671),
+        (Fault::ThinLinks(SLOW_BYTES), 1, 2671..3171),
+        (Fault::OldImage, 1, 2746..2942),
+    ];
+    replay(129_160, 2, &[Workload::Queues, Workload::Log, Workload::Bulk], &faults);
+}
+
+/// The head had many requests of the outbox in its uncommitted tail, and readers got the later ones from there first.
+#[test]
+fn provisional_records_keep_their_order_over_two_restarts_of_the_head() {
+    let faults = [
+        (Fault::NeverReturns, 1, 900..992),
+        (Fault::PowerCut, 0, 2743..2801),
+        (Fault::BootsWith(WrongTime::MonthAhead), 0, 3315..3366),
+    ];
+    replay(129_605, 2, &[Workload::Log], &faults);
+}
+
+/// The node with the missing messages returned just before the end of the search, which then gave the messages up.
+#[test]
+fn a_search_asks_a_node_that_returns_at_its_end() {
+    let faults =
+        [(Fault::NeverReturns, 2, 900..983), (Fault::Sleep, 0, 1500..1683), (Fault::LargePacketsLost, 0, 1650..1831)];
+    let workloads = [Workload::Sessions, Workload::Queues, Workload::Log, Workload::Expiry, Workload::Devices];
+    replay(132_716, 3, &workloads, &faults);
+}
+
+/// Only the far side knew the subscription. The UNSUBSCRIBE was confirmed from memory, and a restart undid it.
+#[test]
+fn a_failed_disk_in_a_cut_confirms_no_unsubscribe() {
+    let faults =
+        [(Fault::DiskReadOnly, 0, 1693..2135), (Fault::Kill, 0, 2134..2231), (Fault::LargePacketsLost, 0, 850..2827)];
+    let workloads = [Workload::Subscriptions, Workload::Queues, Workload::Bridge, Workload::Wills, Workload::Expiry];
+    replay(133_964, 2, &workloads, &faults);
+}
+
+/// The connection outlived a short cut. The status said `connected` while a subscription of that time was on its way.
+#[test]
+fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
+    let faults = [
+        (Fault::BootsWith(WrongTime::MonthAhead), 1, 1042..1119),
+        (Fault::Isolation, 1, 1224..1415),
+        (Fault::ThinLinks(SLOW_BYTES), 1, 1415..1665),
+        (Fault::LargePacketsLost, 1, 850..1283),
+    ];
+    replay(134_262, 3, &[Workload::Bulk], &faults);
+}
