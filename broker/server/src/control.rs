@@ -120,6 +120,7 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
         let command = answer["command"].as_str().unwrap_or_default();
         let devices = asked["devices"].as_array().into_iter().flatten();
         let objects = std::iter::once(asked).chain(devices).flat_map(|object| OBJECTS.map(|field| &object[field]));
+        let objects = objects.chain(asked["ids"].as_array().into_iter().flatten());
         let what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
         if answer.get("error").is_some() {
             hub.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));

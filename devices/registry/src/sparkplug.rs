@@ -40,7 +40,7 @@ impl Sparkplug {
             if let Err(why) = self.saver.admits() {
                 return Handling::Refused(why);
             }
-            if is_id(&id) && (!presences.is_full() || presences.get(&id).is_some()) {
+            if is_id(&id) && (presences.has_room_for(&link) || presences.get(&id).is_some()) {
                 presences.connect(&id, link, Totals::default());
             }
             self.retain(id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));

@@ -4,6 +4,7 @@ use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
     queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Receipt, Terms, Verdict},
+    shares::Owner,
 };
 
 const TERMS: Terms = Terms {
@@ -35,6 +36,9 @@ impl Content for Letter {
     }
     fn key(&self) -> Option<u64> {
         self.key
+    }
+    fn owner(&self) -> Owner {
+        Owner::NOBODY
     }
     fn is_void(&self) -> bool {
         false

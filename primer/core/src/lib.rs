@@ -24,6 +24,7 @@ pub mod recent;
 pub mod retained_topics;
 pub mod row;
 pub mod scope;
+pub mod shares;
 pub mod text;
 pub mod topic;
 pub mod trie;

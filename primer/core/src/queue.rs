@@ -54,6 +54,7 @@ pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     commit::{Accepted, Refused},
     limits::{GROUPS_MAX, PRIORITY_MAX},
+    shares::{Owner, Shares},
 };
 
 /// Message that a queue can hold. Each delivery clones the message.
@@ -64,6 +65,8 @@ pub trait Content: Clone {
     fn expires_at_ms(&self) -> u64;
     /// Returns the hash of the ordering key. Two keys with the same hash wait for each other, which is harmless.
     fn key(&self) -> Option<u64>;
+    /// Returns the user in whose share of the queue the message counts.
+    fn owner(&self) -> Owner;
     /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
     fn is_void(&self) -> bool;
     /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
@@ -249,6 +252,9 @@ pub struct Queue<T> {
     next_lease: u64,
     len: usize,
     bytes: usize,
+    /// Parts of `len` and `bytes` that the users hold.
+    len_shares: Shares,
+    byte_shares: Shares,
     /// Bytes of the messages in memory. `hot` is the number of these messages.
     hot_bytes: usize,
     hot: usize,
@@ -283,6 +289,8 @@ impl<T: Content> Queue<T> {
             next_lease: 0,
             len: 0,
             bytes: 0,
+            len_shares: Shares::new(),
+            byte_shares: Shares::new(),
             hot_bytes: 0,
             hot: 0,
             soonest_expiry_ms: u64::MAX,
@@ -336,7 +344,11 @@ impl<T: Content> Queue<T> {
             self.end(known.0, Fate::Void);
         }
         let cost = item.cost();
-        if !self.has_room(cost) && !self.is_trimmed_elsewhere(cost) && !self.make_room(now_ms, cost) {
+        let fits = self.has_room(cost)
+            || self.is_trimmed_elsewhere(cost)
+            || self.make_room(now_ms, cost)
+            || self.has_reserve_for(item.owner(), cost);
+        if !fits {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
@@ -371,11 +383,14 @@ impl<T: Content> Queue<T> {
         Position(position)
     }
 
-    /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes. Removes
-    /// expired messages first, as a push does.
+    /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes of an
+    /// owner. Removes expired messages first, as a push does.
     #[must_use]
-    pub fn would_refuse(&mut self, now_ms: u64, cost: usize) -> bool {
-        self.terms.overflow == Overflow::Reject && !self.has_room(cost) && !self.make_room(now_ms, cost)
+    pub fn would_refuse(&mut self, now_ms: u64, owner: Owner, cost: usize) -> bool {
+        self.terms.overflow == Overflow::Reject
+            && !self.has_room(cost)
+            && !self.make_room(now_ms, cost)
+            && !self.has_reserve_for(owner, cost)
     }
 
     /// Returns the events since the last call.
@@ -519,6 +534,8 @@ impl<T: Content> Queue<T> {
     fn append(&mut self, priority: u8, entry: Entry<T>) {
         self.len += 1;
         self.bytes += entry.cost as usize;
+        self.len_shares.add(entry.owner, 1);
+        self.byte_shares.add(entry.owner, entry.cost as usize);
         if let Slot::Hot(_) = entry.place {
             self.hot += 1;
             self.hot_bytes += entry.cost as usize;

@@ -8,6 +8,8 @@ use std::{
     sync::Arc,
 };
 
+use primer_core::shares::{Owner, Shares};
+
 use crate::{
     id::NodeId,
     limits::{OUTGOING_BYTES_MAX, PARCEL_BYTES},
@@ -85,13 +87,24 @@ pub struct Parcel<C> {
     pub refusal: Option<u8>,
     /// True if the message is accepted up to twice [`OUTGOING_BYTES_MAX`], so that publishers do not crowd it out.
     pub may_use_reserve: bool,
+    /// User in whose share of [`OUTGOING_BYTES_MAX`] the message counts.
+    pub owner: Owner,
 }
 
 impl<C> Parcel<C> {
     /// Creates a message that no node has got yet.
     pub fn new(bytes: usize, audience: Audience, content: C) -> Self {
         let topic = Box::default();
-        Self { bytes, audience, topic, content, tried: Vec::new(), refusal: None, may_use_reserve: false }
+        Self {
+            bytes,
+            audience,
+            topic,
+            content,
+            tried: Vec::new(),
+            refusal: None,
+            may_use_reserve: false,
+            owner: Owner::NOBODY,
+        }
     }
 
     /// Returns the bytes that count against [`OUTGOING_BYTES_MAX`].
@@ -107,11 +120,12 @@ pub struct Outgoing<C> {
     /// Messages with their numbers, ascending.
     waiting: VecDeque<(u64, Parcel<C>)>,
     bytes: usize,
+    shares: Shares,
 }
 
 impl<C> Default for Outgoing<C> {
     fn default() -> Self {
-        Self { last: 0, waiting: VecDeque::new(), bytes: 0 }
+        Self { last: 0, waiting: VecDeque::new(), bytes: 0, shares: Shares::new() }
     }
 }
 
@@ -134,14 +148,18 @@ impl<C: Clone> Outgoing<C> {
         self.bytes >= OUTGOING_BYTES_MAX
     }
 
-    /// Adds a message. Returns `None` if the list [is full](Self::is_full).
+    /// Adds a message. Returns `None` if the list [is full](Self::is_full), or if the owner has used up its share.
     pub fn push(&mut self, parcel: Parcel<C>) -> Option<Forward<C>> {
         if self.is_full() && !(parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX) {
+            return None;
+        }
+        if self.shares.is_exceeded(parcel.owner, OUTGOING_BYTES_MAX.saturating_sub(self.bytes)) {
             return None;
         }
         let after = self.waiting.back().map_or(0, |(number, _)| *number);
         self.last += 1;
         self.bytes += parcel.charge();
+        self.shares.add(parcel.owner, parcel.charge());
         let number = self.last;
         let audience = parcel.audience.clone();
         let content = parcel.content.clone();
@@ -171,15 +189,18 @@ impl<C: Clone> Outgoing<C> {
     pub fn answered(&mut self, number: u64) -> Option<Parcel<C>> {
         let (_, parcel) = self.waiting.remove(self.place(number)?)?;
         self.bytes -= parcel.charge();
+        self.shares.remove(parcel.owner, parcel.charge());
         Some(parcel)
     }
 
     /// Leaves only `groups` in the audience of an unanswered message. Removes a message that has no audience left.
     pub fn keep_groups(&mut self, number: u64, groups: Vec<Arc<str>>) {
         let Some((_, parcel)) = self.place(number).and_then(|place| self.waiting.get_mut(place)) else { return };
-        self.bytes -= parcel.charge();
+        let before = parcel.charge();
         parcel.audience.groups = groups;
-        self.bytes += parcel.charge();
+        let freed = before - parcel.charge();
+        self.bytes -= freed;
+        self.shares.remove(parcel.owner, freed);
         if parcel.audience.groups.is_empty() && !parcel.audience.has_subscribers {
             self.answered(number);
         }

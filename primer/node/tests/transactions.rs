@@ -297,11 +297,11 @@ async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
     let node = Node::builder().start().await.unwrap();
     let one = Definition { messages_max: 1, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
-    assert!(!small.would_refuse(10));
+    assert!(!small.would_refuse(None, 10));
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();
-    assert!(small.would_refuse(10));
+    assert!(small.would_refuse(None, 10));
     tokio::time::sleep(Duration::from_millis(40)).await;
-    assert!(!small.would_refuse(10));
+    assert!(!small.would_refuse(None, 10));
     small.push("2").await.unwrap();
 }
 

@@ -230,6 +230,35 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
     }
 }
 
+/// Regression: `x` filled a queue for all devices. The messages of `y` were then refused, or pushed out.
+#[test]
+fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
+    let site = site();
+    for overflow in ["reject", "drop-oldest"] {
+        let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
+        let create = ["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "100", "--overflow", overflow];
+        json(&cluster.nodes[0], &create);
+        let is_known = || primer(&cluster.nodes[1], &["queue", "info", "jobs"]).status.success();
+        eventually("both nodes know the queue", is_known);
+        let publish = |node: &Broker, user: &str, count: usize| {
+            let job = || wire::publish(Version::V5, &format!("dev/{user}/job"), user.as_bytes());
+            publish_all(&mut sign_in(node, user), std::iter::repeat_with(job).take(count))
+        };
+        assert!(publish(&cluster.nodes[0], "x", 200) >= 100);
+        cluster.nodes.iter_mut().for_each(Broker::kill9);
+        cluster.nodes.iter_mut().for_each(Broker::start_again);
+        cluster.nodes.iter().for_each(await_ready);
+        for node in &cluster.nodes {
+            assert_eq!(publish(node, "y", 5), 5, "{overflow}");
+            publish(node, "x", 200);
+        }
+        let mut worker = cluster.client(0, "worker");
+        worker.subscribe("$queue/jobs", 1);
+        let jobs = std::iter::repeat_with(|| worker.recv()).take(120);
+        assert_eq!(jobs.filter(|job| job.text() == "y").take(10).count(), 10, "{overflow}");
+    }
+}
+
 /// Regression: the delayed messages of a banned user were still published.
 #[test]
 fn a_banned_user_publishes_nothing_more() {
@@ -262,6 +291,7 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     json(first, &["cluster", "forget", "0000000000000007"]);
     json(first, &["cluster", "forget", "--undo", "0000000000000007"]);
     json(first, &["cluster", "status"]);
+    json(first, &["device", "add", "pump", "valve"]);
     let mut x = sign_in(first, "x");
     (0..3).for_each(|_| assert_eq!(x.publish("dev/y/valve", "open", 1), 0x87));
     assert!(Client::try_open(first.addr(), &comes("y", "").password(b"guess")).is_err());
@@ -269,7 +299,7 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     assert!(refusals[0].starts_with("node0 x 127.0.0.1 ") && refusals[0].ends_with("dev/y/valve 3"), "{refusals:?}");
     assert!(refusals[1].starts_with("node0 y 127.0.0.1 ") && refusals.len() == 2, "{refusals:?}");
 
-    let changes = ["setLevel error", "forget 0000000000000007", "readmit 0000000000000007"];
+    let changes = ["setLevel error", "forget 0000000000000007", "readmit 0000000000000007", "addDevices pump valve"];
     let changes = changes.map(|what| format!("node0 null 127.0.0.1 {what} 1"));
     eventually("the other node has the changes", || trail(second, "change") == changes);
     second.kill9();

@@ -199,4 +199,6 @@ fn a_ban_ends_the_sign_ins_of_a_user_and_the_audit_trail_has_all_of_it() {
     let refused = "GET /audit needs the role administrator";
     assert_eq!(whats, ["sign-in over HTTP", "POST /banned http_api", refused, "with a password"]);
     administrator.expect("GET audit?kind=change", 200, &["POST /banned alice"]);
+    stranger.with("Authorization: Basic b2xkOnNlY3JldA==").expect("GET me", 401, &[]); // old:secret
+    administrator.expect("GET audit?user=old", 200, &["unknown or deleted API key"]);
 }

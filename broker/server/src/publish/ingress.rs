@@ -102,7 +102,7 @@ fn is_any_full(hub: &Hub, message: Option<&Message>, products: &[Product]) -> bo
             Some(name) => node.find_queue(name).into_iter().collect(),
             None => message.topic_name().and_then(|topic| node.queues_of(topic).ok()).unwrap_or_default(),
         };
-        queues.iter().any(|queue| queue.would_refuse(message.len()))
+        queues.iter().any(|queue| queue.would_refuse(message.origin().user, message.len()))
     })
 }
 

@@ -18,6 +18,7 @@ use primer::{
     cluster::LinkShare,
     face::{Budget, Charge, Deposit},
 };
+use primer_core::shares::Owner;
 
 use crate::access::Identity;
 
@@ -61,9 +62,10 @@ pub(crate) struct Party {
 }
 
 impl Party {
-    fn new() -> Self {
+    fn new(name: &Name) -> Self {
+        let link_share = Arc::new(LinkShare::of(Owner::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
-        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share: Arc::default() }
+        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share }
     }
 
     /// Returns true if the party exceeds its share.
@@ -127,7 +129,6 @@ impl Parties {
     }
 
     fn named(&self, name: Name) -> Arc<Party> {
-        let party = || Arc::new(Party::new());
         let mut parties = self.by_name.lock();
         // Users that come and go must not make the map grow. Afterwards, half of the map is free, so this is rare.
         if parties.len() == parties.capacity() {
@@ -135,7 +136,7 @@ impl Parties {
             let used = parties.len();
             parties.reserve(used);
         }
-        Arc::clone(parties.entry(name).or_insert_with(party))
+        Arc::clone(parties.entry(name).or_insert_with_key(|name| Arc::new(Party::new(name))))
     }
 
     /// Returns true if the party of a client exceeds its share. A client without a session is then refused.
@@ -254,7 +255,7 @@ mod tests {
         let mut charges = Vec::new();
         let mut had = Vec::new();
         for _ in 0..4 {
-            let party = Party::new();
+            let party = Party::new(&Name::User("x".into()));
             let mut of_node = Charge::default();
             let mut of_party = Charge::default();
             let mut bytes = 0;

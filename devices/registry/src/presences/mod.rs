@@ -25,6 +25,7 @@ use primer::{
 use primer_broker::devices::{Departure, DeviceHost, Take, Totals};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
+    shares::Owner,
     topic,
 };
 use primer_devices::presence::{self, Link, Presence};
@@ -59,6 +60,8 @@ struct State {
     reachable: Vec<u64>,
     /// Number of rows after the last search for rows to forget.
     rows_kept: usize,
+    /// User that had more than its share of the rows in that search.
+    greedy: Option<Owner>,
 }
 
 impl State {
@@ -125,7 +128,7 @@ impl Presences {
         }
         let (counters, doubts, reachable) = Default::default();
         let node = host.node().cluster().map_or(0, |cluster| cluster.node().0);
-        let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0 });
+        let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0, greedy: None });
         let host = host.clone();
         let saver = Arc::clone(saver);
         let options = options.clone();

@@ -1,6 +1,7 @@
 //! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
 
 use primer::cluster::Peer;
+use primer_core::shares::{Owner, Shares};
 use primer_devices::{
     presence::{Link, Presence},
     sparkplug,
@@ -153,11 +154,18 @@ impl Presences {
     }
 
     /// Returns true if the rows have their share of the memory or the disk.
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.table.bytes() > share(self.host.options(), 8)
     }
 
-    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
+    /// Returns true if a client may add a row that no connection stands for. While one user has most of the rows, a
+    /// full table still takes those of the others.
+    pub(crate) fn has_room_for(&self, link: &Link) -> bool {
+        !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != owner_of(link))
+    }
+
+    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many. A user
+    /// with more than four fifths of the rows loses first.
     pub(crate) fn forget(&self, registry: &Registry) {
         let rows = self.table.len();
         let remembered = self.options.remembered_max;
@@ -168,17 +176,23 @@ impl Presences {
             return;
         }
         drop(state);
-        let mut offline: Vec<(u64, String)> = Vec::new();
+        let mut offline: Vec<(u64, String, Owner)> = Vec::new();
+        let mut shares = Shares::new();
         self.table.for_each(|id, row| {
             let presence = Presence::decode(row).unwrap_or_default();
-            offline.extend((!presence.is_online).then(|| (presence.last_seen_ms, id.to_owned())));
+            let owner = owner_of(&presence.link);
+            shares.add(owner, 1);
+            offline.extend((!presence.is_online).then(|| (presence.last_seen_ms, id.to_owned(), owner)));
         });
-        offline.retain(|(_, id)| registry.get(id).is_none());
+        let greedy = shares.greedy(rows).map(|(owner, _)| owner);
+        self.state.lock().greedy = greedy;
+        offline.retain(|(_, id, _)| registry.get(id).is_none());
         offline.sort_unstable();
+        offline.sort_by_key(|(.., owner)| Some(*owner) != greedy);
         let excess = offline.len().saturating_sub(remembered);
         let row_bytes = self.table.bytes() / (rows + self.table.deletions());
         let over_share = rows.saturating_sub(share(self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
-        for (_, id) in offline.iter().take(excess.max(over_share)) {
+        for (_, id, _) in offline.iter().take(excess.max(over_share)) {
             let mut state = self.state.lock();
             if !state.is_connected(id) {
                 state.counters.remove(id);
@@ -193,4 +207,8 @@ impl Presences {
             Presence::decode(row).filter(|presence| presence.is_online).into_iter().for_each(|one| visit(id, one));
         });
     }
+}
+
+fn owner_of(link: &Link) -> Owner {
+    Owner::of_user(link.user.as_deref())
 }

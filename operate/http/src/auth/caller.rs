@@ -41,7 +41,7 @@ impl Caller {
                 (Self::of_token(app, token, peer, Proof::Bearer), "BAD_TOKEN", "the token has ended: sign in again")
             }
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
-                Self::of_key(app, pair, peer).await,
+                Self::of_key(app, pair, peer, cookies(headers).next().is_some()).await,
                 "BAD_API_KEY_OR_SECRET",
                 "wrong API key or secret: `primer key add` makes a key",
             ),
@@ -94,12 +94,17 @@ impl Caller {
         }
     }
 
-    async fn of_key(app: &App, pair: &str, peer: SocketAddr) -> Option<Self> {
+    async fn of_key(app: &App, pair: &str, peer: SocketAddr, has_cookie: bool) -> Option<Self> {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
-        // An unknown name may be meant for a proxy in front, and is no refusal.
-        let key = keys::find(app.console.node(), &app.policy.read().keys, name)?;
         let actor = Actor { name: name.into(), peer };
+        let Some(key) = keys::find(app.console.node(), &app.policy.read().keys, name) else {
+            // Beside a cookie, the name is meant for a proxy in front.
+            if !has_cookie {
+                app.console.note_refusal(&actor, "unknown or deleted API key");
+            }
+            return None;
+        };
         let is_right = digest(secret) == key.sha256;
         if is_right {
             app.console.note_sign_in(&actor, "with an API key");

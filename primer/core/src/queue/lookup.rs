@@ -105,11 +105,15 @@ impl<T: Content> Queue<T> {
     }
 
     fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: Fate, attempts: u32) {
-        let Some((cost, left)) = self.lines.get_mut(at.line).and_then(|line| line.take(at.index)) else { return };
+        let Some((cost, owner, left)) = self.lines.get_mut(at.line).and_then(|line| line.take(at.index)) else {
+            return;
+        };
         let cost = cost as usize;
         assert!(self.len > 0, "the queue removes only messages that it counts");
         self.len -= 1;
         self.bytes -= cost;
+        self.len_shares.remove(owner, 1);
+        self.byte_shares.remove(owner, cost);
         if let Left::Item(_) = left {
             assert!(self.hot > 0, "the queue counts each message in memory");
             self.hot -= 1;

@@ -9,6 +9,7 @@ use crate::{
     backlog::Left,
     limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
     message::hastened,
+    shares::{Owner, Shares},
 };
 
 impl<T: Content> Queue<T> {
@@ -117,9 +118,16 @@ impl<T: Content> Queue<T> {
     /// message. If there are no groups, the message waits for the first one. If there are groups and none needs the
     /// message, it was finished before and is removed. `due_ms` is the same as in [`push`](Self::push). Groups have to
     /// be restored first.
-    pub fn restore(&mut self, priority: u8, due_ms: Option<u64>, stub: &Stub, wants: impl Fn(super::GroupId) -> bool) {
+    pub fn restore(
+        &mut self,
+        priority: u8,
+        due_ms: Option<u64>,
+        stub: &Stub,
+        owner: Owner,
+        wants: impl Fn(super::GroupId) -> bool,
+    ) {
         self.next = self.next.max(stub.position.0 + 1);
-        let mut entry = Entry::stored(stub);
+        let mut entry = Entry::stored(stub, owner);
         for (slot, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group
                 && wants(super::GroupId(slot as u8))
@@ -167,6 +175,8 @@ impl<T: Content> Queue<T> {
         self.groups.clear();
         self.len = 0;
         self.bytes = 0;
+        self.len_shares = Shares::new();
+        self.byte_shares = Shares::new();
         self.hot = 0;
         self.hot_bytes = 0;
         self.due.clear();

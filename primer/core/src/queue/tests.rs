@@ -27,6 +27,7 @@ pub(super) struct Letter {
     cost: usize,
     expires_at_ms: u64,
     key: Option<u64>,
+    owner: Owner,
     is_void: Rc<Cell<bool>>,
     /// Reference in the store, once the message has been written.
     reference: Rc<Cell<Option<u64>>>,
@@ -48,6 +49,9 @@ impl Content for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
+    fn owner(&self) -> Owner {
+        self.owner
+    }
     fn is_void(&self) -> bool {
         self.is_void.get()
     }
@@ -57,7 +61,15 @@ impl Content for Letter {
 }
 
 fn letter(id: u64) -> Letter {
-    Letter { id, cost: 1, expires_at_ms: u64::MAX, key: None, is_void: Rc::default(), reference: Rc::default() }
+    Letter {
+        id,
+        cost: 1,
+        expires_at_ms: u64::MAX,
+        key: None,
+        owner: Owner::NOBODY,
+        is_void: Rc::default(),
+        reference: Rc::default(),
+    }
 }
 
 fn keyed(id: u64, key: u64) -> Letter {

@@ -1,16 +1,33 @@
 //! Removal of messages without a consumer's verdict: expired, trimmed, evicted and purged messages.
 //! Leased messages stay.
 
-use super::{Content, Death, Entry, Event, Fate, Overflow, Position, Queue, line::Line};
-use crate::{backlog::Left, limits::EXPIRY_SEEN_PER_MS};
+use super::{Content, Death, Entry, Event, Fate, Overflow, Position, Queue, Terms, line::Line};
+use crate::{
+    backlog::Left,
+    limits::EXPIRY_SEEN_PER_MS,
+    shares::{Owner, Shares},
+};
 
 impl<T: Content> Queue<T> {
     pub(super) const fn has_room(&self, cost: usize) -> bool {
         self.len < self.terms.messages_max && self.bytes + cost <= self.terms.bytes_max
     }
 
+    /// Returns true if a queue that rejects is full only because another user holds more than four fifths of it. The
+    /// excess then does not count, so that a user alone can fill the queue, and still cannot keep the others out.
+    pub(super) fn has_reserve_for(&self, owner: Owner, cost: usize) -> bool {
+        let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
+        let excess_of_another = |shares: &Shares, total| {
+            shares.greedy(total).filter(|(greedy, _)| *greedy != owner).map_or(0, |(_, excess)| excess)
+        };
+        let len = self.len - excess_of_another(&self.len_shares, messages_max);
+        let bytes = self.bytes - excess_of_another(&self.byte_shares, bytes_max);
+        overflow == Overflow::Reject && len < messages_max && bytes + cost <= bytes_max
+    }
+
     /// Trims expired messages first, then, if the policy allows, the oldest ones of the lowest priority, down to the
-    /// low watermark, which is nine tenths of the high one. Returns true if a message of `cost` bytes fits afterwards.
+    /// low watermark, which is nine tenths of the high one. A user with more than four fifths of the messages or bytes
+    /// loses before all others. Returns true if a message of `cost` bytes fits afterwards.
     pub(super) fn make_room(&mut self, now_ms: u64, cost: usize) -> bool {
         let fate = match self.terms.overflow {
             Overflow::Reject => {
@@ -26,17 +43,40 @@ impl<T: Content> Queue<T> {
         if self.has_room(cost) || !self.could_have_room(cost) {
             return self.has_room(cost);
         }
-        let messages_low = self.terms.messages_max - self.terms.messages_max / 10;
-        let bytes_low = self.terms.bytes_max - self.terms.bytes_max / 10;
+        if let Some(greedy) = self.greedy_owner(cost) {
+            self.trim_while(fate, Some(greedy), |queue| queue.greedy_owner(cost) == Some(greedy));
+        }
+        self.trim_while(fate, None, |queue| queue.has_many_messages() || queue.has_many_bytes(cost));
+        self.has_room(cost)
+    }
+
+    /// Returns true if the messages are not below their low watermark.
+    const fn has_many_messages(&self) -> bool {
+        self.len >= self.terms.messages_max - self.terms.messages_max / 10
+    }
+
+    /// Returns true if the bytes are above their low watermark after a message of `cost` bytes.
+    const fn has_many_bytes(&self, cost: usize) -> bool {
+        self.bytes + cost > self.terms.bytes_max - self.terms.bytes_max / 10
+    }
+
+    /// Returns the user that holds more than its share of what is above the low watermark.
+    fn greedy_owner(&self, cost: usize) -> Option<Owner> {
+        let by_len = self.len_shares.greedy(self.len).filter(|_| self.has_many_messages());
+        let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.has_many_bytes(cost));
+        by_len.or(by_bytes).map(|(owner, _)| owner)
+    }
+
+    /// Ends the oldest messages of the lowest priority, of one owner or of all, for as long as `must_trim` says so.
+    fn trim_while(&mut self, fate: Fate, owner: Option<Owner>, must_trim: impl Fn(&Self) -> bool) {
         for line in (0..self.lines.len()).rev() {
             let mut after = 0;
-            while self.len >= messages_low || self.bytes + cost > bytes_low {
-                let Some(position) = self.next_trimmable(line, after) else { break };
+            while must_trim(self) {
+                let Some(position) = self.next_trimmable(line, after, owner) else { break };
                 after = position + 1;
                 self.end(position, fate);
             }
         }
-        self.has_room(cost)
     }
 
     /// Returns true if a message of `cost` bytes would fit after all messages without a lease were trimmed. Otherwise
@@ -52,12 +92,12 @@ impl<T: Content> Queue<T> {
         messages < self.terms.messages_max && bytes + cost <= self.terms.bytes_max
     }
 
-    /// Returns the first message of a line, at or after a position, that is not leased.
-    fn next_trimmable(&self, line: usize, after: u64) -> Option<u64> {
+    /// Returns the first message of a line, at or after a position, that is not leased, of one owner or of any.
+    fn next_trimmable(&self, line: usize, after: u64, owner: Option<Owner>) -> Option<u64> {
         let line = self.lines.get(line)?;
         let mut index = line.index(after);
         while let Some(entry) = line.at(index) {
-            if !entry.is_gone() && !self.is_leased(entry.position) {
+            if !entry.is_gone() && owner.is_none_or(|owner| entry.owner == owner) && !self.is_leased(entry.position) {
                 return Some(entry.position);
             }
             index += 1;

@@ -141,5 +141,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 /// Returns a message with its history for another audience.
 fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
     let fresh = Parcel::new(parcel.bytes, audience, parcel.content.clone());
-    Parcel { topic: parcel.topic.clone(), tried: parcel.tried.clone(), refusal: parcel.refusal, ..fresh }
+    Parcel {
+        topic: parcel.topic.clone(),
+        tried: parcel.tried.clone(),
+        refusal: parcel.refusal,
+        owner: parcel.owner,
+        ..fresh
+    }
 }

@@ -18,6 +18,8 @@ mod turn;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use primer_core::shares::Owner;
+
 use self::peer::{Former, Path, Peer};
 pub use self::{
     members::PeerInfo,
@@ -393,8 +395,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.peers.iter().map(|(node, peer)| (*node, peer.presence))
     }
 
-    /// Sends a message of `bytes` bytes once to each node with subscribers for `topic` within `reach`.
-    pub fn publish(&mut self, topic: &str, reach: &Reach, needs_answer: bool, bytes: usize, content: &C) -> Vec<Sent> {
+    /// Sends an owner's message of `bytes` bytes once to each node with subscribers for `topic` within `reach`.
+    pub fn publish(
+        &mut self,
+        topic: &str,
+        reach: &Reach,
+        needs_answer: bool,
+        (owner, bytes): (Owner, usize),
+        content: &C,
+    ) -> Vec<Sent> {
         let mut all = Vec::new();
         let mut nodes = self.routes.find(topic, reach, |node| self.is_steady(node));
         if !needs_answer && !self.live_routes.is_empty() {
@@ -412,7 +421,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
                 self.forward_to_audience(
                     to,
-                    Parcel { topic, ..Parcel::new(bytes, audience, content.clone()) },
+                    Parcel { topic, owner, ..Parcel::new(bytes, audience, content.clone()) },
                     &mut all,
                 );
             } else {

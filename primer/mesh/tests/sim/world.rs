@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_core::topic;
+use primer_core::{shares::Owner, topic};
 use primer_mesh::{
     forwards::{NO_MEMBERS, Reply},
     frame::Frame,
@@ -261,7 +261,13 @@ impl World {
         }
         let node = &mut self.nodes[from];
         let served = Some(GROUP.to_owned()).filter(|_| is_here).into_iter().collect();
-        let sent = node.mesh.publish(topic, &Reach::All { served, full: BTreeSet::new() }, needs_answer, 10, &message);
+        let sent = node.mesh.publish(
+            topic,
+            &Reach::All { served, full: BTreeSet::new() },
+            needs_answer,
+            (Owner::NOBODY, 10),
+            &message,
+        );
         node.awaits(sent);
         self.note(format_args!("publish {message:?} to {topic}"));
     }

@@ -198,7 +198,8 @@ impl Cluster {
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        self.0.act_for(share, wakers, |state, _| messages.iter().map(|message| state.publish(message, reach)).collect())
+        let owner = share.map(LinkShare::owner).unwrap_or_default();
+        self.0.act_for(share, wakers, |state, _| messages.iter().map(|one| state.publish(one, reach, owner)).collect())
     }
 
     /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the

@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use primer_core::shares::{Owner, Shares};
 use primer_mesh::{
     frame::Frame,
     limits::{CHUNK_BYTES_MAX, OUTGOING_BYTES_MAX, PARCEL_BYTES},
@@ -25,7 +26,22 @@ type NodeFrame = Frame<Value<Common>, Forwarded>;
 
 /// Share of one user in the links to other nodes. All connections of the user have the same one.
 #[derive(Debug, Default)]
-pub struct LinkShare(Mutex<Usage>);
+pub struct LinkShare {
+    owner: Owner,
+    usage: Mutex<Usage>,
+}
+
+impl LinkShare {
+    /// Creates the share of a user.
+    #[must_use]
+    pub fn of(owner: Owner) -> Self {
+        Self { owner, usage: Mutex::default() }
+    }
+
+    pub(super) const fn owner(&self) -> Owner {
+        self.owner
+    }
+}
 
 /// Connection to another node.
 #[derive(Debug, Default)]
@@ -33,9 +49,10 @@ pub(super) struct Link {
     /// Address of the other end, for people.
     pub(super) address: String,
     encoder: Encoder,
-    /// Messages at QoS 0 that pass when nothing else waits, each with its bytes.
-    deferred: VecDeque<(NodeFrame, usize)>,
+    /// Messages at QoS 0 that pass when nothing else waits, each with its owner and its bytes.
+    deferred: VecDeque<(NodeFrame, Owner, usize)>,
     deferred_bytes: usize,
+    deferred_shares: Shares,
     pub(super) waker: Option<Waker>,
 }
 
@@ -44,11 +61,24 @@ impl Link {
         Self { address, ..Self::default() }
     }
 
+    /// Lets a message wait until the link is idle. Returns false if its owner has no room left.
+    fn defer(&mut self, frame: NodeFrame, owner: Owner, bytes: usize) -> bool {
+        let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
+        let has_room = free > 0 && !self.deferred_shares.is_exceeded(owner, free);
+        if has_room {
+            self.deferred_bytes += bytes;
+            self.deferred_shares.add(owner, bytes);
+            self.deferred.push_back((frame, owner, bytes));
+        }
+        has_room
+    }
+
     fn take(&mut self, now_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {
         if self.encoder.is_empty() {
             while self.encoder.len() + CHUNK_BYTES_MAX < bytes_max
-                && let Some((frame, bytes)) = self.deferred.pop_front()
+                && let Some((frame, owner, bytes)) = self.deferred.pop_front()
             {
+                self.deferred_shares.remove(owner, bytes);
                 self.deferred_bytes -= bytes;
                 self.encoder.push(now_ms, &frame);
             }
@@ -101,14 +131,9 @@ impl Outflow {
         let is_busy = self.load.handle_waiting(connection, waiting_bytes, || mesh.is_awaited(connection));
         let live = live_message(&frame).map(|live| (PARCEL_BYTES + live.message.len(), live.retain));
         if let Some((share, (bytes, is_retained))) = share.zip(live)
-            && self.load.defers(&mut share.0.lock(), connection, bytes, is_retained)
+            && self.load.defers(&mut share.usage.lock(), connection, bytes, is_retained)
         {
-            let has_room = link.deferred_bytes < OUTGOING_BYTES_MAX;
-            if has_room {
-                link.deferred_bytes += bytes;
-                link.deferred.push_back((frame, bytes));
-            }
-            return has_room;
+            return link.defer(frame, share.owner, bytes);
         }
         let may_be_lost = matches!(frame, Frame::Live(..) | Frame::Rows(_) | Frame::Relay { .. });
         if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {
@@ -177,25 +202,25 @@ impl Cluster {
     /// period.
     pub fn charge(&self, share: &LinkShare, bytes: usize) -> u64 {
         let load = &self.0.state.lock().outflow.load;
-        load.charge(&mut share.0.lock(), bytes);
+        load.charge(&mut share.usage.lock(), bytes);
         load.period()
     }
 
     /// Returns the number of the present busy period if a user has spent its share of it.
     #[must_use]
     pub fn spent_period(&self, share: &LinkShare) -> Option<u64> {
-        if !share.0.lock().has_bytes() {
+        if !share.usage.lock().has_bytes() {
             return None; // the usual case needs no lock that users share
         }
         let load = &self.0.state.lock().outflow.load;
-        load.is_spent(&mut share.0.lock()).then(|| load.period())
+        load.is_spent(&mut share.usage.lock()).then(|| load.period())
     }
 
     /// Returns the confirmation that a user has a share again; `None` if the user has one now.
     #[must_use]
     pub fn await_share(&self, share: &LinkShare) -> Option<Arc<Confirmation>> {
         let outflow = &mut self.0.state.lock().outflow;
-        if self.has_ended() || !outflow.load.is_spent(&mut share.0.lock()) {
+        if self.has_ended() || !outflow.load.is_spent(&mut share.usage.lock()) {
             return None;
         }
         let renewed = Confirmation::of(1);

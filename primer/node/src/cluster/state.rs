@@ -6,7 +6,7 @@ use std::{
     task::Waker,
 };
 
-use primer_core::commit::Refused;
+use primer_core::{commit::Refused, shares::Owner};
 use primer_mesh::{
     forwards::{Parcel, QUOTA_EXCEEDED},
     id::{NodeId, Origin, Stamp},
@@ -169,10 +169,10 @@ impl State {
     }
 
     /// Sends a message to the nodes with subscribers.
-    pub(super) fn publish(&mut self, forwarded: &Forwarded, reach: &Reach) -> Receivers {
+    pub(super) fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, owner: Owner) -> Receivers {
         let message = &forwarded.message;
         let needs_answer = forwarded.qos > 0;
-        match self.mesh.publish(message.topic(), reach, needs_answer, message.len(), forwarded) {
+        match self.mesh.publish(message.topic(), reach, needs_answer, (owner, message.len()), forwarded) {
             sent if sent.is_empty() => Receivers::None,
             sent if needs_answer => self.await_answers(sent),
             _ => Receivers::Some,

@@ -7,6 +7,7 @@ use primer_core::{
     message::{Message, NEVER_MS},
     properties::Properties,
     queue::Content,
+    shares::Owner,
 };
 use primer_storage::Whereabouts;
 
@@ -259,6 +260,10 @@ impl Content for Shared {
 
     fn key(&self) -> Option<u64> {
         self.0.key
+    }
+
+    fn owner(&self) -> Owner {
+        Owner::of_user(self.0.user.as_deref())
     }
 
     fn is_void(&self) -> bool {

@@ -6,6 +6,7 @@ use primer_core::{
     commit::{Accepted, Committed, Notifier, Outcome, Refused},
     message::Message as Stored,
     queue::Position,
+    shares::Owner,
 };
 
 use super::{
@@ -506,10 +507,11 @@ impl Queue {
         self.shared_queue.await_copies(&self.node.inner, messages)
     }
 
-    /// Returns true if the queue is too full for a message of `bytes` bytes (topic, properties, payload).
+    /// Returns true if the queue is too full for a user's message of `bytes` bytes (topic, properties, payload).
     #[must_use]
-    pub fn would_refuse(&self, bytes: usize) -> bool {
+    pub fn would_refuse(&self, user: Option<&str>, bytes: usize) -> bool {
+        let owner = Owner::of_user(user);
         let cost = super::item::cost(bytes);
-        self.shared_queue.with(&self.node.inner, |state, now_ms| state.machine.would_refuse(now_ms, cost))
+        self.shared_queue.with(&self.node.inner, |state, now_ms| state.machine.would_refuse(now_ms, owner, cost))
     }
 }

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use primer_core::queue::{GroupId, Idle, Position, Stub};
+use primer_core::{
+    queue::{GroupId, Idle, Position, Stub},
+    shares::Owner,
+};
 use primer_mesh::replica::Dot;
 
 use super::{
@@ -28,6 +31,7 @@ use crate::{
 struct Found {
     stub: Stub,
     priority: u8,
+    owner: Owner,
     due_unix_ms: Option<u64>,
     dot: Option<Dot>,
 }
@@ -65,6 +69,7 @@ impl FoundQueues {
         self.messages.entry(stored.queue).or_default().push(Found {
             stub,
             priority: note.priority,
+            owner: Owner::of_user(note.extra.user.as_deref()),
             due_unix_ms,
             dot: note.dot,
         });
@@ -155,9 +160,9 @@ fn restore_one(
                 }
             }
         }
-        for Found { stub, priority, due_unix_ms, .. } in &messages {
+        for Found { stub, priority, owner, due_unix_ms, .. } in &messages {
             let due_ms = due_unix_ms.filter(|due| *due > steady_ms).map(|due| inner.clock.from_steady_ms(Some(due)));
-            state.machine.restore(*priority, due_ms, stub, |group| {
+            state.machine.restore(*priority, due_ms, stub, *owner, |group| {
                 progress
                     .get(&group)
                     .is_none_or(|(group, from)| stub.position.0 >= *from && group.holds(stub.position.0))
@@ -217,6 +222,7 @@ mod tests {
             dot: None,
             stub: Stub { position: Position(position), reference, len: 1, cost: 1, expires_at_ms: u64::MAX },
             priority: 4,
+            owner: Owner::NOBODY,
             due_unix_ms: None,
         };
         let mut messages = vec![found(5, 1), found(2, 3), found(5, 2)];

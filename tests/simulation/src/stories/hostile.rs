@@ -267,6 +267,26 @@ fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
     }
 }
 
+/// Regression: `x` filled the room for messages to a silent node. The acknowledged messages of `y` were then dropped.
+#[test]
+fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    restart_with(world, &access(256 << 20));
+    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/#", 1)]);
+    let mut screen = world.connect(1, comes("office", "screen"), &[("dev/y/#", 1)]);
+    world.cut_off(1);
+    world.run(2 * SECOND);
+    for (user, count, bytes) in [("x", 200, 100_000), ("x", 100, 1_000), ("y", 1, 1_000)] {
+        let mut client = world.connect(0, comes(user, ""), &[]);
+        for pid in 1..=count {
+            client.send(&wire::publish(Version::V5, &format!("dev/{user}/a"), &vec![7; bytes]).qos(1, pid).build());
+            assert_eq!(world.until("a PUBACK", |_| client.next()).reason(), Some(0));
+        }
+    }
+    world.heal();
+    world.until("the message of y", |_| screen.next());
+}
+
 /// The last publishes of an ending connection do not pass the share, and the DISCONNECT behind them still counts.
 #[test]
 fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {

@@ -100,7 +100,7 @@ fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
 
 /// A sleeping node takes nothing, and a subscriber there is owed 24 MiB.
 #[test]
-fn messages_for_a_sleeping_node_stop_at_16_mib() {
+fn messages_for_a_sleeping_node_stop_at_their_users_share_of_16_mib() {
     let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -113,7 +113,8 @@ fn messages_for_a_sleeping_node_stop_at_16_mib() {
         most = most.max(peers[1].link.as_ref().unwrap().waiting_bytes);
     }
     // The last message that is accepted crosses the limit.
-    assert!((16 << 20..(16 << 20) + (257 << 10)).contains(&most), "{most} bytes have waited");
+    let share = (16 << 20) / 5 * 4;
+    assert!((share..share + (257 << 10)).contains(&most), "{most} bytes have waited");
 }
 
 /// Regression: the CONNECT had waited in the socket of the frozen node. It took the session from the node to which the

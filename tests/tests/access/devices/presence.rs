@@ -180,6 +180,18 @@ fn the_unregistered_clients_seen_last_are_remembered() {
     eventually("two are forgotten", || listed(&broker, "") == ["first", "old", "v5", "w4", "x3"]);
 }
 
+/// Regression: a client with ever new identifiers pushed all other devices out of the registry.
+#[test]
+fn a_user_with_most_of_the_remembered_clients_loses_first() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\nremember = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
+    let visit = |user: &str, id: &str| code(&broker, &connect(Version::V5, id).user(user).password(user.as_bytes()));
+    assert_eq!(visit("y", "pump"), 0);
+    (0..40).for_each(|number| assert_eq!(visit("x", &format!("x{number}")), 0));
+    eventually("most are forgotten", || listed(&broker, "").len() < 20);
+    assert!(listed(&broker, "").contains(&"pump".to_owned()));
+}
+
 #[test]
 fn without_the_registry_its_topics_are_ordinary() {
     let place = Place::new();

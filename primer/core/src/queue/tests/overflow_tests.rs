@@ -121,3 +121,28 @@ fn a_queue_that_ends_says_what_was_in_it() {
     check(&queue);
     assert_eq!((queue.len(), queue.bytes(), queue.memory()), (0, 0, 0));
 }
+
+fn of_user(name: &str, id: u64) -> Letter {
+    Letter { owner: Owner::named(name), ..letter(id) }
+}
+
+#[test]
+fn a_user_who_fills_a_queue_that_rejects_leaves_a_reserve_to_the_others() {
+    let (mut queue, _) = grouped(Terms { messages_max: 20, ..TERMS }, GroupOptions::default());
+    let mut accepted = |name| (0..100).filter(|id| push_at(&mut queue, 0, 4, None, of_user(name, *id)).is_ok()).count();
+    assert_eq!(["x", "y", "z", "x"].map(&mut accepted), [20, 4, 0, 0]);
+}
+
+#[test]
+fn a_user_with_most_of_the_messages_loses_first_whatever_their_priority() {
+    let terms = Terms { messages_max: 100, overflow: Overflow::DropOldest, ..TERMS };
+    let (mut queue, group) = grouped(terms, GroupOptions::default());
+    for id in 0..1_000 {
+        let (name, priority) = if id < 15 { ("y", 0) } else { ("x", 9) };
+        push_at(&mut queue, 0, priority, None, of_user(name, id)).unwrap();
+    }
+    check(&queue);
+    queue.attach(group, credit(100)).unwrap();
+    let left = drain(&mut queue, 0);
+    assert!(left.ends_with(&Vec::from_iter([999].into_iter().chain(0..15))), "{left:?}");
+}
