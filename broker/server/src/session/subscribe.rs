@@ -276,9 +276,9 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
     true
 }
 
-/// Returns true while a member is away. A session may then have subscriptions there that this node does not know.
+/// Returns true during a cut and its merge. A session may then have subscriptions that this node does not know.
 fn is_in_cut(hub: &Hub) -> bool {
-    hub.plane.node.cluster().is_some_and(|cluster| !cluster.is_whole())
+    hub.plane.node.cluster().is_some_and(|cluster| cluster.membership().may_miss_clients(hub.plane.clock.now_ms()))
 }
 
 /// Tells the cluster about changed subscriptions, each with its stored value; `None` after a removal. Returns the

@@ -76,7 +76,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         if (before, presence) == (Presence::Quiet, Presence::Steady) {
-            // Nobody has waited for the rows of the silence, and heartbeats overtake them on the same connection.
+            // Rows that were written during the silence may still be on their way, because heartbeats overtake them.
             peer.life.merge = Merge::Rows(self.feed.written());
             peer.life.is_resuming = true;
         }

@@ -10,7 +10,7 @@ use std::{
 
 use primer_mesh::{
     frame::Frame,
-    limits::{LOST_MS, UNSTEADY_PATIENCE_MS},
+    limits::{LOST_MS, TURN_MS, UNSTEADY_PATIENCE_MS},
     mesh::{ConnectionId, Value},
     wire::Encoder,
 };
@@ -42,7 +42,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + Send + 'static) {
     let own = Arc::clone(shared);
     spawn(shared, async move {
-        is_numbered.await;
+        tokio::select! {
+            biased;
+            () = is_numbered => {}
+            () = follow_wall_clock(&own) => {}
+        }
         tokio::join!(keep_time(Arc::clone(&own)), accept(own));
     });
 }
@@ -76,6 +80,15 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
         state.compare_clocks(now_ms, clock);
         state.tell_troubles(now_ms);
     });
+}
+
+/// Notices for ever when the wall clock is set. Clients write rows also while the start waits for a hung disk, and the
+/// rows need the time that the node will tell the others.
+async fn follow_wall_clock(shared: &Arc<Shared>) {
+    loop {
+        sleep(Duration::from_millis(TURN_MS)).await;
+        shared.act_now(|state, now_ms| state.mesh.advance_alone(now_ms, shared.clock.cluster_ms_by_wall_clock()));
+    }
 }
 
 async fn keep_time(shared: Arc<Shared>) {

@@ -91,6 +91,15 @@ struct Arrival {
     is_awaited: bool,
 }
 
+/// Confirmation that is complete at the end of a task, also if the node stops and cancels the task.
+struct ConfirmOnDrop(Arc<Confirmation>);
+
+impl Drop for ConfirmOnDrop {
+    fn drop(&mut self) {
+        self.0.confirm(Ok(()));
+    }
+}
+
 /// Copies of records that the log or the outbox has taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Copies {
@@ -249,24 +258,27 @@ impl Appender {
     }
 
     /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
-    /// far, or is out of reach; `None` without a cluster. The outbox is on one disk only, so the other nodes have to
-    /// keep their copies of a will or a delayed message until then.
+    /// far; `None` without a cluster. The outbox is on one disk only, so the other nodes have to keep their copies of a
+    /// will or a delayed message until then. The wait ends after a second, and at once if the log is out of reach.
+    ///
+    /// Callers share a confirmation, and only one of them may [wait](Confirmation::wait) for it.
     #[must_use]
     pub fn when_forwarded(self: &Arc<Self>, node: &Node) -> Option<Arc<Confirmation>> {
         node.cluster()?;
         let mut next = self.next_forwarding.lock();
         let confirmation = next.get_or_insert_with(|| {
-            node.logs().spawn(Arc::clone(self).confirm_forwarding(node.clone()));
-            Confirmation::of(1)
+            let confirmation = Confirmation::of(1);
+            let forwarding = ConfirmOnDrop(Arc::clone(&confirmation));
+            node.logs().spawn(Arc::clone(self).await_forwarding(node.clone(), forwarding));
+            confirmation
         });
         Some(Arc::clone(confirmation))
     }
 
-    async fn confirm_forwarding(self: Arc<Self>, node: Node) {
+    async fn await_forwarding(self: Arc<Self>, node: Node, _forwarding: ConfirmOnDrop) {
         sleep(RETRY).await; // the wills of one failed switch share a wait
-        let confirmation = self.next_forwarding.lock().take();
-        outbox::await_empty(&node, &self, OUTBOX_PATIENCE).await;
-        confirmation.inspect(|confirmation| confirmation.confirm(Ok(())));
+        self.next_forwarding.lock().take();
+        outbox::await_empty(&node, &self, BEAT).await;
     }
 
     pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Maximum number of requests that are read from the queue at a time.
-const PREFETCH: usize = 256;
+pub(super) const PREFETCH: usize = 256;
 
 pub(super) fn find(node: &Node, log: &str) -> Option<Queue> {
     node.find_queue(&format!("{OUTBOX}{log}"))

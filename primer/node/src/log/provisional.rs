@@ -314,20 +314,20 @@ async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<
 
 /// Returns the records of the restored tail that do not wait in the outbox as well.
 ///
-/// The head has in its tail the requests that it has taken and not answered. Those are the oldest of the outbox.
+/// The head has in its tail the requests that it has taken and not answered. Those are among the oldest of the outbox.
 async fn tail_without_outbox(log: &SharedLog, queue: &Queue) -> Option<Vec<(u64, u64, Bytes)>> {
     let mut tail = log.state.lock().provisional.tail_rows();
     let mut next = Position(0);
-    while !tail.is_empty() {
+    for _ in 0..outbox::PREFETCH.div_ceil(PROVISIONAL_REQUESTS) {
+        if tail.is_empty() {
+            break;
+        }
         let requests = queue.peek(next, PROVISIONAL_REQUESTS).await?;
+        let Some((last, _)) = requests.last() else { break };
+        next = Position(last.0 + 1);
         let records = requests.iter().flat_map(|(_, one)| Append::decode(one.payload()).unwrap_or_default().records);
         let waiting: BTreeSet<Bytes> = records.map(|one| record::undated(&one.record)).collect();
-        let count_before = tail.len();
         tail.retain(|(.., record)| !waiting.contains(&record::undated(record)));
-        match requests.last() {
-            Some((last, _)) if tail.len() < count_before => next = Position(last.0 + 1),
-            _ => break,
-        }
     }
     Some(tail)
 }

@@ -102,3 +102,14 @@ fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
     ];
     replay(134_262, 3, &[Workload::Bulk], &faults);
 }
+
+/// The clock was set while the start waited for the disk. The node told the new time, and its rows had the old one.
+#[test]
+fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
+    let faults = [
+        (Fault::Blackout, 0, 900..2077),
+        (Fault::DiskHangs, 0, 1824..3190),
+        (Fault::BootsWith(WrongTime::HourLate), 0, 850..2270),
+    ];
+    replay(135_283, 2, &[Workload::Devices], &faults);
+}
