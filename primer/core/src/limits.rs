@@ -55,3 +55,6 @@ pub const REST_LEASES_MAX: u64 = 16;
 /// Number of leases in a row without an answer after which a consumer gets nothing until it answers. Bounds the
 /// messages that pile up at a consumer that hangs.
 pub const SILENCES_MAX: u32 = 256;
+
+/// Multiple of the free room that one party may hold. A party alone thus leaves a fifth of the room to the others.
+pub const SHARE_FACTOR: usize = 4;

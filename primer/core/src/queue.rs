@@ -54,7 +54,7 @@ pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     commit::{Accepted, Refused},
     limits::{GROUPS_MAX, PRIORITY_MAX},
-    shares::{Owner, Shares},
+    shares::{PartyId, Shares},
 };
 
 /// Message that a queue can hold. Each delivery clones the message.
@@ -66,7 +66,7 @@ pub trait Content: Clone {
     /// Returns the hash of the ordering key. Two keys with the same hash wait for each other, which is harmless.
     fn key(&self) -> Option<u64>;
     /// Returns the user in whose share of the queue the message counts.
-    fn owner(&self) -> Owner;
+    fn party(&self) -> PartyId;
     /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
     fn is_void(&self) -> bool;
     /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
@@ -76,9 +76,10 @@ pub trait Content: Clone {
 /// Policy for new messages when a queue is at its high watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overflow {
-    /// Refuses the new message.
+    /// Refuses the new message. What one user has above four fifths of the queue does not count against the others.
     Reject,
-    /// Drops unleased messages, lowest priority and oldest first, down to the low watermark.
+    /// Drops unleased messages, lowest priority and oldest first, down to the low watermark. A user with more than
+    /// four fifths of the queue loses before the others.
     DropOldest,
     /// Moves the same messages to the dead letters.
     DeadLetter,
@@ -347,7 +348,7 @@ impl<T: Content> Queue<T> {
         let fits = self.has_room(cost)
             || self.is_trimmed_elsewhere(cost)
             || self.make_room(now_ms, cost)
-            || self.has_reserve_for(item.owner(), cost);
+            || self.has_reserve_for(item.party(), cost);
         if !fits {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
@@ -384,13 +385,13 @@ impl<T: Content> Queue<T> {
     }
 
     /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes of an
-    /// owner. Removes expired messages first, as a push does.
+    /// party. Removes expired messages first, as a push does.
     #[must_use]
-    pub fn would_refuse(&mut self, now_ms: u64, owner: Owner, cost: usize) -> bool {
+    pub fn would_refuse(&mut self, now_ms: u64, party: PartyId, cost: usize) -> bool {
         self.terms.overflow == Overflow::Reject
             && !self.has_room(cost)
             && !self.make_room(now_ms, cost)
-            && !self.has_reserve_for(owner, cost)
+            && !self.has_reserve_for(party, cost)
     }
 
     /// Returns the events since the last call.
@@ -534,8 +535,8 @@ impl<T: Content> Queue<T> {
     fn append(&mut self, priority: u8, entry: Entry<T>) {
         self.len += 1;
         self.bytes += entry.cost as usize;
-        self.len_shares.add(entry.owner, 1);
-        self.byte_shares.add(entry.owner, entry.cost as usize);
+        self.len_shares.add(entry.party, 1);
+        self.byte_shares.add(entry.party, entry.cost as usize);
         if let Slot::Hot(_) = entry.place {
             self.hot += 1;
             self.hot_bytes += entry.cost as usize;

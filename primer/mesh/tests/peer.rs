@@ -4,10 +4,9 @@
 #[expect(unreachable_pub, reason = "the fuzzer has the same file as a public module")]
 mod peer;
 
-use primer_core::shares::Owner;
 use primer_mesh::{
     frame::Frame,
-    mesh::{ConnectionId, Mesh, Output, Value},
+    mesh::{ConnectionId, Mesh, Output, Value, Weight},
     routes::Reach,
     wire::Encoder,
 };
@@ -36,7 +35,13 @@ fn conversation() -> Vec<u8> {
     for step in 0..20 {
         let now_ms = 1_000 + step * 50;
         frames(&mut one).into_iter().for_each(|frame| other.handle_frame(now_ms, CONNECTION, frame));
-        other.publish("a/b", &Reach::default(), step % 2 == 0, (Owner::NOBODY, 1), &Text(vec![2]));
+        other.publish(
+            "a/b",
+            &Reach::default(),
+            step % 2 == 0,
+            Weight { bytes: 1, ..Weight::default() },
+            &Text(vec![2]),
+        );
         other.write(now_ms, &[step as u8 % 3], Text(vec![3; 40]));
         for frame in frames(&mut other) {
             encoder.push(now_ms, &frame);

@@ -4,7 +4,7 @@
 use primer_mesh::{
     feed::RowValue,
     id::{NodeId, Origin},
-    mesh::{ConnectionId, Event, Mesh, Output},
+    mesh::{ConnectionId, Event, Mesh, Output, Weight},
     routes::Reach,
     wire::{Content, Decoder},
 };
@@ -52,7 +52,7 @@ pub fn peer(data: &[u8]) {
         let result = decoder.read(now_ms, bytes, &mut frames);
         for frame in frames {
             mesh.handle_frame(now_ms, CONNECTION, frame);
-            mesh.publish("a/b", &Reach::default(), true, (Default::default(), 1), &Text(vec![1]));
+            mesh.publish("a/b", &Reach::default(), true, Weight { bytes: 1, ..Weight::default() }, &Text(vec![1]));
             for output in mesh.take_outputs() {
                 if let Output::Event(Event::Arrived { from, number: Some(number), .. }) = output {
                     mesh.answer(from, [(number, Ok(()).into())]);

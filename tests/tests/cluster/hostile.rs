@@ -259,6 +259,24 @@ fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
     }
 }
 
+/// Regression: delayed messages and wills had no user, and so were outside the shares.
+#[test]
+fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
+    let site = site();
+    let node = Broker::with_args(&["--config", &site.arg("primer.toml")]);
+    json(&node, &["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "10"]);
+    let mut watcher = Client::v5(node.addr(), "");
+    watcher.subscribe("dev/x/#", 1);
+    for _ in 0..5 {
+        assert_eq!(sign_in(&node, "x").publish("$delayed/1/dev/x/job", "later", 1), 0);
+        Client::open(node.addr(), &comes("x", "").will(wire::Will::new("dev/x/job", b"will").qos(1))).abort();
+    }
+    watcher.recv_publishes(10);
+    eventually("the queue is full", || json(&node, &["queue", "info", "jobs"])["messages"] == 10);
+    assert_eq!(sign_in(&node, "x").publish("dev/x/job", "now", 1), QUOTA_EXCEEDED);
+    assert_eq!(sign_in(&node, "y").publish("dev/y/job", "now", 1), 0);
+}
+
 /// Regression: the delayed messages of a banned user were still published.
 #[test]
 fn a_banned_user_publishes_nothing_more() {

@@ -76,7 +76,9 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
         hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
         return false;
     }
-    let publication = Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms);
+    let user = later.by.as_ref().and_then(|by| by.username.as_ref());
+    let publication =
+        Publication { user, ..Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms) };
     pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
     true
 }

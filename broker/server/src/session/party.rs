@@ -18,7 +18,7 @@ use primer::{
     cluster::LinkShare,
     face::{Budget, Charge, Deposit},
 };
-use primer_core::shares::Owner;
+use primer_core::shares::PartyId;
 
 use crate::access::Identity;
 
@@ -63,7 +63,7 @@ pub(crate) struct Party {
 
 impl Party {
     fn new(name: &Name) -> Self {
-        let link_share = Arc::new(LinkShare::of(Owner::named(name)));
+        let link_share = Arc::new(LinkShare::of(PartyId::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
         Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share }
     }

@@ -80,6 +80,8 @@ pub(crate) struct Will {
     expiry_s: Option<u32>,
     qos: QoS,
     retain: bool,
+    /// User name of the client; `None` in a will from the store or from another node.
+    user: Option<Arc<str>>,
     /// Seconds between the end of the connection and the publication.
     pub(crate) delay_s: u32,
     /// Cause that the retained store is told.
@@ -97,7 +99,7 @@ impl Will {
     pub(crate) fn from_stored(value: &[u8]) -> Option<Self> {
         let (terms, message) = schema::read_will(value)?;
         let WillTerms { qos, retain, delay_s, expiry_s } = terms;
-        Some(Self { message, expiry_s, qos, retain, delay_s, change: RetainedChange::RecoveredWill })
+        Some(Self { message, expiry_s, qos, retain, user: None, delay_s, change: RetainedChange::RecoveredWill })
     }
 
     pub(crate) fn from_connect(will: &packet::Will<'_>) -> Self {
@@ -109,6 +111,7 @@ impl Will {
             expiry_s: will.properties.message_expiry(),
             qos: will.qos,
             retain: will.retain,
+            user: None,
             delay_s: will.properties.will_delay().unwrap_or(0),
             change: RetainedChange::Published,
         }
@@ -124,6 +127,7 @@ impl Will {
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
     /// publishes are dropped, only the will is dropped, and the client is accepted without it.
     pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
+        will.iter_mut().for_each(|will| will.user.clone_from(&identity.username));
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(hub, identity)) else { return true };
         let topic = denied.message.topic();
         let is_dropped = targets::is_plain(topic) && hub.drops_denied(topic);
@@ -173,6 +177,7 @@ impl Will {
         Publication {
             from,
             publisher: Some(client_id),
+            user: self.user.as_ref(),
             expires_at_ms: expires_at_ms(now_ms, self.expiry_s),
             expiry_s: self.expiry_s,
             ..Publication::of_message(&self.message, self.qos, self.retain, now_ms)

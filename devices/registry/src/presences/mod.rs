@@ -25,7 +25,7 @@ use primer::{
 use primer_broker::devices::{Departure, DeviceHost, Take, Totals};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
-    shares::Owner,
+    shares::PartyId,
     topic,
 };
 use primer_devices::presence::{self, Link, Presence};
@@ -61,7 +61,7 @@ struct State {
     /// Number of rows after the last search for rows to forget.
     rows_kept: usize,
     /// User that had more than its share of the rows in that search.
-    greedy: Option<Owner>,
+    greedy: Option<PartyId>,
 }
 
 impl State {

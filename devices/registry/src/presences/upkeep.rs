@@ -1,7 +1,7 @@
 //! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
 
 use primer::cluster::Peer;
-use primer_core::shares::{Owner, Shares};
+use primer_core::shares::{PartyId, Shares};
 use primer_devices::{
     presence::{Link, Presence},
     sparkplug,
@@ -15,6 +15,12 @@ use crate::{
 
 const RESTART: &str = "broker_restarted";
 const NODE_LOST: &str = "node_lost";
+
+struct Offline {
+    id: String,
+    party: PartyId,
+    last_seen_ms: u64,
+}
 
 impl Presences {
     /// Awaits the return of the devices that were connected to the last process.
@@ -161,11 +167,10 @@ impl Presences {
     /// Returns true if a client may add a row that no connection stands for. While one user has most of the rows, a
     /// full table still takes those of the others.
     pub(crate) fn has_room_for(&self, link: &Link) -> bool {
-        !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != owner_of(link))
+        !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != party_of(link))
     }
 
-    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many. A user
-    /// with more than four fifths of the rows loses first.
+    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
     pub(crate) fn forget(&self, registry: &Registry) {
         let rows = self.table.len();
         let remembered = self.options.remembered_max;
@@ -176,23 +181,11 @@ impl Presences {
             return;
         }
         drop(state);
-        let mut offline: Vec<(u64, String, Owner)> = Vec::new();
-        let mut shares = Shares::new();
-        self.table.for_each(|id, row| {
-            let presence = Presence::decode(row).unwrap_or_default();
-            let owner = owner_of(&presence.link);
-            shares.add(owner, 1);
-            offline.extend((!presence.is_online).then(|| (presence.last_seen_ms, id.to_owned(), owner)));
-        });
-        let greedy = shares.greedy(rows).map(|(owner, _)| owner);
-        self.state.lock().greedy = greedy;
-        offline.retain(|(_, id, _)| registry.get(id).is_none());
-        offline.sort_unstable();
-        offline.sort_by_key(|(.., owner)| Some(*owner) != greedy);
+        let offline = self.in_order_of_forgetting(registry);
         let excess = offline.len().saturating_sub(remembered);
         let row_bytes = self.table.bytes() / (rows + self.table.deletions());
         let over_share = rows.saturating_sub(share(self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
-        for (_, id, _) in offline.iter().take(excess.max(over_share)) {
+        for id in offline.iter().take(excess.max(over_share)) {
             let mut state = self.state.lock();
             if !state.is_connected(id) {
                 state.counters.remove(id);
@@ -202,6 +195,27 @@ impl Presences {
         self.state.lock().rows_kept = self.table.len();
     }
 
+    /// Returns the unregistered devices that are offline, those first that have been so for the longest time. A user
+    /// with more than four fifths of them comes before the others. Notes who has that much of the whole table.
+    fn in_order_of_forgetting(&self, registry: &Registry) -> Vec<String> {
+        let mut offline = Vec::new();
+        let mut of_table = Shares::new();
+        self.table.for_each(|id, row| {
+            let Presence { link, is_online, last_seen_ms, .. } = Presence::decode(row).unwrap_or_default();
+            let party = party_of(&link);
+            of_table.add(party, 1);
+            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), party, last_seen_ms }));
+        });
+        let greedy_in_table = of_table.greedy(self.table.len()).map(|(party, _)| party);
+        self.state.lock().greedy = greedy_in_table;
+        offline.retain(|one| registry.get(&one.id).is_none());
+        let mut of_offline = Shares::new();
+        offline.iter().for_each(|one| of_offline.add(one.party, 1));
+        let greedy = of_offline.greedy(offline.len()).map(|(party, _)| party);
+        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
+        offline.into_iter().map(|one| one.id).collect()
+    }
+
     fn for_each_online(&self, mut visit: impl FnMut(&str, Presence)) {
         self.table.for_each(|id, row| {
             Presence::decode(row).filter(|presence| presence.is_online).into_iter().for_each(|one| visit(id, one));
@@ -209,6 +223,6 @@ impl Presences {
     }
 }
 
-fn owner_of(link: &Link) -> Owner {
-    Owner::of_user(link.user.as_deref())
+fn party_of(link: &Link) -> PartyId {
+    PartyId::of_user(link.user.as_deref())
 }

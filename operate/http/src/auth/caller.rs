@@ -41,7 +41,7 @@ impl Caller {
                 (Self::of_token(app, token, peer, Proof::Bearer), "BAD_TOKEN", "the token has ended: sign in again")
             }
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
-                Self::of_key(app, pair, peer, cookies(headers).next().is_some()).await,
+                Self::of_key(app, pair, peer, is_browser(headers)).await,
                 "BAD_API_KEY_OR_SECRET",
                 "wrong API key or secret: `primer key add` makes a key",
             ),
@@ -94,13 +94,13 @@ impl Caller {
         }
     }
 
-    async fn of_key(app: &App, pair: &str, peer: SocketAddr, has_cookie: bool) -> Option<Self> {
+    async fn of_key(app: &App, pair: &str, peer: SocketAddr, is_browser: bool) -> Option<Self> {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
         let actor = Actor { name: name.into(), peer };
         let Some(key) = keys::find(app.console.node(), &app.policy.read().keys, name) else {
-            // Beside a cookie, the name is meant for a proxy in front.
-            if !has_cookie {
+            // A browser sends the name for a proxy in front.
+            if !is_browser {
                 app.console.note_refusal(&actor, "unknown or deleted API key");
             }
             return None;
@@ -116,6 +116,10 @@ impl Caller {
         }
         is_right.then_some(Self { actor, role: key.role, proof: Proof::Key(key.sha256) })
     }
+}
+
+fn is_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key("sec-fetch-site") || cookies(headers).next().is_some()
 }
 
 /// Browsers share cookies between ports, so the name has the port that the browser uses, which may be a tunnel's.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::{Content, Left, Position, Stub};
-use crate::shares::Owner;
+use crate::shares::PartyId;
 
 /// Number of gaps kept in a line, in addition to one gap per message.
 pub(super) const GAPS_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub(super) struct Entry<T> {
     pub(super) cost: u32,
     /// Length in the store, in bytes.
     pub(super) len: u32,
-    pub(super) owner: Owner,
+    pub(super) party: PartyId,
     pub(super) place: Slot<T>,
 }
 
@@ -38,12 +38,12 @@ impl<T: Content> Entry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
-        Self { position, expires_at_ms, wanted: 0, cost, len: 0, owner: item.owner(), place: Slot::Hot(item) }
+        Self { position, expires_at_ms, wanted: 0, cost, len: 0, party: item.party(), place: Slot::Hot(item) }
     }
 
-    pub(super) const fn stored(stub: &Stub, owner: Owner) -> Self {
+    pub(super) const fn stored(stub: &Stub, party: PartyId) -> Self {
         let Stub { position, reference, len, cost, expires_at_ms } = *stub;
-        Self { position: position.0, expires_at_ms, wanted: 0, cost, len, owner, place: Slot::Stored(reference) }
+        Self { position: position.0, expires_at_ms, wanted: 0, cost, len, party, place: Slot::Stored(reference) }
     }
 
     pub(super) const fn is_gone(&self) -> bool {
@@ -133,17 +133,17 @@ impl<T> Line<T> {
         Some((index, entry))
     }
 
-    /// Removes a message. Returns the cost, the owner and the message.
-    pub(super) fn take(&mut self, index: usize) -> Option<(u32, Owner, Left<T>)>
+    /// Removes a message. Returns the cost and the message.
+    pub(super) fn take(&mut self, index: usize) -> Option<(u32, Left<T>)>
     where
         T: Content,
     {
         let entry = self.entries.get_mut(index)?;
-        let Entry { cost, owner, .. } = *entry;
+        let cost = entry.cost;
         let left = entry.take()?;
         self.hot -= usize::from(matches!(left, Left::Item(_)));
         self.note_gap();
-        Some((cost, owner, left))
+        Some((cost, left))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<T>> {

@@ -1,7 +1,7 @@
 //! Lookup of messages, and the end of a message for one group or for all.
 
 use super::{Content, Entry, Event, Fate, GroupId, Position, Queue};
-use crate::backlog::Left;
+use crate::{backlog::Left, shares::PartyId};
 
 /// Place of an entry, valid until another entry is removed.
 #[derive(Debug, Clone, Copy)]
@@ -105,15 +105,15 @@ impl<T: Content> Queue<T> {
     }
 
     fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: Fate, attempts: u32) {
-        let Some((cost, owner, left)) = self.lines.get_mut(at.line).and_then(|line| line.take(at.index)) else {
-            return;
-        };
+        let Some(line) = self.lines.get_mut(at.line) else { return };
+        let party = line.at(at.index).map_or(PartyId::NOBODY, |entry| entry.party);
+        let Some((cost, left)) = line.take(at.index) else { return };
         let cost = cost as usize;
         assert!(self.len > 0, "the queue removes only messages that it counts");
         self.len -= 1;
         self.bytes -= cost;
-        self.len_shares.remove(owner, 1);
-        self.byte_shares.remove(owner, cost);
+        self.len_shares.remove(party, 1);
+        self.byte_shares.remove(party, cost);
         if let Left::Item(_) = left {
             assert!(self.hot > 0, "the queue counts each message in memory");
             self.hot -= 1;

@@ -9,7 +9,7 @@ use crate::{
     backlog::Left,
     limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
     message::hastened,
-    shares::{Owner, Shares},
+    shares::{PartyId, Shares},
 };
 
 impl<T: Content> Queue<T> {
@@ -123,11 +123,11 @@ impl<T: Content> Queue<T> {
         priority: u8,
         due_ms: Option<u64>,
         stub: &Stub,
-        owner: Owner,
+        party: PartyId,
         wants: impl Fn(super::GroupId) -> bool,
     ) {
         self.next = self.next.max(stub.position.0 + 1);
-        let mut entry = Entry::stored(stub, owner);
+        let mut entry = Entry::stored(stub, party);
         for (slot, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group
                 && wants(super::GroupId(slot as u8))

@@ -27,7 +27,7 @@ pub(super) struct Letter {
     cost: usize,
     expires_at_ms: u64,
     key: Option<u64>,
-    owner: Owner,
+    party: PartyId,
     is_void: Rc<Cell<bool>>,
     /// Reference in the store, once the message has been written.
     reference: Rc<Cell<Option<u64>>>,
@@ -49,8 +49,8 @@ impl Content for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
-    fn owner(&self) -> Owner {
-        self.owner
+    fn party(&self) -> PartyId {
+        self.party
     }
     fn is_void(&self) -> bool {
         self.is_void.get()
@@ -66,7 +66,7 @@ fn letter(id: u64) -> Letter {
         cost: 1,
         expires_at_ms: u64::MAX,
         key: None,
-        owner: Owner::NOBODY,
+        party: PartyId::NOBODY,
         is_void: Rc::default(),
         reference: Rc::default(),
     }

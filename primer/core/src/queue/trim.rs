@@ -5,7 +5,7 @@ use super::{Content, Death, Entry, Event, Fate, Overflow, Position, Queue, Terms
 use crate::{
     backlog::Left,
     limits::EXPIRY_SEEN_PER_MS,
-    shares::{Owner, Shares},
+    shares::{PartyId, Shares},
 };
 
 impl<T: Content> Queue<T> {
@@ -15,10 +15,10 @@ impl<T: Content> Queue<T> {
 
     /// Returns true if a queue that rejects is full only because another user holds more than four fifths of it. The
     /// excess then does not count, so that a user alone can fill the queue, and still cannot keep the others out.
-    pub(super) fn has_reserve_for(&self, owner: Owner, cost: usize) -> bool {
+    pub(super) fn has_reserve_for(&self, party: PartyId, cost: usize) -> bool {
         let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
         let excess_of_another = |shares: &Shares, total| {
-            shares.greedy(total).filter(|(greedy, _)| *greedy != owner).map_or(0, |(_, excess)| excess)
+            shares.greedy(total).filter(|(greedy, _)| *greedy != party).map_or(0, |(_, excess)| excess)
         };
         let len = self.len - excess_of_another(&self.len_shares, messages_max);
         let bytes = self.bytes - excess_of_another(&self.byte_shares, bytes_max);
@@ -43,8 +43,8 @@ impl<T: Content> Queue<T> {
         if self.has_room(cost) || !self.could_have_room(cost) {
             return self.has_room(cost);
         }
-        if let Some(greedy) = self.greedy_owner(cost) {
-            self.trim_while(fate, Some(greedy), |queue| queue.greedy_owner(cost) == Some(greedy));
+        if let Some(greedy) = self.greedy_party(cost) {
+            self.trim_while(fate, Some(greedy), |queue| queue.greedy_party(cost) == Some(greedy));
         }
         self.trim_while(fate, None, |queue| queue.has_many_messages() || queue.has_many_bytes(cost));
         self.has_room(cost)
@@ -60,19 +60,19 @@ impl<T: Content> Queue<T> {
         self.bytes + cost > self.terms.bytes_max - self.terms.bytes_max / 10
     }
 
-    /// Returns the user that holds more than its share of what is above the low watermark.
-    fn greedy_owner(&self, cost: usize) -> Option<Owner> {
+    /// Returns the user with more than four fifths of the messages or bytes, while these are above the low watermark.
+    fn greedy_party(&self, cost: usize) -> Option<PartyId> {
         let by_len = self.len_shares.greedy(self.len).filter(|_| self.has_many_messages());
         let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.has_many_bytes(cost));
-        by_len.or(by_bytes).map(|(owner, _)| owner)
+        by_len.or(by_bytes).map(|(party, _)| party)
     }
 
-    /// Ends the oldest messages of the lowest priority, of one owner or of all, for as long as `must_trim` says so.
-    fn trim_while(&mut self, fate: Fate, owner: Option<Owner>, must_trim: impl Fn(&Self) -> bool) {
+    /// Ends the oldest messages of the lowest priority, of one party or of all, for as long as `must_trim` says so.
+    fn trim_while(&mut self, fate: Fate, party: Option<PartyId>, must_trim: impl Fn(&Self) -> bool) {
         for line in (0..self.lines.len()).rev() {
             let mut after = 0;
             while must_trim(self) {
-                let Some(position) = self.next_trimmable(line, after, owner) else { break };
+                let Some(position) = self.next_trimmable(line, after, party) else { break };
                 after = position + 1;
                 self.end(position, fate);
             }
@@ -92,12 +92,12 @@ impl<T: Content> Queue<T> {
         messages < self.terms.messages_max && bytes + cost <= self.terms.bytes_max
     }
 
-    /// Returns the first message of a line, at or after a position, that is not leased, of one owner or of any.
-    fn next_trimmable(&self, line: usize, after: u64, owner: Option<Owner>) -> Option<u64> {
+    /// Returns the first message of a line, at or after a position, that is not leased, of one party or of any.
+    fn next_trimmable(&self, line: usize, after: u64, party: Option<PartyId>) -> Option<u64> {
         let line = self.lines.get(line)?;
         let mut index = line.index(after);
         while let Some(entry) = line.at(index) {
-            if !entry.is_gone() && owner.is_none_or(|owner| entry.owner == owner) && !self.is_leased(entry.position) {
+            if !entry.is_gone() && party.is_none_or(|party| entry.party == party) && !self.is_leased(entry.position) {
                 return Some(entry.position);
             }
             index += 1;

@@ -8,6 +8,8 @@ use std::{
     sync::Arc,
 };
 
+use primer_core::shares::PartyId;
+
 use super::{Event, Mesh, Sent};
 use crate::{
     feed::RowValue,
@@ -65,7 +67,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let mut detours = Detours::new();
             let mut staying = Vec::new();
             for group in parcel.audience.groups.iter().cloned() {
-                match self.other_member(lost, &group, parcel).filter(|next| self.takes_more(*next)) {
+                match self.other_member(lost, &group, parcel).filter(|next| self.takes_more(*next, parcel.party)) {
                     Some(next) => detours.entry((next, parcel.refusal)).or_default().push(group),
                     None => staying.push(group),
                 }
@@ -99,7 +101,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
             // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
             match self.other_member(by, &group, &parcel).filter(|next| refusal.is_none() || self.is_steady(*next)) {
-                Some(next) if self.has_room(next) => detours.entry((next, refusal)).or_default().push(group),
+                Some(next) if self.has_room(next, parcel.party) => {
+                    detours.entry((next, refusal)).or_default().push(group);
+                }
                 Some(_) => answer = answer.and(Err(QUOTA_EXCEEDED)),
                 None => answer = answer.and(refusal.map_or(Ok(()), Err)),
             }
@@ -117,13 +121,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         all.into_iter().for_each(|sent| self.tell(Event::Redirected { from, number, sent }));
     }
 
-    fn has_room(&self, node: NodeId) -> bool {
-        self.outgoing(node).is_some_and(|outgoing| !outgoing.is_full())
+    fn has_room(&self, node: NodeId, party: PartyId) -> bool {
+        self.outgoing(node).is_some_and(|outgoing| outgoing.has_room_for(party))
     }
 
-    /// Returns true for a node that answers and has room for another message.
-    fn takes_more(&self, node: NodeId) -> bool {
-        self.is_steady(node) && self.has_room(node)
+    /// Returns true for a node that answers and has room for another message of a party.
+    fn takes_more(&self, node: NodeId, party: PartyId) -> bool {
+        self.is_steady(node) && self.has_room(node, party)
     }
 
     /// Returns another node with members of a share group that gets a message: this one, or one that takes more
@@ -134,7 +138,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
         let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
         let absent = Some(self.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));
-        all().chain(absent).find(|node| self.takes_more(*node)).or_else(|| all().next())
+        all().chain(absent).find(|node| self.takes_more(*node, parcel.party)).or_else(|| all().next())
     }
 }
 
@@ -145,7 +149,7 @@ fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
         topic: parcel.topic.clone(),
         tried: parcel.tried.clone(),
         refusal: parcel.refusal,
-        owner: parcel.owner,
+        party: parcel.party,
         ..fresh
     }
 }

@@ -18,7 +18,7 @@ mod turn;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer_core::shares::Owner;
+use primer_core::shares::PartyId;
 
 use self::peer::{Former, Path, Peer};
 pub use self::{
@@ -162,13 +162,23 @@ pub enum Event<V, C> {
     Copied(NodeId, ConnectionId),
 }
 
+/// Room that a message takes until another node has answered it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Weight {
+    /// Length of the message in bytes.
+    pub bytes: usize,
+    /// Party in whose share the bytes count.
+    pub party: PartyId,
+}
+
 /// Message for another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sent {
     /// The node.
     pub to: NodeId,
     /// Number of the message; `None` for a message that needs no answer, and if
-    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) was reached and the message was not sent.
+    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) or the share of its party was reached, and the
+    /// message was not sent.
     pub number: Option<u64>,
     /// True if the node is steady, so that the publisher has to wait for the answer. The host must store messages for
     /// other nodes before it acknowledges them.
@@ -395,13 +405,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.peers.iter().map(|(node, peer)| (*node, peer.presence))
     }
 
-    /// Sends an owner's message of `bytes` bytes once to each node with subscribers for `topic` within `reach`.
+    /// Sends a message once to each node with subscribers for `topic` within `reach`.
     pub fn publish(
         &mut self,
         topic: &str,
         reach: &Reach,
         needs_answer: bool,
-        (owner, bytes): (Owner, usize),
+        weight: Weight,
         content: &C,
     ) -> Vec<Sent> {
         let mut all = Vec::new();
@@ -421,7 +431,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
                 self.forward_to_audience(
                     to,
-                    Parcel { topic, owner, ..Parcel::new(bytes, audience, content.clone()) },
+                    Parcel { topic, party: weight.party, ..Parcel::new(weight.bytes, audience, content.clone()) },
                     &mut all,
                 );
             } else {

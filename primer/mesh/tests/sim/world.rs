@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_core::{shares::Owner, topic};
+use primer_core::topic;
 use primer_mesh::{
     forwards::{NO_MEMBERS, Reply},
     frame::Frame,
     id::{NodeId, Origin},
     limits::OUTGOING_BYTES_MAX,
-    mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent},
+    mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Weight},
     routes::Reach,
     wire::{Decoder, Encoder},
 };
@@ -265,7 +265,7 @@ impl World {
             topic,
             &Reach::All { served, full: BTreeSet::new() },
             needs_answer,
-            (Owner::NOBODY, 10),
+            Weight { bytes: 10, ..Weight::default() },
             &message,
         );
         node.awaits(sent);

@@ -198,8 +198,8 @@ impl Cluster {
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        let owner = share.map(LinkShare::owner).unwrap_or_default();
-        self.0.act_for(share, wakers, |state, _| messages.iter().map(|one| state.publish(one, reach, owner)).collect())
+        let party = share.map(LinkShare::party).unwrap_or_default();
+        self.0.act_for(share, wakers, |state, _| messages.iter().map(|one| state.publish(one, reach, party)).collect())
     }
 
     /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the

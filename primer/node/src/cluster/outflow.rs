@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::shares::{Owner, Shares};
+use primer_core::shares::{PartyId, Shares};
 use primer_mesh::{
     frame::Frame,
     limits::{CHUNK_BYTES_MAX, OUTGOING_BYTES_MAX, PARCEL_BYTES},
@@ -27,19 +27,19 @@ type NodeFrame = Frame<Value<Common>, Forwarded>;
 /// Share of one user in the links to other nodes. All connections of the user have the same one.
 #[derive(Debug, Default)]
 pub struct LinkShare {
-    owner: Owner,
+    party: PartyId,
     usage: Mutex<Usage>,
 }
 
 impl LinkShare {
     /// Creates the share of a user.
     #[must_use]
-    pub fn of(owner: Owner) -> Self {
-        Self { owner, usage: Mutex::default() }
+    pub fn of(party: PartyId) -> Self {
+        Self { party, usage: Mutex::default() }
     }
 
-    pub(super) const fn owner(&self) -> Owner {
-        self.owner
+    pub(super) const fn party(&self) -> PartyId {
+        self.party
     }
 }
 
@@ -49,11 +49,18 @@ pub(super) struct Link {
     /// Address of the other end, for people.
     pub(super) address: String,
     encoder: Encoder,
-    /// Messages at QoS 0 that pass when nothing else waits, each with its owner and its bytes.
-    deferred: VecDeque<(NodeFrame, Owner, usize)>,
+    /// Messages at QoS 0 that pass when nothing else waits.
+    deferred: VecDeque<Deferred>,
     deferred_bytes: usize,
     deferred_shares: Shares,
     pub(super) waker: Option<Waker>,
+}
+
+#[derive(Debug)]
+struct Deferred {
+    frame: NodeFrame,
+    party: PartyId,
+    bytes: usize,
 }
 
 impl Link {
@@ -61,14 +68,14 @@ impl Link {
         Self { address, ..Self::default() }
     }
 
-    /// Lets a message wait until the link is idle. Returns false if its owner has no room left.
-    fn defer(&mut self, frame: NodeFrame, owner: Owner, bytes: usize) -> bool {
+    /// Lets a message wait until the link is idle. Returns false if its party has no room left.
+    fn defer(&mut self, frame: NodeFrame, party: PartyId, bytes: usize) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
-        let has_room = free > 0 && !self.deferred_shares.is_exceeded(owner, free);
+        let has_room = free > 0 && !self.deferred_shares.is_exceeded(party, free);
         if has_room {
             self.deferred_bytes += bytes;
-            self.deferred_shares.add(owner, bytes);
-            self.deferred.push_back((frame, owner, bytes));
+            self.deferred_shares.add(party, bytes);
+            self.deferred.push_back(Deferred { frame, party, bytes });
         }
         has_room
     }
@@ -76,9 +83,9 @@ impl Link {
     fn take(&mut self, now_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {
         if self.encoder.is_empty() {
             while self.encoder.len() + CHUNK_BYTES_MAX < bytes_max
-                && let Some((frame, owner, bytes)) = self.deferred.pop_front()
+                && let Some(Deferred { frame, party, bytes }) = self.deferred.pop_front()
             {
-                self.deferred_shares.remove(owner, bytes);
+                self.deferred_shares.remove(party, bytes);
                 self.deferred_bytes -= bytes;
                 self.encoder.push(now_ms, &frame);
             }
@@ -133,7 +140,7 @@ impl Outflow {
         if let Some((share, (bytes, is_retained))) = share.zip(live)
             && self.load.defers(&mut share.usage.lock(), connection, bytes, is_retained)
         {
-            return link.defer(frame, share.owner, bytes);
+            return link.defer(frame, share.party, bytes);
         }
         let may_be_lost = matches!(frame, Frame::Live(..) | Frame::Rows(_) | Frame::Relay { .. });
         if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {

@@ -6,12 +6,12 @@ use std::{
     task::Waker,
 };
 
-use primer_core::{commit::Refused, shares::Owner};
+use primer_core::{commit::Refused, shares::PartyId};
 use primer_mesh::{
     forwards::{Parcel, QUOTA_EXCEEDED},
     id::{NodeId, Origin, Stamp},
     limits::LOST_MS,
-    mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent},
+    mesh::{ConnectionId, Event, Mesh, Output, PeerInfo, Presence, Sent, Weight},
     routes::{Audience, Reach},
     wall_clock::Skew,
 };
@@ -169,10 +169,11 @@ impl State {
     }
 
     /// Sends a message to the nodes with subscribers.
-    pub(super) fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, owner: Owner) -> Receivers {
+    pub(super) fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, party: PartyId) -> Receivers {
         let message = &forwarded.message;
         let needs_answer = forwarded.qos > 0;
-        match self.mesh.publish(message.topic(), reach, needs_answer, (owner, message.len()), forwarded) {
+        let weight = Weight { bytes: message.len(), party };
+        match self.mesh.publish(message.topic(), reach, needs_answer, weight, forwarded) {
             sent if sent.is_empty() => Receivers::None,
             sent if needs_answer => self.await_answers(sent),
             _ => Receivers::Some,

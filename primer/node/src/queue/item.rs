@@ -7,7 +7,7 @@ use primer_core::{
     message::{Message, NEVER_MS},
     properties::Properties,
     queue::Content,
-    shares::Owner,
+    shares::PartyId,
 };
 use primer_storage::Whereabouts;
 
@@ -262,8 +262,8 @@ impl Content for Shared {
         self.0.key
     }
 
-    fn owner(&self) -> Owner {
-        Owner::of_user(self.0.user.as_deref())
+    fn party(&self) -> PartyId {
+        PartyId::of_user(self.0.user.as_deref())
     }
 
     fn is_void(&self) -> bool {

@@ -6,7 +6,7 @@ use primer_core::{
     commit::{Accepted, Committed, Notifier, Outcome, Refused},
     message::Message as Stored,
     queue::Position,
-    shares::Owner,
+    shares::PartyId,
 };
 
 use super::{
@@ -510,8 +510,8 @@ impl Queue {
     /// Returns true if the queue is too full for a user's message of `bytes` bytes (topic, properties, payload).
     #[must_use]
     pub fn would_refuse(&self, user: Option<&str>, bytes: usize) -> bool {
-        let owner = Owner::of_user(user);
+        let party = PartyId::of_user(user);
         let cost = super::item::cost(bytes);
-        self.shared_queue.with(&self.node.inner, |state, now_ms| state.machine.would_refuse(now_ms, owner, cost))
+        self.shared_queue.with(&self.node.inner, |state, now_ms| state.machine.would_refuse(now_ms, party, cost))
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use primer_core::{
     queue::{GroupId, Idle, Position, Stub},
-    shares::Owner,
+    shares::PartyId,
 };
 use primer_mesh::replica::Dot;
 
@@ -31,7 +31,7 @@ use crate::{
 struct Found {
     stub: Stub,
     priority: u8,
-    owner: Owner,
+    party: PartyId,
     due_unix_ms: Option<u64>,
     dot: Option<Dot>,
 }
@@ -69,7 +69,7 @@ impl FoundQueues {
         self.messages.entry(stored.queue).or_default().push(Found {
             stub,
             priority: note.priority,
-            owner: Owner::of_user(note.extra.user.as_deref()),
+            party: PartyId::of_user(note.extra.user.as_deref()),
             due_unix_ms,
             dot: note.dot,
         });
@@ -160,9 +160,9 @@ fn restore_one(
                 }
             }
         }
-        for Found { stub, priority, owner, due_unix_ms, .. } in &messages {
+        for Found { stub, priority, party, due_unix_ms, .. } in &messages {
             let due_ms = due_unix_ms.filter(|due| *due > steady_ms).map(|due| inner.clock.from_steady_ms(Some(due)));
-            state.machine.restore(*priority, due_ms, stub, *owner, |group| {
+            state.machine.restore(*priority, due_ms, stub, *party, |group| {
                 progress
                     .get(&group)
                     .is_none_or(|(group, from)| stub.position.0 >= *from && group.holds(stub.position.0))
@@ -222,7 +222,7 @@ mod tests {
             dot: None,
             stub: Stub { position: Position(position), reference, len: 1, cost: 1, expires_at_ms: u64::MAX },
             priority: 4,
-            owner: Owner::NOBODY,
+            party: PartyId::NOBODY,
             due_unix_ms: None,
         };
         let mut messages = vec![found(5, 1), found(2, 3), found(5, 2)];

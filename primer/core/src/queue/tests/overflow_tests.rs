@@ -123,7 +123,7 @@ fn a_queue_that_ends_says_what_was_in_it() {
 }
 
 fn of_user(name: &str, id: u64) -> Letter {
-    Letter { owner: Owner::named(name), ..letter(id) }
+    Letter { party: PartyId::named(name), ..letter(id) }
 }
 
 #[test]
