@@ -48,6 +48,9 @@ pub(crate) enum Reason {
     /// The node's disk took no writes, so only other nodes have what was published at it. It was cut off before it had
     /// fetched these messages, and its clients got newer ones first.
     OwnMessagesElsewhere,
+    /// A split has begun less than a second after the end of another one. The nodes had not agreed again on the homes
+    /// of the sessions, so only the far side may hold what the node has taken in between.
+    HeldByFarSide,
     /// The node has closed connections, because it has stopped or because its disk has failed.
     ConnectionsEnded,
     /// The node is off for good. The others cannot tell that from a cut, behind which clients may be connected, and
@@ -82,6 +85,9 @@ impl Exemptions {
                 }
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
+                    for between in short_reunions(schedule, spell) {
+                        (0..schedule.nodes).for_each(|node| all.add(Reason::HeldByFarSide, node, between.clone()));
+                    }
                 }
                 fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
                 _ => {}
@@ -183,6 +189,13 @@ fn short_of_copies(schedule: &Schedule, loss: &Spell) -> Range<u64> {
     }
     // The connections of the node's clients end one step after the node, and their wills count from then on.
     if since < lost_at { since..lost_at + 2 } else { 0..0 }
+}
+
+/// Returns the times from the end of a split to the beginning of the next one, if that is less than a second.
+fn short_reunions(schedule: &Schedule, split: &Spell) -> impl Iterator<Item = Range<u64>> {
+    let merge = split.steps.end..split.steps.end + SECOND;
+    let splits = schedule.spells.iter().filter(|next| next.fault.is_split());
+    splits.filter(move |next| merge.contains(&next.steps.start)).map(|next| split.steps.end..next.steps.start)
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.

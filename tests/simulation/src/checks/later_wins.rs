@@ -48,7 +48,8 @@ fn is_binding(evidence: &Evidence<'_>, operation: &Operation) -> bool {
         let mut steps = [Some(operation.sent_at), operation.ended_at].into_iter().flatten();
         steps.any(|step| evidence.exemptions.covers(reason, operation.node, step))
     };
-    operation.is_acknowledged && !is_exempt(Reason::OnlyCopy) && !is_exempt(misdated(operation))
+    let may_be_lost = is_exempt(Reason::OnlyCopy) || is_exempt(Reason::Unwritten);
+    operation.is_acknowledged && !may_be_lost && !is_exempt(misdated(operation))
 }
 
 /// Returns true if nobody can know that an operation took effect well before the last one.

@@ -43,8 +43,9 @@ fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -
 }
 
 fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
-    let sent = evidence.load.numbers.get(number);
-    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::OwnMessagesElsewhere, sent.node, sent.sent_at))
+    let Some(sent) = evidence.load.numbers.get(number) else { return false };
+    let reasons = [Reason::OwnMessagesElsewhere, Reason::HeldByFarSide];
+    reasons.into_iter().any(|reason| evidence.exemptions.covers(reason, sent.node, sent.sent_at))
 }
 
 /// Returns true for a record that may be lost with its only replica, and still wait in the outbox on an old image.
