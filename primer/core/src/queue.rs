@@ -384,7 +384,7 @@ impl<T: Content> Queue<T> {
         Position(position)
     }
 
-    /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes of an
+    /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes of a
     /// party. Removes expired messages first, as a push does.
     #[must_use]
     pub fn would_refuse(&mut self, now_ms: u64, party: PartyId, cost: usize) -> bool {
