@@ -121,6 +121,10 @@ pub const IDLE_COMMIT: Duration = Duration::from_secs(1);
 /// Pause between two attempts to write after a disk failure.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Further attempts of a start to open a file after an error of the disk. A worn card fails now and then. A file that
+/// is set aside counts as a loss, and a node of a cluster is then filled again like a new one.
+pub(crate) const OPEN_RETRIES: usize = 3;
+
 /// Size of redb's cache for the active segment. A larger cache costs memory, a smaller one slows down appends.
 pub const ACTIVE_CACHE_BYTES: usize = 8 << 20;
 

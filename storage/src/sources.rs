@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use crate::{
-    limits::{ACTIVE_CACHE_BYTES, READ_CACHE_BYTES},
+    limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, READ_CACHE_BYTES},
     recover::OpenError,
     reserve,
     salvage::{self, Salvaged},
@@ -49,8 +49,12 @@ pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64])
             Err(why) => Err(SegmentError::Failed(why)),
         };
         let mut result = open();
-        if matches!(result, Err(SegmentError::DiskFull)) {
-            reserve::remove(&*opener.disk); // redb may need space to repair the file
+        for _ in 0..OPEN_RETRIES {
+            match &result {
+                Err(SegmentError::DiskFull) => reserve::remove(&*opener.disk), // redb may need space for a repair
+                Err(SegmentError::Io(error)) => tracing::warn!(file = name, error, "opening the file once more"),
+                _ => break,
+            }
             result = open();
         }
         match result {
@@ -61,6 +65,7 @@ pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64])
             Err(SegmentError::Newer { found }) => return Err(newer(&name, found)),
             // A full disk is not damage. The content of the file must not count as lost.
             Err(error @ SegmentError::DiskFull) => return Err(OpenError::Unwritable(error.to_string())),
+            // A lasting error of the disk may be a bad block in this file, whose other rows can be saved.
             Err(error) => bad.push((name, error.to_string())),
         }
     }

@@ -168,7 +168,7 @@ fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
 }
 
 /// Regression: files that did not open were renamed before their records were written elsewhere. On a full disk, all of
-/// these records were lost.
+/// these records were lost. And one failed sync made a sound file count as damaged.
 #[test]
 fn a_fault_while_opening_costs_nothing() {
     let disk = SimDisk::new();
@@ -193,6 +193,8 @@ fn a_fault_while_opening_costs_nothing() {
                 match open(&disk, &small()) {
                     Ok((store, found)) => {
                         found.assert_true(&driver, &says);
+                        let is_passing_fault = times == 1 && which != "damaged";
+                        assert!(!is_passing_fault || found.report.set_aside.is_empty(), "{says}: {:?}", found.report);
                         drop(store);
                     }
                     Err(error) => assert!(

@@ -23,7 +23,10 @@ pub(crate) enum SegmentError {
     /// The new segment was created, but may be missing after a crash. The previous segment must not grow any more.
     #[error("a new segment may or may not be there: {0}")]
     Unsure(io::Error),
-    /// Any other failure: I/O errors, damage, panics.
+    /// A read, write or sync has failed. That says nothing about the content of the file.
+    #[error("{0}")]
+    Io(String),
+    /// Any other failure: damage, panics.
     #[error("{0}")]
     Failed(String),
 }
@@ -35,6 +38,7 @@ impl<E: Into<redb::Error>> From<E> for Failure {
     fn from(error: E) -> Self {
         Self(match error.into() {
             redb::Error::Io(error) => of_io(&error),
+            earlier @ redb::Error::PreviousIo => SegmentError::Io(earlier.to_string()),
             other => SegmentError::Failed(other.to_string()),
         })
     }
@@ -44,7 +48,7 @@ pub(crate) fn of_io(error: &io::Error) -> SegmentError {
     match error.kind() {
         io::ErrorKind::StorageFull if error.raw_os_error().is_none() => SegmentError::Bound,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SegmentError::DiskFull,
-        _ => SegmentError::Failed(error.to_string()),
+        _ => SegmentError::Io(error.to_string()),
     }
 }
 
