@@ -364,13 +364,14 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: u64) {
 /// Returns the will of a client that was connected when the process ended, if the session ended with the connection.
 fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<Due> {
     let client_id = std::str::from_utf8(known.name.get(1..)?).ok()?;
-    let will = Will::from_stored(known.entries.get(schema::WILL)?)?;
+    let mut will = Will::from_stored(known.entries.get(schema::WILL)?)?;
     let identity = known.entries.get(schema::USER).and_then(|value| schema::read_identity(value));
+    identity.iter().for_each(|identity| will.set_user(identity));
     if identity.is_some_and(|identity| !will.is_allowed(hub, &identity)) {
         will.give_up(hub, client_id);
         return None;
     }
-    Some(Due { client_id: client_id.into(), will: Some(Box::new(will)), store: StoredWill::Session(queue) })
+    Some(Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))
 }
 
 fn packet_id(tag: u16) -> Option<primer_mqtt::codec::packet::PacketId> {

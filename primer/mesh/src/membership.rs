@@ -12,7 +12,9 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use crate::{
     id::NodeId,
-    limits::{ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, WAKING_MS},
+    limits::{
+        ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, SLOW_MS, WAKING_MS,
+    },
     log::LogMember,
     replica::{Candidate, View},
 };
@@ -232,7 +234,9 @@ impl Membership {
     /// Returns true if a client may be connected to another node without the knowledge of this one.
     #[must_use]
     pub fn may_miss_clients(&self, now_ms: u64) -> bool {
-        self.lacks_news || self.is_healing(now_ms)
+        // A node that wakes up takes its sessions back only at the end of the healing, and its link may be thin.
+        let may_be_taken_back = self.healing_until_ms > 0 && now_ms < self.healing_until_ms + SLOW_MS;
+        self.lacks_news || self.is_healing(now_ms) || may_be_taken_back
     }
 
     /// Returns true if a cluster time lies in the partition that is healing now.

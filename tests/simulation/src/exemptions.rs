@@ -25,6 +25,12 @@ pub(crate) enum Reason {
     /// The disk of any node is lost while the cluster was short of copies, and may have been the whole chain of the
     /// log.
     OnlyReplica,
+    /// The same disk goes back to an image, so that the log has two histories. The records of the one that loses come
+    /// behind newer ones (decision 0061).
+    TwoHistories,
+    /// The only other node could not store anything since its start, so nobody notices that this disk has gone back.
+    /// The log gives out offsets again, and a reader that has had the lost records passes over as many new ones.
+    ImageUnnoticed,
     /// The cluster was short of copies from the end of a connection until the loss of a disk. The node of that disk may
     /// have published the will at any time in between.
     OnlyCopyOfWill,
@@ -49,7 +55,8 @@ pub(crate) enum Reason {
     /// fetched these messages, and its clients got newer ones first.
     OwnMessagesElsewhere,
     /// A split has begun less than a second after the end of another one. The nodes had not agreed again on the homes
-    /// of the sessions, so only the far side may hold what the node has taken in between.
+    /// of the sessions, so only the far side may hold what the node has taken in between. Or two splits overlap, and
+    /// the node changes sides without the holders of what it has taken before.
     HeldByFarSide,
     /// The node has closed connections, because it has stopped or because its disk has failed.
     ConnectionsEnded,
@@ -85,7 +92,7 @@ impl Exemptions {
                 }
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
-                    for between in short_reunions(schedule, spell) {
+                    for between in before_next_splits(schedule, spell) {
                         (0..schedule.nodes).for_each(|node| all.add(Reason::HeldByFarSide, node, between.clone()));
                     }
                 }
@@ -127,11 +134,20 @@ impl Exemptions {
         for node in 0..schedule.nodes {
             self.add(Reason::OnlyCopyOfWill, node, short.clone());
             self.add(Reason::OnlyReplica, node, steps.clone());
+            if loss.fault == Fault::OldImage && !short.is_empty() {
+                // A record may have waited in an outbox for half a second.
+                self.add(Reason::TwoHistories, node, short.start - SECOND / 2..loss.steps.end + RECOVERY);
+            }
         }
         for sick in schedule.spells.iter().filter(|spell| stops_writing(spell.fault)) {
             let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
             let reason = if sick.fault == Fault::DiskHangs { Reason::OnlyCopyDuringHang } else { Reason::OnlyCopy };
             self.add(reason, sick.node, both);
+        }
+        if loss.fault == Fault::OldImage && has_no_witness(schedule, loss) {
+            // The load is slower between its faults than around them.
+            let catching_up = loss.steps.end..loss.steps.end + (loss.steps.end - loss.steps.start) + RECOVERY;
+            (0..schedule.nodes).for_each(|node| self.add(Reason::ImageUnnoticed, node, catching_up.clone()));
         }
         let lost_at = loss.steps_off().start;
         for other in schedule.spells.iter().filter(|spell| *spell != loss) {
@@ -191,11 +207,25 @@ fn short_of_copies(schedule: &Schedule, loss: &Spell) -> Range<u64> {
     if since < lost_at { since..lost_at + 2 } else { 0..0 }
 }
 
-/// Returns the times from the end of a split to the beginning of the next one, if that is less than a second.
-fn short_reunions(schedule: &Schedule, split: &Spell) -> impl Iterator<Item = Range<u64>> {
-    let merge = split.steps.end..split.steps.end + SECOND;
+/// Returns true if the only other node has started on a disk that takes no writes until an old image returns.
+fn has_no_witness(schedule: &Schedule, image: &Spell) -> bool {
+    let is_sick = |spell: &&Spell| spell.node != image.node && stops_writing(spell.fault);
+    let mut sick = schedule.spells.iter().filter(is_sick).filter(|spell| spell.steps.contains(&image.steps.end));
+    let has_started_in = |spell: &Spell| restarts(schedule, spell.node).any(|off| spell.steps.contains(&off.end));
+    schedule.nodes == 2 && sick.any(has_started_in)
+}
+
+/// Returns the times whose messages the next split can take away: from the end of a split to the beginning of the next
+/// one, if that is less than a second, or from its beginning, if the next one has other sides and outlasts it.
+fn before_next_splits(schedule: &Schedule, split: &Spell) -> impl Iterator<Item = Range<u64>> {
+    let Range { start, end } = split.steps;
     let splits = schedule.spells.iter().filter(|next| next.fault.is_split());
-    splits.filter(move |next| merge.contains(&next.steps.start)).map(|next| split.steps.end..next.steps.start)
+    splits.filter_map(move |next| {
+        let changes_sides = schedule.nodes > 3 && next.steps.contains(&end) && next.steps.start > start;
+        let follows_soon = (end..end + SECOND).contains(&next.steps.start);
+        let since = if follows_soon { Some(end) } else { changes_sides.then_some(start) };
+        since.map(|since| since..next.steps.start)
+    })
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.
@@ -212,7 +242,10 @@ fn will_in_memory(schedule: &Schedule, failing: &Spell) -> Range<u64> {
             steps.end = steps.end.max(next.steps.end + RECOVERY);
         }
     }
-    if restarts(schedule, failing.node).any(|off| steps.contains(&off.start)) { steps } else { 0..0 }
+    // A node that goes back to an image restarts from the moment of that image.
+    let images = schedule.spells.iter().filter(|spell| spell.node == failing.node && spell.fault == Fault::OldImage);
+    let mut ends = restarts(schedule, failing.node).map(|off| off.start).chain(images.map(|image| image.steps.start));
+    if ends.any(|end| steps.contains(&end)) { steps } else { 0..0 }
 }
 
 /// Returns the time from each boot with a wrong clock until the node can have met another node.

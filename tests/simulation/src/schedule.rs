@@ -14,6 +14,10 @@ pub(crate) const BEGIN: u64 = 8 * SECOND;
 /// Steps for which a node is off when it restarts.
 const RESTART: u64 = SECOND / 4;
 
+/// First seed of the crowded schedules, which have few nodes and five faults. Lower seeds can give the same schedules,
+/// but rarely do, and most failures are among these.
+const CROWDED_FROM: u64 = 1_000_000;
+
 /// Bytes in a step at 1 Mbit/s.
 const MEGABIT: usize = 1250;
 
@@ -243,11 +247,19 @@ impl Schedule {
     /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
     pub(crate) fn of(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "schedule");
-        let nodes = dice.pick(&[1, 2, 2, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7]);
+        let (node_counts, fault_counts): (&[usize], &[usize]) = if seed < CROWDED_FROM {
+            (
+                &[1, 2, 2, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
+                &[0, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5],
+            )
+        } else {
+            (&[1, 2, 2, 2, 2, 2, 2, 3], &[5])
+        };
+        let nodes = dice.pick(node_counts);
         let has_all = dice.one_in(8);
         let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2) || has_all).collect();
         let mut spells: Vec<Spell> = Vec::new();
-        for _ in 0..dice.pick(&[0, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5]) {
+        for _ in 0..dice.pick(fault_counts) {
             let spell = Spell::after(spells.last(), &mut dice, nodes);
             // Two copies of a message do not outlive two disks.
             if spell.fault.loses_disk() && spells.iter().any(|earlier| earlier.fault.loses_disk()) {

@@ -15,6 +15,8 @@ pub(super) struct KeptWill {
     pub(super) stamp: Stamp,
     /// Answers of the other nodes.
     pub(super) confirmations: Vec<Arc<Confirmation>>,
+    /// Commit with the will's own record. If it fails, the will is published again.
+    pub(super) own_commit: Option<CommitId>,
     /// Commit that makes the will durable at the local destinations; `None` if none is awaited.
     pub(super) commit: Option<CommitId>,
 }

@@ -1,12 +1,17 @@
-//! Wills that a node could not publish because its disk has failed. Another node publishes them, because they would
-//! end with the next restart of this one.
+//! Wills that a node could not publish because its disk has failed. Another node publishes them, because that
+//! disk may never work again.
 
 use std::sync::Arc;
 
-use primer::cluster::{Answer, Request, replica::Candidate};
+use primer::cluster::{Answer, Cluster, NodeId, Request, replica::Candidate};
 
-use super::sessions::rows::Rows;
-use crate::{hub::Hub, schema, session::will::Will};
+use super::sessions::{rows::Rows, wills};
+use crate::{
+    hub::Hub,
+    publish::{batch::Batch, recovery, uncommitted::Due},
+    schema,
+    session::will::Will,
+};
 
 /// Will of a client of the sender.
 ///
@@ -50,39 +55,45 @@ impl Answer for Taken {
     }
 }
 
-/// Sends the waiting wills to a node with a sound disk, if the local disk takes no writes.
-pub(crate) fn hand_over(hub: &Hub) {
+/// Sends the waiting wills to a node with a sound disk, if the local disk takes no writes, or if the node is about to
+/// stop and cannot publish them.
+pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let has_failed = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
-    let Some(cluster) = hub.plane.node.cluster().filter(|_| has_failed) else { return };
+    let needs_help = has_failed || hub.replication.is_draining() && !recovery::may_publish(hub);
+    let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
     let is_sound = |one: &&Candidate| one.node != view.own && !one.is_unwritable && !one.is_draining;
     let sound: Vec<&Candidate> = view.nodes.iter().filter(is_sound).collect();
     // At random, so that the next attempt gets past a node of an older version.
     let chosen = sound.get(primer::system::random() as usize % sound.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };
-    let wills: Vec<_> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
-    for (client_id, will) in wills {
+    let Some(rows) = Rows::lock(&hub) else { return };
+    let waiting: Vec<Due> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
+    for mut due in waiting {
         // The other node would take a row that keeps its will for a connection, and drop the will.
-        let is_kept =
-            |rows: Rows<'_>| rows.session(&client_id).is_some_and(|(_, stamp)| rows.keeps_will(&client_id, stamp));
-        if Rows::lock(&hub).is_some_and(is_kept) {
-            hub.waiting_wills.put_back(&client_id, will);
+        if rows.session(&due.client_id).is_some_and(|(_, stamp)| rows.keeps_will(&due.client_id, stamp)) {
+            hub.waiting_wills.add(due);
             continue;
         }
-        let hub = Arc::clone(&hub);
-        let cluster = cluster.clone();
-        tokio::spawn(async move {
-            let request = RefusedWill { client_id, will };
-            if cluster.ask(node, &request).await.is_none() {
-                hub.waiting_wills.put_back(&request.client_id, request.will);
-            }
-        });
+        let will = due.will.take().filter(|_| !due.is_outdated(&hub));
+        if let Some(will) = will {
+            due.row.into_iter().for_each(|stamp| wills::release(&rows, &due.client_id, stamp));
+            let request = RefusedWill { client_id: Arc::clone(&due.client_id), will };
+            tokio::spawn(send(Arc::clone(&hub), cluster.clone(), node, request));
+        }
+        due.again(&hub, batch); // only the removal from the store is left
+    }
+}
+
+async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, request: RefusedWill) {
+    if cluster.ask(to, &request).await.is_none() {
+        hub.waiting_wills.add_unstored(request.client_id, request.will);
     }
 }
 
 /// Takes over a will, which the housekeeper then publishes.
 pub(super) fn handle(hub: &Hub, RefusedWill { client_id, will }: RefusedWill) -> Taken {
-    hub.waiting_wills.add(&client_id, will);
+    hub.waiting_wills.add_unstored(client_id, will);
     hub.timers_changed.notify_one();
     Taken
 }

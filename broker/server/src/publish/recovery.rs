@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use primer::{
+    cluster::replica::claim,
     drops::{Reason, reason_of},
     journal::{Change, Journal, Move, Whereabouts},
 };
@@ -97,6 +98,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     let may_publish = may_publish(hub);
     let mut again = Vec::new();
     let mut restored = Vec::new();
+    let mut refused = Vec::new();
     let mut moves = hub.uncommitted.lock();
     for id in moves.decided(journal) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
@@ -111,22 +113,21 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
             _ if is_durable => {}
             Moved::Remembered(undo) => undo.run(),
             moved if may_publish || matches!(moved, Moved::Delayed(_)) => again.push((false, moved)),
-            Moved::Will(mut due) if hub.replication.is_on() => {
-                // Another node may be able to publish the will. Only its removal from the store has to wait.
-                due.will.take().into_iter().for_each(|will| hub.waiting_wills.add(&due.client_id, will));
-                moves.postpone(id, Moved::Will(due));
-            }
+            Moved::Will(due) if due.will.is_some() => refused.push(due),
             moved => moves.postpone(id, moved),
         }
     }
     drop(moves);
+    for due in refused {
+        due.postpone(hub, batch);
+    }
     restored.iter().for_each(|topic| retained::store_later(hub, topic));
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
     // After a cut, the wills may be those of clients on the other side, whose nodes are about to say that they live.
     if !hub.replication.membership().is_healing(batch.now_ms) {
-        refused_wills::hand_over(hub);
+        refused_wills::hand_over(hub, batch);
         publish_waiting_wills(hub, batch);
     }
 }
@@ -137,8 +138,10 @@ fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
         if batch.is_heavy() {
             break;
         }
-        let Some((client_id, will)) = may_publish(hub).then(|| hub.waiting_wills.take()).flatten() else { return };
-        Due { client_id, will: Some(will), store: StoredWill::Nothing }.again(hub, batch);
+        // A sweep would find the row of a will that neither waits nor is published.
+        let _order = Rows::lock(hub);
+        let Some(due) = may_publish(hub).then(|| hub.waiting_wills.take()).flatten() else { return };
+        due.again(hub, batch);
     }
     hub.timers_changed.notify_one();
 }
@@ -216,27 +219,47 @@ impl Due {
             is_refused = pipeline::publish_unacknowledged(hub, batch, &publication, Via::Ingress);
             batch.retained_change = usual;
         }
-        if let Some(will) = self.will.take_if(|_| is_refused && !(was_admitting && may_publish(hub))) {
-            hub.waiting_wills.add(&self.client_id, will);
-            hub.timers_changed.notify_one(); // another node may be able to publish the will
-        }
         let needs_confirmation = self.will.as_ref().is_some_and(|will| will.is_at_least_once());
-        let row = needs_confirmation.then(|| wills::row_with_will(hub, &self.client_id)).flatten();
+        self.row = needs_confirmation.then(|| wills::row_with_will(hub, &self.client_id)).flatten();
+        if is_refused && !(was_admitting && may_publish(hub)) {
+            self.postpone(hub, batch);
+            return hub.timers_changed.notify_one(); // another node may be able to publish the will
+        }
         if batch.draft.len() == len {
             self.will = None; // nothing was stored, so nothing can be refused later
         }
-        let Some(stamp) = row else { return self.remove_with(hub, batch) };
+        let Some(stamp) = self.row else { return self.remove_with(hub, batch) };
         let client_id = Arc::clone(&self.client_id);
+        let is_stored = self.will.is_some();
         let confirmations = batch.confirmations()[earlier_confirmations..].to_vec();
         // After a restart, the stored session counts at its home, and not the row. Its will has to stay as well.
         if confirmations.is_empty() || !matches!(self.store, StoredWill::Will(_)) {
             self.remove_with(hub, batch);
-        } else if self.will.is_some() {
+        } else if is_stored {
             batch.moves(hub, Moved::Will(self));
         }
-        // The wait is for a later commit.
-        let _ = batch.submit(hub);
-        wills::keep(hub, &client_id, stamp, confirmations);
+        let own_commit = batch.submit(hub).filter(|_| is_stored).map(|(commit, _)| commit);
+        wills::keep(hub, &client_id, stamp, confirmations, own_commit);
+    }
+
+    /// Lets a refused will wait for a disk that takes it. The store and the row keep the will meanwhile.
+    pub(crate) fn postpone(self, hub: &Hub, batch: &mut Batch<'_>) {
+        if let StoredWill::Session(queue) = self.store {
+            handover::mark_ended(&mut batch.draft, queue);
+        }
+        let client_id = Arc::clone(&self.client_id);
+        for store in hub.waiting_wills.add(self) {
+            Self::new(Arc::clone(&client_id), None, store).again(hub, batch);
+        }
+    }
+
+    /// Returns true if a will that was refused has to stay unpublished. Its client is back, and the will would be the
+    /// last word, and wrong. Or the node that had the connection has returned, and publishes the will itself.
+    pub(crate) fn is_outdated(&self, hub: &Hub) -> bool {
+        match self.row.filter(|_| Rows::lock(hub).is_some()) {
+            Some(stamp) => wills::row_with_will(hub, &self.client_id).map(claim::of) != Some(claim::of(stamp)),
+            None => is_connected(hub, &self.client_id),
+        }
     }
 
     /// Removes the stored will or session in the commit of the batch.
@@ -251,7 +274,8 @@ impl Due {
         }
     }
 
-    fn again(mut self, hub: &Hub, batch: &mut Batch<'_>) {
+    /// Publishes a refused will again, or only removes it from the store.
+    pub(crate) fn again(mut self, hub: &Hub, batch: &mut Batch<'_>) {
         if let StoredWill::Will(queue) = self.store
             && let Some(session) = hub.registry.get(&self.client_id)
         {
@@ -261,7 +285,9 @@ impl Due {
                 self.store = StoredWill::Nothing; // a new will has replaced the old will in the store
             }
         }
-        self.will.take_if(|_| is_connected(hub, &self.client_id)); // the will would now be the last word, and wrong
+        if self.will.is_some() && self.is_outdated(hub) {
+            self.will = None;
+        }
         if self.will.is_some() {
             tracing::warn!(client_id = %self.client_id, "a will could not be published and is published again");
         }

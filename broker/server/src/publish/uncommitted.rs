@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use primer::{
+    cluster::Stamp,
     face::{RetainedMessage, Undo},
     journal::{CommitId, Journal, QueueId},
 };
@@ -70,6 +71,14 @@ pub(crate) struct Due {
     /// The will; `None` if the publication stored nothing.
     pub(crate) will: Option<Box<Will>>,
     pub(crate) store: StoredWill,
+    /// Stamp of the row that had the will when it was first published, in a cluster.
+    pub(crate) row: Option<Stamp>,
+}
+
+impl Due {
+    pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<Will>>, store: StoredWill) -> Self {
+        Self { client_id, will, store, row: None }
+    }
 }
 
 impl Moves {

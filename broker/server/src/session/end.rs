@@ -64,7 +64,7 @@ pub(crate) fn let_go(
             session.lock().will = due;
         } else {
             let store = queue.map_or(StoredWill::Nothing, StoredWill::Will);
-            Due { client_id: Arc::clone(&session.client_id), will: due, store }.publish(hub, &mut batch);
+            Due::new(Arc::clone(&session.client_id), due, store).publish(hub, &mut batch);
         }
     } else if let Some(queue) = queue.filter(|_| is_over) {
         batch.draft.change(Change::Remove { queue, key: schema::WILL.into() });
@@ -118,7 +118,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
             (None, Some(queue)) => StoredWill::Session(queue),
             (None, None) => StoredWill::Nothing,
         };
-        Due { client_id: Arc::clone(&session.client_id), will, store }.publish(hub, &mut batch);
+        Due::new(Arc::clone(&session.client_id), will, store).publish(hub, &mut batch);
     } else if let (Some(queue), Some(journal)) = (will_queue, hub.plane.journal()) {
         let mut draft = Draft::default();
         draft.change(Change::Drop(queue)); // the client has disconnected cleanly
@@ -182,7 +182,7 @@ pub(crate) fn publish_will_if_due(
         if state.is_connected() || !is_due(state.will_due_ms) { None } else { state.take_will() }
     };
     if let Some((will, store)) = due {
-        Due { client_id: Arc::clone(&session.client_id), will: Some(will), store }.publish(hub, batch);
+        Due::new(Arc::clone(&session.client_id), Some(will), store).publish(hub, batch);
         Rows::lock(hub).iter().for_each(|rows| rows.update(session));
     }
 }

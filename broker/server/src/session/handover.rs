@@ -36,10 +36,8 @@ pub(crate) fn end(
 ) -> Option<Handover> {
     let queue = durable.queue;
     if is_shared && !stubs.is_empty() {
-        // Marks the session as expired, for a process that finds it before all messages were handed on.
-        durable.put(schema::EXPIRY.into(), 0_u32.to_le_bytes().into());
-        durable.put(schema::GONE_AT.into(), 0_u64.to_le_bytes().into());
         durable.move_changes(draft);
+        mark_ended(draft, queue);
         return Some(Handover { queue, taken: Vec::new(), rest: stubs, undeliverable: 0 });
     }
     hub.plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
@@ -49,6 +47,12 @@ pub(crate) fn end(
     }
     release(draft, stubs);
     None
+}
+
+/// Marks a stored session as expired, for a process that finds it before its queue is deleted.
+pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
+    draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
+    draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: 0_u64.to_le_bytes().into() });
 }
 
 /// Releases the stored messages of a dropped queue.

@@ -4,7 +4,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::{drops::reason_of, face::SubscriberKey, journal::QueueId};
+use primer::{
+    cluster::{
+        Stamp,
+        replica::{claim, wire::SessionRow},
+    },
+    drops::reason_of,
+    face::SubscriberKey,
+    journal::QueueId,
+};
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},
@@ -18,6 +26,7 @@ use crate::{
     publish::{
         batch::{Publication, RetainedChange, expires_at_ms},
         targets,
+        uncommitted::Due,
     },
     schema::{self, WillTerms},
 };
@@ -34,43 +43,58 @@ pub(crate) enum StoredWill {
 
 /// Wills that the store has refused, and that are published again when it has recovered. Their clients cannot repeat
 /// them. Only the last will of each client waits.
+///
+/// A will that waits stays in the store and in its row, where the next process or another node finds it.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingWills(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    by_client: BTreeMap<Arc<str>, Box<Will>>,
+    by_client: BTreeMap<Arc<str>, Due>,
     bytes: usize,
 }
 
 impl WaitingWills {
-    /// Adds a will, unless [`WAITING_WILLS_BYTES_MAX`] is reached. The refusal has been counted in any case.
-    pub(crate) fn add(&self, client_id: &Arc<str>, will: Box<Will>) {
+    /// Adds a will, unless [`WAITING_WILLS_BYTES_MAX`] is reached. The refusal has been counted in any case. Returns
+    /// the places in the store whose wills do not wait any more.
+    pub(crate) fn add(&self, due: Due) -> Vec<StoredWill> {
         let mut waiting = self.0.lock();
-        waiting.bytes -= waiting.by_client.remove(client_id).map_or(0, |older| cost(client_id, &older));
+        let older = waiting.by_client.remove(&due.client_id);
+        waiting.bytes -= older.as_ref().map_or(0, cost);
+        let mut ended = Vec::from_iter(older.map(|older| older.store).filter(|store| *store != due.store));
         if waiting.bytes < WAITING_WILLS_BYTES_MAX {
-            waiting.bytes += cost(client_id, &will);
-            waiting.by_client.insert(Arc::clone(client_id), will);
+            waiting.bytes += cost(&due);
+            waiting.by_client.insert(Arc::clone(&due.client_id), due);
+        } else {
+            ended.push(due.store);
+        }
+        ended
+    }
+
+    /// Adds a will that the store does not have, unless a will of its client waits.
+    pub(crate) fn add_unstored(&self, client_id: Arc<str>, will: Box<Will>) {
+        let is_known = self.0.lock().by_client.contains_key(&client_id);
+        if !is_known {
+            self.add(Due::new(client_id, Some(will), StoredWill::Nothing));
         }
     }
 
-    /// Adds a will that was taken, unless its client has left a later one.
-    pub(crate) fn put_back(&self, client_id: &Arc<str>, will: Box<Will>) {
-        let has_later = self.0.lock().by_client.contains_key(client_id);
-        if !has_later {
-            self.add(client_id, will);
-        }
+    /// Returns true if the will in the row with this stamp waits.
+    pub(crate) fn has_row(&self, client_id: &str, stamp: Stamp) -> bool {
+        let row = self.0.lock().by_client.get(client_id).and_then(|due| due.row);
+        row.is_some_and(|row| claim::of(row) == claim::of(stamp))
     }
 
-    /// Takes one will, with the identifier of its client.
-    pub(crate) fn take(&self) -> Option<(Arc<str>, Box<Will>)> {
+    pub(crate) fn take(&self) -> Option<Due> {
         let mut waiting = self.0.lock();
-        waiting.by_client.pop_first().inspect(|(client_id, will)| waiting.bytes -= cost(client_id, will))
+        let (_, due) = waiting.by_client.pop_first()?;
+        waiting.bytes -= cost(&due);
+        Some(due)
     }
 }
 
-fn cost(client_id: &str, will: &Will) -> usize {
-    client_id.len() + will.bytes() + QUEUED_OVERHEAD_BYTES
+fn cost(due: &Due) -> usize {
+    due.client_id.len() + due.will.as_ref().map_or(0, |will| will.bytes()) + QUEUED_OVERHEAD_BYTES
 }
 
 /// Will that is ready to be published.
@@ -80,7 +104,7 @@ pub(crate) struct Will {
     expiry_s: Option<u32>,
     qos: QoS,
     retain: bool,
-    /// User name of the client; `None` in a will from the store or from another node.
+    /// User name of the client; `None` in a will that another node has handed over.
     user: Option<Arc<str>>,
     /// Seconds between the end of the connection and the publication.
     pub(crate) delay_s: u32,
@@ -102,6 +126,13 @@ impl Will {
         Some(Self { message, expiry_s, qos, retain, user: None, delay_s, change: RetainedChange::RecoveredWill })
     }
 
+    /// Reads the will in the row of a session.
+    pub(crate) fn from_row(row: &SessionRow) -> Option<Self> {
+        let mut will = Self::from_stored(row.will.as_deref()?)?;
+        schema::read_identity(&row.identity).iter().for_each(|identity| will.set_user(identity));
+        Some(will)
+    }
+
     pub(crate) fn from_connect(will: &packet::Will<'_>) -> Self {
         let properties = will.properties.forwardable().collect::<Vec<_>>().concat();
         let parts =
@@ -117,6 +148,11 @@ impl Will {
         }
     }
 
+    /// Makes the will count in the shares of its client's user.
+    pub(crate) fn set_user(&mut self, identity: &Identity) {
+        self.user.clone_from(&identity.username);
+    }
+
     /// Returns true if the client may publish the will.
     pub(crate) fn is_allowed(&self, hub: &Hub, identity: &Identity) -> bool {
         targets::is_plain(self.message.topic())
@@ -127,7 +163,7 @@ impl Will {
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
     /// publishes are dropped, only the will is dropped, and the client is accepted without it.
     pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
-        will.iter_mut().for_each(|will| will.user.clone_from(&identity.username));
+        will.iter_mut().for_each(|will| will.set_user(identity));
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(hub, identity)) else { return true };
         let topic = denied.message.topic();
         let is_dropped = targets::is_plain(topic) && hub.drops_denied(topic);

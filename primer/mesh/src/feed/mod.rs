@@ -194,7 +194,11 @@ impl<V: RowValue> Feed<V> {
     /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
     pub fn end_restoring(&mut self, now_ms: u64) {
         let own = self.rows.values().filter(|row| row.stamp.is_by(self.origin.node));
-        self.restamping.stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
+        let stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
+        self.restamping.stored_ms = stored_ms;
+        // The stored time can be a second older than the stored rows. A new row must not pass for one of these.
+        self.advance(now_ms, stored_ms);
+        self.observed_ms = self.observed_ms.max(stored_ms.min(TIME_MS_MAX));
         let restored = self.rows.values().filter(|row| V::is_restored_first(&row.key));
         restored.for_each(|row| self.history.handle_restored(row.stamp));
     }

@@ -149,8 +149,17 @@ impl Replica {
     }
 
     fn check_head(&self) -> Result<(), Rejection> {
-        let admits = self.is_open() && self.layout.head() == self.own && self.tail.len() < TAIL_BATCHES_MAX;
+        let is_head = self.is_open() && self.layout.head() == self.own;
+        let admits = is_head && !self.awaits_chain() && self.tail.len() < TAIL_BATCHES_MAX;
         admits.then_some(()).ok_or(Rejection::NotNow)
+    }
+
+    /// Returns true for a restarted head that has not heard all other replicas, without which it commits nothing.
+    ///
+    /// The chain may have gone on without this node. If that history is lost, a forced range would commit a new tail at
+    /// offsets that readers have passed.
+    fn awaits_chain(&self) -> bool {
+        self.may_be_outdated && self.layout.chain.len() > 1
     }
 
     fn admitted(&self, receipt: Receipt) -> Admitted {
@@ -206,6 +215,7 @@ impl Replica {
         if !self.is_broken {
             let known = self.followers.confirmed.entry(from).or_default();
             *known = (known.0.max(end.index), committed.index);
+            self.may_be_outdated &= self.followers.confirmed.len() + 1 < self.layout.chain.len();
             self.commit_confirmed();
         }
     }
@@ -220,10 +230,11 @@ impl Replica {
         self.commit_confirmed();
         let end = self.end().index;
         let committed = self.committed().index;
+        let is_waiting = end > committed || self.awaits_chain();
         let followers = &mut self.followers;
         let has_advanced = std::mem::replace(&mut followers.announced, committed) != committed;
-        if has_advanced || followers.waiting_since_ms.is_none() && end > committed {
-            followers.waiting_since_ms = (end > committed).then_some(now_ms);
+        if has_advanced || followers.waiting_since_ms.is_some() != is_waiting {
+            followers.waiting_since_ms = is_waiting.then_some(now_ms);
             followers.resend_at_ms = now_ms + RESEND_MS;
         }
         let is_due = now_ms >= followers.resend_at_ms;

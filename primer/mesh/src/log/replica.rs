@@ -59,13 +59,16 @@ pub struct Replica {
     /// Keys that have changed since the last write.
     changed: BTreeSet<String>,
     pub(super) commits: Vec<Batch>,
+    /// True from a restart until the other replicas show that the range is still open.
+    pub(super) may_be_outdated: bool,
     /// True if the replica lacks batches that it has confirmed, so that its life has to end.
     pub(super) is_broken: bool,
 }
 
 impl Replica {
     pub(super) fn new(own: Life, StoredReplica { checkpoint, entries, batches }: StoredReplica) -> Self {
-        let mut replica = Self { own, checkpoint, entries, must_confirm: true, ..Self::default() };
+        let mut replica =
+            Self { own, checkpoint, entries, must_confirm: true, may_be_outdated: true, ..Self::default() };
         let last = batches.iter().map(|batch| batch.end.index).max().unwrap_or(0);
         replica.take_batches(batches);
         replica.write = None;
@@ -139,6 +142,7 @@ impl Replica {
         if layout.epoch == self.checkpoint.epoch {
             return;
         }
+        self.may_be_outdated = false;
         self.close_tail();
         if !layout.chain.contains(&self.own) {
             return;

@@ -9,7 +9,8 @@
 //!
 //! - An exchange whose message is done at another node continues with the PUBREL.
 //! - A former home reports its open packet identifiers as *orphans* until a later home has *settled* them. That home
-//!   sends a PUBREL for each identifier that it has not adopted.
+//!   sends a PUBREL for each identifier that it has not adopted. A follower reports orphans too, if a later connection
+//!   has begun without the exchanges that the follower had stored before its restart.
 //!
 //! The host keeps the exchanges of the client's last connection at this node. The parameter `served_ms` is the claim of
 //! that connection, or 0 if there was none.
@@ -34,6 +35,10 @@ pub struct ExchangeReplica {
     /// Version of the last report of the local exchanges.
     version: u64,
     restored: Option<Restored>,
+    /// True while `later` is from the disk, so that the connection may have gone on unseen.
+    is_later_restored: bool,
+    /// Packet identifiers of a connection at another node, which the next connection has not taken over.
+    left_behind: BTreeSet<u32>,
     /// Lists of orphans that other nodes have reported, and that are not settled yet.
     orphans: Vec<Vec<u32>>,
     /// Checksums of the lists of orphans that this home and its predecessors have settled.
@@ -69,7 +74,7 @@ impl ExchangeReplica {
         // The last report of that millisecond may not have reached the disk.
         let version = version_at(stored_ms).saturating_sub(1);
         let restored = (served_ms > 0).then_some(Restored { claim_ms: served_ms, version });
-        let mut replica = Self { restored, ..Self::default() };
+        let mut replica = Self { restored, is_later_restored: true, ..Self::default() };
         match stored {
             Some(later) if later.claim_ms > served_ms => replica.later = Some(Box::new(later)),
             adopted => replica.resume(adopted.unwrap_or_default()),
@@ -107,6 +112,10 @@ impl ExchangeReplica {
         // Exchanges at QoS 1 change with each message, and their loss costs only a repetition.
         let replaces_stored = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
         let must_store = replaces_stored || new.has_exactly_once();
+        let was_restored = std::mem::take(&mut self.is_later_restored);
+        if let Some(earlier) = known.filter(|known| was_restored && known.claim_ms != new.claim_ms) {
+            self.left_behind.extend(not_taken_over(earlier, &new));
+        }
         let later = self.later.insert(Box::new(new));
         if must_store { Learned::Store(later) } else { Learned::Nothing }
     }
@@ -116,6 +125,12 @@ impl ExchangeReplica {
         let open = packet_ids(open);
         let lacking = told.sent.iter().filter(|one| one.is_exactly_once && !open.contains(&one.packet_id));
         self.resumed.extend(lacking.map(|one| (dot_of(one), one.clone())));
+    }
+
+    /// Returns the number of the orphans that come from connections at other nodes.
+    #[must_use]
+    pub fn left_behind(&self) -> usize {
+        self.left_behind.len()
     }
 
     /// Returns true if the client has been at another node since its last connection here.
@@ -128,6 +143,7 @@ impl ExchangeReplica {
     /// host, which replaces its exchanges.
     pub fn adopt_later(&mut self) -> Option<Exchanges> {
         let later = *self.later.take()?;
+        self.left_behind.clear(); // the host has taken them as orphans
         self.resume(later.clone());
         self.settle(&packet_ids(&later));
         Some(later)
@@ -189,12 +205,15 @@ impl ExchangeReplica {
     /// Returns the orphans among the `open` exchanges of a former home. Returns `None` once a later home has settled
     /// them. The resumed publishes are then forgotten, and the host forgets its exchanges.
     pub fn check_orphans(&mut self, open: &Exchanges) -> Option<Vec<u32>> {
-        let orphans = packet_ids(open);
+        let mut orphans = self.left_behind.clone();
+        orphans.extend(packet_ids(open));
+        let orphans = Vec::from_iter(orphans);
         let is_settled = |later: &Exchanges| later.settled.contains(&checksum(&orphans));
         if orphans.is_empty() || !self.later.as_deref().is_some_and(is_settled) {
             return Some(orphans);
         }
         self.resumed.clear();
+        self.left_behind.clear();
         None
     }
 
@@ -256,6 +275,18 @@ fn packet_ids(exchanges: &Exchanges) -> Vec<u32> {
     let sent = exchanges.sent.iter().filter(|one| one.is_exactly_once).map(|one| one.packet_id);
     let ids: BTreeSet<u32> = sent.chain(exchanges.released.iter().copied()).collect();
     ids.into_iter().collect()
+}
+
+/// Returns the packet identifiers of a connection that a later one neither has nor has adopted. The home of the later
+/// one may have lost them with a failed disk. Or they have ended unseen, and their PUBRELs come twice.
+fn not_taken_over(earlier: &Exchanges, later: &Exchanges) -> Vec<u32> {
+    let mut ids = packet_ids(earlier);
+    if later.settled.contains(&checksum(&ids)) {
+        return Vec::new();
+    }
+    let continued = packet_ids(later);
+    ids.retain(|id| !continued.contains(id));
+    ids
 }
 
 /// Returns FNV-1a with one step for each identifier. All versions have to compute the same value.

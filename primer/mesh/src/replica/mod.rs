@@ -321,6 +321,18 @@ impl Replica {
         out
     }
 
+    /// Removes a request for messages from the reports of a [`poll`](Self::poll), because the host has no place for
+    /// them. Each new message would otherwise bring a whole page of the backlog over the link.
+    ///
+    /// The catch-up ends, and gives no message up. The next offer begins another one, and so does the client.
+    pub fn cancel_fetch(&mut self, reports: &mut Vec<(NodeId, Report)>) {
+        let is_fetching = reports.extract_if(.., |(_, report)| report.purpose == Purpose::Fetch).count() > 0;
+        if is_fetching {
+            self.catch_up = None;
+            self.order.end_parking();
+        }
+    }
+
     /// Returns a report of progress for each node with messages, even if no further message is done.
     pub fn progress(&mut self, view: &View) -> Vec<(NodeId, Report)> {
         let mut report = Report::empty(Purpose::Progress);

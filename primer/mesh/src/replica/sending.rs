@@ -32,7 +32,7 @@ impl Replica {
     }
 
     /// Lets the messages go that wait for older ones, at the cost of the order.
-    pub(super) fn stop_waiting(&mut self) {
+    pub fn stop_waiting(&mut self) {
         let searched = self.catch_up.as_ref().map(|catch_up| catch_up.gaps().clone());
         self.gaps.give_up_all(&searched.unwrap_or_default());
         self.order.end_parking();

@@ -130,6 +130,9 @@ impl SavedRows {
                     value.iter().for_each(|value| value.encode(0, &mut entry));
                     draft.change(Change::Put { queue, key: (*key).into(), value: entry.into() });
                 }
+                // The store has refused the retained message that replaces this deletion. After a restart, an older
+                // message of another node would meet neither of them.
+                Unsaved::Gone(key) if key.first() == Some(&RETAINED) && journal.admits().is_err() => {}
                 Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
                 Unsaved::Writer(SavedWriter { writer, had_ms, forgotten_ms }) => {
                     let key = [&[WRITER][..], &writer.to_le_bytes()].concat().into();

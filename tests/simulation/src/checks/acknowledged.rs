@@ -49,19 +49,18 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let subscribers = &evidence.load.subscribers.all;
     let is_with_group =
         |sent: &Sent| subscribers.iter().any(|one| one.role.filter == GROUP && one.got.contains(&sent.number));
-    let had_one_replica = |sent: &&Sent| {
-        sent.acknowledged_at.is_some_and(|step| evidence.exemptions.covers(Reason::OnlyReplica, sent.node, step))
-    };
-    let owed_to_log: &[&Sent] = &owed.iter().copied().filter(|sent| !had_one_replica(sent)).collect::<Vec<_>>();
+    let owed_to_log = &without(evidence, owed, Reason::OnlyReplica);
+    let owed_to_reader = &without(evidence, owed_to_log, Reason::ImageUnnoticed);
     for subscriber in subscribers {
-        let owed = if subscriber.role.workload == Workload::Log { owed_to_log } else { owed };
+        let owed = if subscriber.role.workload == Workload::Log { owed_to_reader } else { owed };
         let was_ended = |step| evidence.exemptions.covers(Reason::ConnectionsEnded, subscriber.client.node, step);
         // A brief session expires once its connection has ended.
         if subscriber.role.habit == Habit::Brief && subscriber.closed_at.is_some_and(was_ended) {
             continue;
         }
         if subscriber.role.filter == GROUP {
-            has_all("the share group", owed, is_with_group)?;
+            // As with a log, the node that chooses the holders need not be that of the publisher.
+            has_all("the share group", owed_to_log, is_with_group)?;
         } else {
             // The client has the message. Its PUBREL is lost with a home whose followers are out of reach.
             let lacks_only_release = |number| {
@@ -81,6 +80,18 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
         has_all(&format!("the log at node{at}{error}"), owed_to_log, |sent| logged.contains(&sent.number))?;
     }
     Ok(())
+}
+
+/// Returns the messages that were not under way while an exemption held. A destination can take a message long before
+/// the last one lets the acknowledgement go.
+fn without<'s>(evidence: &Evidence<'_>, owed: &[&'s Sent], reason: Reason) -> Vec<&'s Sent> {
+    let is_exempt = |sent: &Sent| {
+        let Some(acknowledged_at) = sent.acknowledged_at else { return false };
+        // A will is sent with its CONNECT, and is under way from the end of the connection.
+        let since = if sent.publisher.is_some() { sent.sent_at } else { acknowledged_at };
+        (since..=acknowledged_at).any(|step| evidence.exemptions.covers(reason, sent.node, step))
+    };
+    owed.iter().copied().filter(|sent| !is_exempt(sent)).collect()
 }
 
 fn has_all(who: &str, owed: &[&Sent], has: impl Fn(&Sent) -> bool) -> Verdict {

@@ -11,7 +11,6 @@ use crate::{
     load::numbers::{Number, Numbers},
     load::subscribers::Subscriber,
     schedule::Workload,
-    world::SECOND,
 };
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
@@ -21,13 +20,15 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         let is_republished = matches!(role.workload, Workload::Rule | Workload::Bridge);
         if !is_republished && !role.filter.starts_with("$share/") {
             let arrivals = before_exempt_move(evidence, subscriber).iter().copied();
-            in_order(numbers, role.name, arrivals.filter(|number| !may_come_late(evidence, *number)))?;
+            let is_moved = |number| role.workload == Workload::Log && is_of_two_histories(evidence, number);
+            let arrivals = arrivals.filter(|number| !may_come_late(evidence, *number) && !is_moved(*number));
+            in_order(numbers, role.name, arrivals)?;
         }
     }
     for (at, state) in &evidence.survey.nodes {
         let mut seen = BTreeSet::new();
         let first_records = state.records.iter().map(|(_, number)| *number).filter(|number| seen.insert(*number));
-        let first_records = first_records.filter(|number| !may_return_from_image(evidence, *number));
+        let first_records = first_records.filter(|number| !is_of_two_histories(evidence, *number));
         in_order(numbers, &format!("the log at node{at}"), first_records)?;
     }
     Ok(())
@@ -48,11 +49,9 @@ fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
     reasons.into_iter().any(|reason| evidence.exemptions.covers(reason, sent.node, sent.sent_at))
 }
 
-/// Returns true for a record that may be lost with its only replica, and still wait in the outbox on an old image.
-fn may_return_from_image(evidence: &Evidence<'_>, number: Number) -> bool {
-    let Some(sent) = evidence.load.numbers.get(number) else { return false };
-    let in_outbox = sent.sent_at..sent.sent_at + SECOND / 2;
-    in_outbox.into_iter().any(|step| evidence.exemptions.covers(Reason::OnlyReplica, sent.node, step))
+fn is_of_two_histories(evidence: &Evidence<'_>, number: Number) -> bool {
+    let sent = evidence.load.numbers.get(number);
+    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::TwoHistories, sent.node, sent.sent_at))
 }
 
 fn in_order(numbers: &Numbers, who: &str, arrivals: impl Iterator<Item = Number>) -> Verdict {

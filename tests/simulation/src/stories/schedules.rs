@@ -113,3 +113,104 @@ fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
     ];
     replay(135_283, 2, &[Workload::Devices], &faults);
 }
+
+/// The start set a sound file aside, and the node counted as a new disk. With it, two of three voters were gone.
+#[test]
+fn one_failed_sync_at_a_start_costs_no_vote() {
+    let faults =
+        [(Fault::NeverReturns, 0, 1787..1848), (Fault::PowerCut, 1, 2903..3101), (Fault::SyncFails, 1, 3006..3163)];
+    replay(150_985, 4, &[Workload::Log], &faults);
+}
+
+/// A former head took a record at an offset that a reader had passed in the lost history, and then took the vote.
+#[test]
+fn a_restarted_head_takes_no_record_before_it_has_heard_its_chain() {
+    let faults = [(Fault::DiskSmall(3), 0, 900..2276), (Fault::OldImage, 1, 1806..1903), (Fault::Kill, 0, 2265..2319)];
+    replay(149_371, 2, &[Workload::Sessions, Workload::BriefSession, Workload::Log, Workload::Rule], &faults);
+}
+
+/// Only the follower had stored an open exchange. It forgot that when it heard of the client's next connection.
+#[test]
+fn a_follower_reports_the_exchanges_that_a_home_has_lost() {
+    let faults = [(Fault::DiskFull, 0, 900..1372), (Fault::PowerCut, 0, 1336..1393), (Fault::PowerCut, 1, 1377..1980)];
+    replay(148_687, 2, &[Workload::Sessions, Workload::Queues], &faults);
+}
+
+/// The disk had no room for the messages of two wills, but took their removal. The next restart ended them.
+#[test]
+fn a_refused_will_stays_in_the_store() {
+    let faults = [(Fault::Kill, 0, 900..2334), (Fault::DiskSmall(5), 0, 2315..2730), (Fault::Kill, 0, 3059..3115)];
+    replay(149_708, 1, &[Workload::Log, Workload::Rule, Workload::Bridge, Workload::Wills, Workload::Devices], &faults);
+}
+
+/// The node with the failed disk took the wills of the other node out of their rows, and lost them with its power.
+#[test]
+fn a_refused_will_stays_in_its_row() {
+    let faults = [(Fault::Kill, 1, 1930..2399), (Fault::Blackout, 1, 2600..2655), (Fault::DiskReadOnly, 0, 850..3539)];
+    replay(1_002_920, 2, &[Workload::Bridge, Workload::Wills], &faults);
+}
+
+/// The dead node had numbered jobs for a member that it could not store. Later jobs waited ten minutes for these.
+#[test]
+fn the_jobs_of_a_share_group_do_not_wait_for_a_dead_node() {
+    let faults = [
+        (Fault::ThinLinks(SLOW_BYTES), 1, 1607..1805),
+        (Fault::PowerCut, 1, 1726..1788),
+        (Fault::DiskHangs, 0, 1735..3038),
+        (Fault::NeverReturns, 0, 2632..2695),
+    ];
+    replay(1_002_976, 2, &[Workload::Sessions, Workload::Log], &faults);
+}
+
+/// The node went on from a time before its last stored row. Its first write passed for a stored one.
+#[test]
+fn the_first_write_after_a_start_is_later_than_the_stored_rows() {
+    let faults = [
+        (Fault::Isolation, 1, 900..1299),
+        (Fault::Sleep, 0, 1258..1435),
+        (Fault::BootsWith(WrongTime::MonthAhead), 0, 1386..1478),
+    ];
+    let workloads =
+        [Workload::Sessions, Workload::Log, Workload::Rule, Workload::Bridge, Workload::Expiry, Workload::Keys];
+    replay(1_000_321, 3, &workloads, &faults);
+}
+
+/// The node with the members fell silent. The wills came back to their node, whose disk had become full meanwhile.
+#[test]
+fn a_will_that_comes_back_to_a_full_disk_is_published_again() {
+    let faults = [(Fault::Isolation, 0, 900..971), (Fault::DiskFull, 0, 934..999), (Fault::PowerCut, 1, 968..1054)];
+    replay(1_006_315, 2, &[Workload::Sessions, Workload::Log, Workload::Wills], &faults);
+}
+
+/// The node woke up, and took its client back after 1.5 s. The thin link brought that after the session had expired.
+#[test]
+fn a_session_outlives_its_expiry_until_a_node_that_wakes_up_has_taken_it_back() {
+    let faults =
+        [(Fault::Sleep, 0, 1671..3082), (Fault::Sleep, 0, 3231..3716), (Fault::ThinLinks(SLOW_BYTES), 0, 3735..4123)];
+    replay(1_008_820, 2, &[Workload::Sessions, Workload::BriefSession, Workload::Log], &faults);
+}
+
+/// The home with the failed disk cancelled a fetch when its client reconnected, and gave the messages up.
+#[test]
+fn a_fetch_outlives_a_reconnect_at_a_failed_disk() {
+    let faults = [
+        (Fault::Isolation, 1, 900..1396),
+        (Fault::ThinLinks(SLOW_BYTES), 1, 1396..1896),
+        (Fault::DiskReadOnly, 1, 850..2140),
+    ];
+    let workloads = [Workload::Sessions, Workload::Subscriptions, Workload::Rule, Workload::Retained, Workload::Expiry];
+    replay(1_009_676, 2, &workloads, &faults);
+}
+
+/// A refused message replaced an acknowledged deletion in the store. After a restart, an older message came back.
+#[test]
+fn a_deletion_stays_stored_behind_a_refused_message() {
+    let boot = Fault::BootsWith(WrongTime::Year1970);
+    let faults = [
+        (Fault::Isolation, 0, 2616..4008),
+        (boot, 0, 3731..3793),
+        (boot, 0, 850..920),
+        (Fault::DiskSmall(0), 0, 850..5270),
+    ];
+    replay(1_010_839, 2, &[Workload::Retained], &faults);
+}

@@ -6,7 +6,10 @@ use primer_harness::wire::{self, Packet, Version};
 use crate::{
     load::persistent,
     sim::{Error, Fault, What},
-    world::{SECOND, World},
+    world::{
+        Observers, SECOND, World,
+        trace::{Place, Trace},
+    },
 };
 
 /// Function that makes the node with a number sick.
@@ -176,5 +179,37 @@ fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
         publisher.send(&wire::publish(Version::V5, "$queue/jobs", &[0; 400]).qos(1, pid).build());
         world.run(1);
         assert!(pid < 1_200 || world.with(0, is_slow), "after {pid} messages");
+    }
+}
+
+/// Regression: each publish made the home fetch a page of the backlog, for which it had no place.
+#[test]
+fn a_home_with_a_hung_disk_fetches_no_backlog() {
+    const MESSAGES: u16 = 100;
+    const BYTES: usize = 1_000;
+    let trace = Trace::recording();
+    let observers = Observers { trace: trace.clone(), ..Observers::default() };
+    let mut world = World::start_with(0, &[FEATURE_LEVEL; 2], [].into(), observers);
+    world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
+    let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
+    world.run(SECOND);
+    world.machines[0].set_disk_hangs(true);
+    for pid in 1..=MESSAGES {
+        publisher.send(&wire::publish(Version::V5, "tariff", &[7; BYTES]).qos(1, pid).build());
+        world.until("a PUBACK", |_| publisher.next());
+        world.run(SECOND / 10);
+    }
+    let events = trace.events();
+    let sent: usize = events.iter().filter(|one| one.place == Place::Cable { from: 1, to: 0 }).map(|one| one.len).sum();
+    assert!(sent < 3 * BYTES * usize::from(MESSAGES), "{sent} bytes");
+
+    world.machines[0].set_disk_hangs(false);
+    world.run(15 * SECOND);
+    world.kill(1);
+    let mut meter = world.connect(0, persistent("meter"), &[]);
+    for _ in 0..MESSAGES {
+        let message = world.until("the backlog", |_| meter.next());
+        let Packet::Publish(message) = message else { panic!("{message:?}") };
+        meter.send(&wire::puback(message.pid.unwrap()));
     }
 }

@@ -167,7 +167,7 @@ async fn delayed_messages_and_wills_are_published_again() {
         let will = Some(Box::new(Will::from_connect(&will)));
         let mut batch = Batch::begin(hub);
         recovery::publish_due(hub, &mut batch);
-        Due { client_id: "gone".into(), will, store: StoredWill::Nothing }.publish(hub, &mut batch);
+        Due::new("gone".into(), will, StoredWill::Nothing).publish(hub, &mut batch);
         end(hub, batch, true).await;
         if waits {
             let is_done = || hub.uncommitted.is_settled() && hub.plane.delayed.next_due_ms().is_none();

@@ -78,9 +78,12 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
     let mut exchanges = whole.exchanges.clone().unwrap_or_default();
     let orphans = std::mem::take(&mut exchanges.orphans);
-    state.learn_exchanges(hub, exchanges);
+    let has_new_orphans = state.learn_exchanges(hub, exchanges);
     state.merge(hub, from, report);
     state.take_orphans(hub, orphans);
+    if has_new_orphans {
+        state.offer_orphans(hub);
+    }
     drop(state);
     Some(session)
 }

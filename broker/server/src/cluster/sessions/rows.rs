@@ -56,9 +56,10 @@ impl<'h> Rows<'h> {
         row.is_connected && row.home != self.own.0 && !self.keeps_will(client_id, stamp)
     }
 
-    /// Returns true if the local node has published the will of a row, and revises the row once that is confirmed.
+    /// Returns true if the local node is publishing the will of a row, and revises the row once that is confirmed.
     pub(crate) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
         self.hub.replication.kept_wills.lock().contains(client_id, stamp)
+            || self.hub.waiting_wills.has_row(client_id, stamp)
     }
 
     pub(super) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {

@@ -55,11 +55,10 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
 /// The row goes last. If this node dies before, the next successor still finds the will.
 fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
-    if let Some(will) = row.will.as_deref().and_then(Will::from_stored) {
+    if let Some(will) = Will::from_row(row) {
         if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(hub, &identity)) {
             let mut batch = Batch::of_task(hub);
-            Due { client_id: client_id.into(), will: Some(Box::new(will)), store: StoredWill::Nothing }
-                .publish(hub, &mut batch);
+            Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing).publish(hub, &mut batch);
             batch.finish(hub);
         } else {
             will.give_up(hub, client_id);

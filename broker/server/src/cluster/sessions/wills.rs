@@ -9,6 +9,7 @@ use std::sync::Arc;
 use primer::{
     cluster::{Confirmation, NodeId, Stamp, replica::claim},
     face::Journal,
+    journal::CommitId,
 };
 use primer_core::commit::Durable as _;
 
@@ -17,8 +18,13 @@ use crate::{
     cluster::kept_wills::KeptWill,
     hub::Hub,
     limits::REPLICA_TURN,
+    publish::{batch::Batch, recovery, uncommitted::Due},
     schema,
-    session::{SharedSession, attachment::Attachment},
+    session::{
+        SharedSession,
+        attachment::Attachment,
+        will::{StoredWill, Will},
+    },
 };
 
 /// Returns the stamp of a client's row, if that row has the will that the local node is publishing.
@@ -31,14 +37,20 @@ pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {
 }
 
 /// Keeps a will in its [row](row_with_will) until the other nodes have answered, and all submitted drafts are durable.
-pub(crate) fn keep(hub: &Hub, client_id: &Arc<str>, stamp: Stamp, confirmations: Vec<Arc<Confirmation>>) {
+pub(crate) fn keep(
+    hub: &Hub,
+    client_id: &Arc<str>,
+    stamp: Stamp,
+    confirmations: Vec<Arc<Confirmation>>,
+    own_commit: Option<CommitId>,
+) {
     let commit = hub.plane.journal().and_then(Journal::sync_unless_never);
-    let will = KeptWill { client_id: Arc::clone(client_id), stamp, confirmations, commit };
+    let will = KeptWill { client_id: Arc::clone(client_id), stamp, confirmations, own_commit, commit };
     hub.replication.kept_wills.lock().insert(will);
     hub.replication.has_work.notify_one();
 }
 
-/// Waits until no row keeps a will.
+/// Waits until no row keeps a will that is published.
 pub(crate) async fn all_released(hub: &Hub) {
     while !hub.replication.kept_wills.lock().is_empty() {
         tokio::time::sleep(REPLICA_TURN).await;
@@ -55,40 +67,62 @@ pub(super) fn release_confirmed(hub: &Hub) {
     let skips_disk = hub.replication.is_draining() && hub.plane.journal().is_some_and(Journal::is_hung);
     let confirmed = hub.replication.kept_wills.lock().take_if(|will| {
         let has_answers = will.confirmations.iter().all(|confirmation| confirmation.is_complete());
-        has_answers && (skips_disk || is_durable(hub, will).is_some())
+        has_answers && (skips_disk || outcome(hub, will.commit).is_some())
     });
     for will in confirmed {
-        release(&rows, &will);
-        if is_durable(hub, &will) == Some(false) {
+        settle(&rows, &will);
+        if outcome(hub, will.commit) == Some(false) {
             hub.timers_changed.notify_one(); // the will can now be handed to another node
         }
     }
 }
 
-/// Returns true if a will is durable here, and false if the disk has refused it; `None` until the disk has answered.
-fn is_durable(hub: &Hub, will: &KeptWill) -> Option<bool> {
-    let Some((journal, commit)) = hub.plane.journal().zip(will.commit) else { return Some(true) };
+/// Takes a will that has all its answers out of the store and its row, unless it has to be published again.
+fn settle(rows: &Rows<'_>, will: &KeptWill) {
+    let hub = rows.hub;
+    if outcome(hub, will.own_commit) == Some(false) || rows.keeps_will(&will.client_id, will.stamp) {
+        return;
+    }
+    // If another node does not take a will for its sessions or share groups, the local disk has to.
+    let has_refusal = will.confirmations.iter().any(|one| matches!(one.outcome(()), Some(Err(_))));
+    if has_refusal && !recovery::may_publish(hub) {
+        return postpone(rows, will);
+    }
+    let session = hub.registry.get(&will.client_id).filter(|_| outcome(hub, will.commit) == Some(true));
+    session.iter().for_each(|session| remove_stored(hub, session));
+    release(rows, &will.client_id, will.stamp);
+}
+
+fn postpone(rows: &Rows<'_>, will: &KeptWill) {
+    let hub = rows.hub;
+    let row = rows.session(&will.client_id).filter(|(_, stamp)| claim::of(*stamp) == claim::of(will.stamp));
+    let Some(in_row) = row.and_then(|(row, _)| Will::from_row(&row?)) else { return };
+    let due = Due::new(Arc::clone(&will.client_id), Some(Box::new(in_row)), StoredWill::Nothing);
+    let mut batch = Batch::of_task(hub);
+    Due { row: Some(will.stamp), ..due }.postpone(hub, &mut batch);
+    batch.finish(hub);
+    hub.timers_changed.notify_one();
+}
+
+/// Returns true if a commit is durable or not needed, and false if it has failed; `None` until the disk has answered.
+fn outcome(hub: &Hub, commit: Option<CommitId>) -> Option<bool> {
+    let Some((journal, commit)) = hub.plane.journal().zip(commit) else { return Some(true) };
     journal.outcome(commit).map(|result| result.is_ok())
 }
 
-/// Takes a will out of the store and out of its row.
-fn release(rows: &Rows<'_>, will: &KeptWill) {
-    let hub = rows.hub;
-    let session = hub.registry.get(&will.client_id);
-    if let Some(session) = session.as_ref().filter(|_| is_durable(hub, will) == Some(true)) {
-        remove_stored(hub, session);
-    }
-    let Some((Some(row), stamp)) = rows.session(&will.client_id) else { return };
-    let has_reconnected = claim::of(stamp) != claim::of(will.stamp);
+/// Takes a will out of the row that had the stamp `kept`.
+pub(crate) fn release(rows: &Rows<'_>, client_id: &str, kept: Stamp) {
+    let Some((Some(row), stamp)) = rows.session(client_id) else { return };
+    let has_reconnected = claim::of(stamp) != claim::of(kept);
     if has_reconnected {
         return;
     }
     if row.is_persistent {
-        return session.iter().for_each(|session| rows.update(session));
+        return rows.hub.registry.get(client_id).iter().for_each(|session| rows.update(session));
     }
     // A home that was only silent may have taken the row back since, and that revision has to win.
-    let revised = if row.home == rows.own.0 { stamp } else { will.stamp };
-    rows.revise(&will.client_id, None, revised);
+    let revised = if row.home == rows.own.0 { stamp } else { kept };
+    rows.revise(client_id, None, revised);
 }
 
 /// Removes the will of a persistent session from the store, unless a new connection has replaced it there.

@@ -190,7 +190,7 @@ impl SessionState {
         delivered
     }
 
-    fn disk_health(&self, hub: &Hub) -> DiskHealth {
+    pub(super) fn disk_health(&self, hub: &Hub) -> DiskHealth {
         let Some(journal) = hub.plane.journal().filter(|_| self.durable.is_some()) else { return DiskHealth::Sound };
         match journal.takes_writes() {
             Err(why) => DiskHealth::Refusing(why),

@@ -67,9 +67,11 @@ impl SessionState {
         Exchanges { sent, released, received: received.collect(), ..Exchanges::default() }
     }
 
-    /// Keeps the exchanges of another node if they are the latest.
-    pub(crate) fn learn_exchanges(&mut self, hub: &Hub, new: Exchanges) {
-        let Some(replica) = &mut self.replica else { return };
+    /// Keeps the exchanges of another node if they are the latest. Returns true if those that they replace have left
+    /// orphans.
+    pub(crate) fn learn_exchanges(&mut self, hub: &Hub, new: Exchanges) -> bool {
+        let Some(replica) = &mut self.replica else { return false };
+        let before = replica.exchanges.left_behind();
         match (replica.exchanges.learn(replica.note.served_ms, new), &mut self.durable) {
             (Learned::Own(told), _) => self.recover_exchanges(hub, &told),
             (Learned::Store(later), Some(durable)) => {
@@ -78,6 +80,7 @@ impl SessionState {
             }
             _ => {}
         }
+        self.replica.as_ref().is_some_and(|replica| replica.exchanges.left_behind() > before)
     }
 
     /// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,

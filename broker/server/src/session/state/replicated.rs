@@ -4,7 +4,9 @@ use primer::{
     cluster::{
         NodeId,
         replica::{
-            Dot, DotSet, Purpose, Replica, Report, new_actor,
+            Dot, DotSet, Purpose, Replica, Report,
+            intake::DiskHealth,
+            new_actor,
             ownership::Moving,
             wire::{Message as _, Runs, SessionReport},
         },
@@ -135,11 +137,16 @@ impl SessionState {
     /// Lets the replica act. Returns the reports for other nodes.
     pub(crate) fn poll_replica(&mut self, hub: &Hub) -> Vec<(NodeId, SessionReport)> {
         self.place(hub);
+        let can_hold_nothing = self.is_free() && self.disk_health(hub) != DiskHealth::Sound;
         let Some(replica) = self.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
             return Vec::new();
         };
         let was_catching_up = replica.messages.is_catching_up();
-        let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+        let mut reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+        let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
+        if can_hold_nothing {
+            replica.messages.cancel_fetch(&mut reports);
+        }
         // Messages that came and went without a write do not justify one now.
         let must_write = self.durable.as_mut().is_some_and(|durable| std::mem::take(&mut durable.has_stored_gone));
         store_changed_done(&mut self.durable, &mut replica.messages, must_write);
@@ -148,7 +155,11 @@ impl SessionState {
             let value = Runs::from(missing).encode_to_vec().into();
             durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
         }
-        let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
+        // Share groups promise no order (MQTT 5.0, 4.6), so their jobs do not wait for the return of a silent node.
+        let has_filter = |is_shared| self.subscriptions.any(|filter| filter.starts_with(SHARE) == is_shared);
+        if has_caught_up && has_filter(true) && !has_filter(false) {
+            replica.messages.stop_waiting();
+        }
         if has_caught_up || replica.messages.held_back() > 0 {
             // A connection that is about to sleep looks at its output, and not at the queue.
             self.pump(hub, hub.plane.clock.now_ms());

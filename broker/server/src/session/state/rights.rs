@@ -34,6 +34,7 @@ impl SessionState {
     /// Restores the identity of the client that was connected last before a restart.
     pub(crate) fn was_read_by(&mut self, hub: &Hub, identity: Identity) {
         self.membership.join(&hub.parties, &identity);
+        self.will.iter_mut().for_each(|will| will.set_user(&identity));
         self.reader = Some(Arc::new(identity));
         self.ask_anew(hub, true);
         self.ask_about_will(hub);
