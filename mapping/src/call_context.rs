@@ -75,7 +75,7 @@ pub(crate) fn call(rule: &Rule, message: &Msg, state: &mut RuleState, how: How) 
         return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
     }
     let mut context = rule.contexts[shard()].lock().pop().unwrap_or_else(CallContext::new);
-    state.begin();
+    state.begin_for(origin.user.as_deref());
     {
         let mut call = context.call.lock();
         call.begin(how.now_unix_ms, rule.stage(), origin, &rule.limits);

@@ -48,7 +48,7 @@ pub struct Limits {
     pub fan_out: usize,
     /// Rules through which a message may pass.
     pub hops: u8,
-    /// Entries of a rule's state.
+    /// Entries of a rule's state. The messages of one user may make four fifths of them, and of the bytes.
     pub state_keys: usize,
     /// Bytes of a rule's state.
     pub state_bytes: usize,
@@ -68,8 +68,8 @@ impl Limits {
         memory_bytes: 32 << 20,
         fan_out: 100,
         hops: 16,
-        state_keys: 10_000,
-        state_bytes: 1 << 20,
+        state_keys: 12_500,
+        state_bytes: 1_280 << 10,
     };
 
     /// Default limits for rules of stage `ingress`, which block the client's connection and others on the same thread.

@@ -132,7 +132,7 @@ pub(crate) fn call(rule: &Rule, silence: Silence, message: &Msg, state: &mut Rul
     }
     let is_back = silence.tells_return && state.get(&heard).is_none();
     let mut called = if is_back { call_context::call(rule, message, state, how) } else { Called::nothing(message) };
-    state.begin();
+    state.begin_for(message.content().origin.user.as_deref());
     if let Err(why) = listen(state, &heard, message, how.running_ms) {
         state.rollback();
         state.revert(&std::mem::take(&mut called.changes));

@@ -10,7 +10,7 @@ use crate::{
     bans,
     cluster::{retained, sessions::rows::Rows},
     hub::{Hub, Timer},
-    limits::{SWEEP_INTERVAL, SWEEP_SLICE},
+    limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
     session::{end, keep_alive, relief},
@@ -41,16 +41,14 @@ async fn run(hub: Arc<Hub>) {
     }
     let mut sys = Sys::new(&hub);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
+    let mut next_relief = Instant::now();
     let mut answered = 0;
     let mut counted_ms = 0;
     let mut alarm = None;
     let mut ban_changes = 0;
     let mut dropped = Dropped::default();
     loop {
-        let mut next = next_sweep.min(sys.next());
-        if let Some(at_ms) = next_deadline(&hub) {
-            next = next.min(hub.plane.clock.instant(at_ms).into());
-        }
+        let next = next_turn(&hub, next_sweep.min(sys.next()));
         tokio::select! {
             biased;
             () = sleep_until(next) => {}
@@ -73,6 +71,10 @@ async fn run(hub: Arc<Hub>) {
         make_room(&hub, &mut answered).await;
         tell_alarm(&hub, &mut alarm);
         let now = Instant::now();
+        if now >= next_relief && relief::is_urgent(&hub) {
+            batch.finish(&hub);
+            next_relief = relief::relieve_urgently(&hub).await;
+        }
         if now >= next_sweep {
             next_sweep = now + SWEEP_INTERVAL;
             batch.finish(&hub);
@@ -98,6 +100,13 @@ async fn run(hub: Arc<Hub>) {
         batch.finish(&hub);
         tokio::task::yield_now().await;
     }
+}
+
+/// Returns the time of the next turn, which is `latest` unless something is due earlier.
+fn next_turn(hub: &Hub, latest: Instant) -> Instant {
+    let relief = hub.plane.budget.is_short().then(|| Instant::now() + RELIEF_INTERVAL);
+    let deadline = next_deadline(hub).map(|at_ms| hub.plane.clock.instant(at_ms).into());
+    relief.into_iter().chain(deadline).fold(latest, Instant::min)
 }
 
 fn next_deadline(hub: &Hub) -> Option<u64> {

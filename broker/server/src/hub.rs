@@ -3,6 +3,7 @@
 use std::{
     borrow::Cow,
     collections::BTreeMap,
+    net::IpAddr,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -13,6 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{
+    cluster::NodeId,
     face::{Plane, name},
     journal::{Report, StoredMessage, Sync},
 };
@@ -232,13 +234,32 @@ impl Hub {
         self.watch.tell_event(now_ms, event);
         if let Some(identity) = event.identity.filter(|_| event.is_denial()) {
             let what = format!("{} {}", event.detail, cut(event.topic));
-            self.audit_as(AuditKind::Refusal, identity, event.reason, what.trim_end());
+            // An attempt to give commands must not pass for a repetition of a harmless refusal.
+            let reason = if event.topic.starts_with("$CONTROL") { cut(event.topic) } else { event.reason };
+            self.audit_as(AuditKind::Refusal, identity, reason, what.trim_end());
         }
     }
 
     /// Adds an entry to the audit trail. The next sweep makes it durable.
     pub(crate) fn audit(&self, kind: AuditKind, by: &Identity, what: &str) {
         self.audit_as(kind, by, cut(what), what);
+    }
+
+    /// Adds an entry about another node, which has connected to the cluster port.
+    pub(crate) fn audit_node(&self, kind: AuditKind, node: NodeId, from: IpAddr, what: &str) {
+        let entry = AuditEntry {
+            unix_ms: self.plane.clock.unix_ms(),
+            kind,
+            node: cut(&self.node_name()).to_owned(),
+            user: None,
+            client: node.to_string(),
+            from: from.to_canonical(),
+            what: format!("node {node} {what}"),
+            count: 1,
+        };
+        // A stranger can have a new identifier at each attempt.
+        let reason = if kind == AuditKind::Refusal { what.to_owned() } else { entry.what.clone() };
+        self.audit.note(&self.plane.node, &reason, entry);
     }
 
     fn audit_as(&self, kind: AuditKind, by: &Identity, reason: &str, what: &str) {

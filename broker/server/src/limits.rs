@@ -88,6 +88,16 @@ pub(crate) const LINGER_AT_STOP: Duration = Duration::from_millis(200);
 /// Interval at which expired messages are removed from queues and sessions.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Divisor of the memory limit. While less than this part is free, the greediest party makes room at once.
+pub(crate) const URGENT_PART: usize = 16;
+
+/// Divisor of the memory limit. A user who keeps no more than this part in retained and delayed messages may add to
+/// them after all users together have used up their room.
+pub(crate) const RESERVE_PART: usize = 128;
+
+/// Interval at which the memory is looked at, and freed, while it is short.
+pub(crate) const RELIEF_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Maximum wait for other nodes at the end of a connection. Nodes that do not answer are given up after 0.8 seconds.
 pub(crate) const NODES_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -100,6 +110,9 @@ pub(crate) const DELAY_MAX_S: u32 = 4_294_967;
 /// Maximum number of subscriptions per session; further ones are refused (0x97). In practice, the memory budget sets
 /// the limit, because subscriptions are charged to it.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000_000;
+
+/// Maximum length of the name of a share group in bytes. The name crosses to another node with each message.
+pub(crate) const SHARE_NAME_BYTES_MAX: usize = 256;
 
 /// Maximum number of filters added to the routing table, or removed, under one lock for which publishers wait.
 pub(crate) const FILTERS_PER_LOCK_MAX: usize = 256;

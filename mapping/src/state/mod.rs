@@ -2,6 +2,9 @@
 //!
 //! This module does not write to the disk. The caller takes the changes after each call, commits them with the other
 //! results, and reverts them if the commit fails. An empty state uses no memory.
+//!
+//! Publishers often choose the keys, by their topics. Each entry therefore counts for the user whose message has last
+//! changed it, and one user gets four fifths of the room that others leave. Restored entries count for nobody.
 
 mod script;
 mod windows;
@@ -12,19 +15,30 @@ mod tests;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use primer::limits::TABLE_VALUE_BYTES_MAX;
+use primer_core::shares::{PartyId, Shares};
 
 pub(crate) use self::script::{StateHandle, module, shown};
 
 /// State of one rule.
 #[derive(Debug, Clone)]
 pub struct RuleState {
-    entries: BTreeMap<Box<str>, Arc<[u8]>>,
-    /// Previous values of the keys written since [`RuleState::begin`].
-    before: BTreeMap<Box<str>, Option<Arc<[u8]>>>,
+    entries: BTreeMap<Box<str>, Entry>,
+    /// Previous entries of the keys written since [`RuleState::begin`].
+    before: BTreeMap<Box<str>, Option<Entry>>,
     /// Total size of keys and values in bytes.
     bytes: usize,
     keys_max: usize,
     bytes_max: usize,
+    /// User of the present call.
+    party: PartyId,
+    key_shares: Shares,
+    byte_shares: Shares,
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    value: Arc<[u8]>,
+    party: PartyId,
 }
 
 /// Change of one key by a call.
@@ -47,6 +61,9 @@ pub(crate) enum StateFull {
     /// Too many bytes.
     #[error("the rule's state would have more than {0} bytes, which is the limit")]
     Bytes(usize),
+    /// The publisher's user has its share of the keys or of the bytes.
+    #[error("the messages of this user take four fifths of the room that others leave in the rule's state")]
+    Share,
     /// The value is larger than a table of the store allows.
     #[error("a value of the rule's state has at most {TABLE_VALUE_BYTES_MAX} bytes, and this one {0}")]
     Value(usize),
@@ -56,21 +73,36 @@ impl RuleState {
     /// Creates an empty state with limits for the number of keys, and for the total size of keys and values in bytes.
     #[must_use]
     pub fn new(keys_max: usize, bytes_max: usize) -> Self {
-        Self { entries: BTreeMap::new(), before: BTreeMap::new(), bytes: 0, keys_max, bytes_max }
+        Self {
+            entries: BTreeMap::new(),
+            before: BTreeMap::new(),
+            bytes: 0,
+            keys_max,
+            bytes_max,
+            party: PartyId::NOBODY,
+            key_shares: Shares::new(),
+            byte_shares: Shares::new(),
+        }
     }
 
     /// Restores a stored value. Returns false, without storing the value, if it exceeds the limits.
     pub fn restore(&mut self, key: &str, value: &[u8]) -> bool {
         let fits = self.room(key, value.len()).is_ok();
         if fits {
-            self.store(key, Some(value.into()));
+            self.store(key, Some(Entry { value: value.into(), party: PartyId::NOBODY }));
         }
         fits
     }
 
     /// Starts a call. Changes made from here on can be rolled back.
     pub fn begin(&mut self) {
+        self.begin_for(None);
+    }
+
+    /// Starts a call for the message of a user.
+    pub(crate) fn begin_for(&mut self, user: Option<&str>) {
         self.before.clear();
+        self.party = PartyId::of_user(user);
     }
 
     /// Rolls back all changes since [`RuleState::begin`].
@@ -84,10 +116,12 @@ impl RuleState {
     pub fn changes(&mut self) -> Vec<StateChange> {
         let mut changes = Vec::new();
         for (key, before) in std::mem::take(&mut self.before) {
-            let after = self.entries.get(&key);
-            if after != before.as_ref() {
-                let after = after.map(|value| value.to_vec());
-                changes.push(StateChange { key: key.into(), before: before.map(|value| value.to_vec()), after });
+            let before = before.as_ref().map(|entry| &*entry.value);
+            let after = self.get(&key);
+            if after != before {
+                let before = before.map(<[u8]>::to_vec);
+                let after = after.map(<[u8]>::to_vec);
+                changes.push(StateChange { key: key.into(), before, after });
             }
         }
         changes
@@ -98,15 +132,14 @@ impl RuleState {
     pub fn revert(&mut self, changes: &[StateChange]) {
         self.before.clear();
         for change in changes.iter().rev() {
-            self.store(&change.key, change.before.as_deref().map(Into::into));
+            let party = self.entries.get(&*change.key).map_or(PartyId::NOBODY, |entry| entry.party);
+            self.store(&change.key, change.before.as_deref().map(|value| Entry { value: value.into(), party }));
         }
     }
 
     /// Removes all entries. This cannot be rolled back.
     pub(crate) fn clear(&mut self) {
-        self.entries.clear();
-        self.before.clear();
-        self.bytes = 0;
+        *self = Self::new(self.keys_max, self.bytes_max);
     }
 
     /// Returns the number of keys, including the keys for windows and other functions.
@@ -129,17 +162,18 @@ impl RuleState {
 
     /// Returns the stored keys and values, ordered by key.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.entries.iter().map(|(key, value)| (&**key, &**value))
+        self.entries.iter().map(|(key, entry)| (&**key, &*entry.value))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&[u8]> {
-        self.entries.get(key).map(|value| &**value)
+        self.entries.get(key).map(|entry| &*entry.value)
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &[u8]) -> Result<(), StateFull> {
         self.room(key, value.len())?;
+        self.check_share(key, value.len())?;
         self.note(key);
-        self.store(key, Some(value.into()));
+        self.store(key, Some(Entry { value: value.into(), party: self.party }));
         Ok(())
     }
 
@@ -158,11 +192,11 @@ impl RuleState {
         self.entries
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(key, value)| (&**key, &**value))
+            .map(|(key, entry)| (&**key, &*entry.value))
     }
 
     fn room(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
-        let replaced = self.entries.get(key).map(|value| key.len() + value.len());
+        let replaced = self.get(key).map(|value| key.len() + value.len());
         if replaced.is_none() && self.entries.len() >= self.keys_max {
             return Err(StateFull::Keys(self.keys_max));
         }
@@ -175,20 +209,37 @@ impl RuleState {
         Ok(())
     }
 
+    /// Checks that the user of the call may add a key, or make a value longer.
+    fn check_share(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
+        let present = self.get(key);
+        let lacks_keys =
+            present.is_none() && self.key_shares.is_exceeded(self.party, self.keys_max.saturating_sub(self.len()));
+        let grows = present.is_none_or(|value| value.len() < value_bytes);
+        let lacks_bytes = grows && self.byte_shares.is_exceeded(self.party, self.bytes_max.saturating_sub(self.bytes));
+        if lacks_keys || lacks_bytes { Err(StateFull::Share) } else { Ok(()) }
+    }
+
     fn note(&mut self, key: &str) {
         if !self.before.contains_key(key) {
             self.before.insert(key.into(), self.entries.get(key).cloned());
         }
     }
 
-    fn store(&mut self, key: &str, value: Option<Arc<[u8]>>) {
-        let stored = value.as_ref().map_or(0, |value| key.len() + value.len());
-        let replaced = match (value, self.entries.get_mut(key)) {
-            (Some(value), Some(entry)) => Some(std::mem::replace(entry, value)),
-            (Some(value), None) => self.entries.insert(key.into(), value),
+    fn store(&mut self, key: &str, entry: Option<Entry>) {
+        if let Some(Entry { value, party }) = &entry {
+            self.bytes += key.len() + value.len();
+            self.key_shares.add(*party, 1);
+            self.byte_shares.add(*party, key.len() + value.len());
+        }
+        let replaced = match (entry, self.entries.get_mut(key)) {
+            (Some(entry), Some(present)) => Some(std::mem::replace(present, entry)),
+            (Some(entry), None) => self.entries.insert(key.into(), entry),
             (None, _) => self.entries.remove(key),
         };
-        let replaced = replaced.map_or(0, |value| key.len() + value.len());
-        self.bytes = self.bytes + stored - replaced;
+        if let Some(Entry { value, party }) = replaced {
+            self.bytes -= key.len() + value.len();
+            self.key_shares.remove(party, 1);
+            self.byte_shares.remove(party, key.len() + value.len());
+        }
     }
 }

@@ -27,11 +27,11 @@ impl PartyId {
 }
 
 /// Amounts that the parties hold, in messages or in bytes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Shares(Option<Box<Held>>);
 
 /// Boxed, because most queues never have a message of a party.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Held {
     by_party: BTreeMap<PartyId, usize>,
     /// Party that held the most when it last added something.

@@ -7,8 +7,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// Share of one owner, as a multiple of the free bytes.
-const SHARE: usize = 4;
+use primer_core::limits::SHARE_FACTOR;
 
 /// Bytes in use, with a limit.
 #[derive(Debug)]
@@ -41,6 +40,12 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
+    /// Returns the bytes that are not in use.
+    #[must_use]
+    pub fn free(&self) -> usize {
+        self.limit.saturating_sub(self.used())
+    }
+
     /// Returns the highest number of bytes ever in use.
     #[must_use]
     pub fn peak(&self) -> usize {
@@ -53,12 +58,18 @@ impl Budget {
         self.limit
     }
 
-    /// Returns the bytes by which an owner of `bytes` exceeds its share, which is [`SHARE`] times the free bytes. One
-    /// greedy owner leaves a fifth of the limit free. Several leave less, but always some room for the next owner
-    /// (after Choudhury and Hahne, Dynamic queue length thresholds for shared-memory packet switches, 1998).
+    /// Returns the bytes by which an owner of `bytes` exceeds its share, which is [`SHARE_FACTOR`] times the free
+    /// bytes. One greedy owner leaves a fifth of the limit free. Several leave less, but always some room for the next
+    /// owner (after Choudhury and Hahne, Dynamic queue length thresholds for shared-memory packet switches, 1998).
     #[must_use]
     pub fn excess(&self, bytes: usize) -> usize {
-        bytes.saturating_sub(self.limit.saturating_sub(self.used()).saturating_mul(SHARE))
+        bytes.saturating_sub(self.free().saturating_mul(SHARE_FACTOR))
+    }
+
+    /// Returns true if more than four fifths of the limit are in use.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.excess(self.used()) > 0
     }
 
     /// Returns true if the node should store no further messages in queues, retained or delayed. All stored messages
@@ -69,34 +80,34 @@ impl Budget {
     }
 
     /// Returns true if the disk has no room for further messages that cannot be evicted. All messages take `taken`
-    /// bytes on the disk, and may take `room`. Messages that cannot be evicted may take [`SHARE`] times the bytes left
-    /// to all others, used or not.
+    /// bytes on the disk, and may take `room`. Messages that cannot be evicted may take [`SHARE_FACTOR`] times the
+    /// bytes left to all others, used or not.
     #[must_use]
     pub fn lacks_disk_to_keep(&self, taken: u64, room: u64) -> bool {
         // Small messages take more bytes in memory, where `stored` is counted.
         let stored = taken.min(self.stored.load(Ordering::Relaxed) as u64);
-        stored > room.saturating_sub(stored).saturating_mul(SHARE as u64)
+        stored > room.saturating_sub(stored).saturating_mul(SHARE_FACTOR as u64)
     }
 
     /// Returns true if an owner of `own` of some kind of thing has its share, when `left` more of them fit.
     #[must_use]
     pub const fn has_share(own: usize, left: usize) -> bool {
-        own > left.saturating_mul(SHARE)
+        own > left.saturating_mul(SHARE_FACTOR)
     }
 
     /// Returns the bytes that still fit until the node [lacks room to keep](Self::lacks_room_to_keep) messages.
     #[must_use]
     pub fn room_to_keep(&self) -> usize {
-        let free = self.limit.saturating_sub(self.used());
-        // Each further byte also takes `SHARE` bytes from the share.
-        free.saturating_mul(SHARE).saturating_sub(self.kept.load(Ordering::Relaxed)) / (SHARE + 1)
+        let free = self.free();
+        // Each further byte also takes `SHARE_FACTOR` bytes from the share.
+        free.saturating_mul(SHARE_FACTOR).saturating_sub(self.kept.load(Ordering::Relaxed)) / (SHARE_FACTOR + 1)
     }
 
     /// Returns the bytes that still fit until the node [lacks disk to keep](Self::lacks_disk_to_keep) messages.
     #[must_use]
     pub fn disk_to_keep(&self, taken: u64, room: u64) -> usize {
         let stored = taken.min(self.stored.load(Ordering::Relaxed) as u64);
-        let share = room / (SHARE as u64 + 1) * SHARE as u64;
+        let share = room / (SHARE_FACTOR as u64 + 1) * SHARE_FACTOR as u64;
         usize::try_from(share.saturating_sub(stored)).unwrap_or(usize::MAX)
     }
 
@@ -109,7 +120,12 @@ impl Budget {
 
 /// Amount that counts against a budget until the deposit is dropped.
 #[derive(Debug)]
-pub struct Deposit(Arc<Budget>, Charge);
+pub struct Deposit {
+    budget: Arc<Budget>,
+    charge: Charge,
+    /// Deposit that ends with this one.
+    other: Option<Box<Self>>,
+}
 
 impl Deposit {
     /// Charges an amount to a budget.
@@ -117,13 +133,21 @@ impl Deposit {
     pub fn new(budget: &Arc<Budget>, amount: usize) -> Self {
         let mut charge = Charge::default();
         charge.set(budget, amount);
-        Self(Arc::clone(budget), charge)
+        Self { budget: Arc::clone(budget), charge, other: None }
+    }
+
+    /// Adds a charge to another budget.
+    #[must_use]
+    pub fn and(self, budget: &Arc<Budget>, amount: usize) -> Self {
+        let mut both = Self::new(budget, amount);
+        both.other = Some(Box::new(self));
+        both
     }
 }
 
 impl Drop for Deposit {
     fn drop(&mut self) {
-        self.1.set(&self.0, 0);
+        self.charge.set(&self.budget, 0);
     }
 }
 

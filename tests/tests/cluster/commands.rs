@@ -83,15 +83,23 @@ fn a_broker_remembers_the_cluster_that_it_was_started_for() {
 
 /// A node that cannot join says so, once.
 #[test]
-fn a_wrong_secret_is_in_the_log() {
+fn a_wrong_secret_is_in_the_log_and_each_new_node_in_the_audit_trail() {
     let port = free_port();
     let seed = |secret: &str| format!("{secret}@127.0.0.1:{port}");
     let start = |name: &str, port: u16, seed: String| {
         let args = cluster_args(name, port);
         Broker::with_args(&args.iter().map(String::as_str).chain(["--join", &seed]).collect::<Vec<_>>())
     };
-    let _first = start("first", port, seed(SECRET));
+    let first = start("first", port, seed(SECRET));
     let second = start("second", free_port(), seed("a secret with a mistake"));
     let _line = second.wait_for_line("another secret");
     assert_eq!(second.stderr().matches("another secret").count(), 1);
+
+    let third = start("third", free_port(), seed(SECRET));
+    let _line = third.wait_for_line("Connected to node first");
+    for (kind, what) in [("refusal", "does not know the secret"), ("sign_in", "is new to the cluster")] {
+        let entries = json(&first, &["audit", "--kind", kind])["entries"].take();
+        let [entry] = &entries.as_array().expect("a list")[..] else { panic!("not one entry: {entries}") };
+        assert!(entry["what"].to_string().contains(what) && entry["from"] == "127.0.0.1", "{entry}");
+    }
 }

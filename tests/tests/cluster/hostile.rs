@@ -150,7 +150,7 @@ fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
     json(&cluster.nodes[0], &["device", "rm", "stolen"]);
     let mut y = sign_in(&cluster.nodes[0], "y");
     (0..2).for_each(|node| _ = y.publish_retained(&format!("dev/y/goes/{node}"), "", 1));
-    churn(&mut sign_in(&cluster.nodes[0], "x"), 600);
+    churn(&mut sign_in(&cluster.nodes[0], "x"), 200); // six times the room for deletions
     cluster.nodes[0].kill9();
 
     // The node that was off starts alone, and takes a message that nobody has deleted.
@@ -194,6 +194,38 @@ fn a_session_belongs_to_its_user_at_all_nodes() {
     assert_eq!(y.expect_closed(), Some(0x8E));
 }
 
+/// Regression: a large message of `x` held up the refusal. `x` then threw `y` out, and locked it out.
+#[test]
+fn a_session_belongs_to_its_user_over_a_thin_link() {
+    let site = site();
+    let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml")]);
+    let mut y = Client::open(nodes[0].addr(), &comes("y", "meter"));
+    let mut sink = sign_in(&nodes[1], "x");
+    sink.subscribe("dev/x/#", 0);
+    let mut camera = sign_in(&nodes[0], "x");
+    relays.iter().for_each(|relay| relay.slow_down(80));
+    let passed = || relays.iter().map(Relay::passed).sum::<usize>();
+    let before = passed();
+    camera.publish("dev/x/picture", vec![7; 400_000], 0);
+    eventually("the picture is on its way", || passed() > before + 20_000);
+    let thief = Client::try_open(nodes[1].addr(), &comes("x", "meter").session_expiry(600));
+    relays.iter().for_each(|relay| relay.slow_down(0));
+    if let Ok(mut thief) = thief {
+        assert_eq!(thief.expect_closed(), Some(0x8E));
+    }
+    y.ping();
+    eventually("y can move", || Client::try_open(nodes[1].addr(), &comes("y", "meter")).is_ok());
+    assert_eq!(y.expect_closed(), Some(0x8E));
+}
+
+/// Regression: each message of `x` crossed the link with 2.4 MB of names of share groups.
+#[test]
+fn the_name_of_a_share_group_is_short() {
+    let broker = Broker::with_args(&[]);
+    let mut client = Client::v5(broker.addr(), "");
+    assert_eq!([256, 257].map(|len| client.subscribe(&format!("$share/{}/a", "n".repeat(len)), 1)), [1, 0x8F]);
+}
+
 /// Regression: `x` used the identifiers of `y` first. The messages of `y` were acknowledged, and dropped.
 #[test]
 fn each_user_has_identifiers_of_its_own() {
@@ -228,6 +260,48 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
         assert!((100..1_000).contains(&taken), "{taken}");
         (0..20).for_each(|number| assert!(publish(&mut y, "y", number) < 0x80, "{prefix}{number}"));
     }
+}
+
+/// Regression: `x` took one share for retained messages, and another one for its sessions. Together they left no room
+/// for the retained and delayed messages of `y`, nor for its jobs in a queue that `x` had filled.
+#[test]
+fn a_user_with_two_shares_leaves_room_for_the_others() {
+    let site = site();
+    let node = Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "16M"]);
+    json(&node, &["queue", "create", "jobs", "--bind", "dev/+/job"]);
+    let [mut x, mut y] = ["x", "y"].map(|user| sign_in(&node, user));
+    let large = |topic: &str| wire::publish(Version::V5, topic, &[7; 50_000]);
+    assert_eq!(publish_all(&mut x, (0..20).map(|_| large("dev/x/job"))), 20);
+    assert!(publish_all(&mut x, (0..400).map(|number| large(&format!("dev/x/{number}")).retain())) < 400);
+    let mut hoarder = Client::open(node.addr(), &comes("x", "hoarder").clean(false).session_expiry(600));
+    hoarder.subscribe("dev/x/hoard", 1);
+    hoarder.disconnect();
+    assert!(publish_all(&mut x, (0..400).map(|_| large("dev/x/hoard"))) < 400);
+    assert_eq!(publish_all(&mut x, [large("dev/x/job"), large("dev/x/more").retain()].into_iter()), 0);
+
+    let small = |topic: &str| wire::publish(Version::V5, topic, &[7; 1_000]);
+    for publish in [small("dev/y/state").retain(), small("$delayed/3600/dev/y/later"), small("dev/y/job")] {
+        assert!(y.publish_packet(publish, 1) < 0x80);
+    }
+}
+
+/// Regression: `x` filled the state of a rule with its topics, and the rule then failed for the messages of `y`.
+#[test]
+fn a_user_leaves_room_in_the_state_of_a_rule() {
+    let site = site();
+    let rules = ScratchDir::new("rules");
+    let script = r##"rule("last", "dev/#", #{ stage: "ingress", on_error: "refuse" }, |msg| {
+        state.set(msg.topic, msg.text);
+        ok
+    });"##;
+    rules.write("last.rhai", script);
+    let node = Broker::with_args(&["--config", &site.arg("primer.toml"), "--rules", &rules.arg("")]);
+    let states = |user: &str, count: usize| {
+        let state = |number| wire::publish(Version::V5, &format!("dev/{user}/{number}"), &[b'7'; 1_000]);
+        publish_all(&mut sign_in(&node, user), (0..count).map(state))
+    };
+    assert!((1_000..1_100).contains(&states("x", 1_400)));
+    assert_eq!(states("y", 100), 100);
 }
 
 /// Regression: `x` filled a queue for all devices. The messages of `y` were then refused, or pushed out.

@@ -101,6 +101,8 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     cluster.nodes[1].start_again();
     expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..21);
     expect_numbers(&mut worker(&cluster.nodes[1], "$queue/jobs"), 0..20);
+    let advice = String::from_utf8(primer(&cluster.nodes[1], &["cluster", "status"]).stderr).expect("text");
+    assert!(advice.contains("restored from a dump") && advice.contains("cluster join"), "{advice}");
 }
 
 /// Regression: for 0.8 s after its death a node still counted as a copy, and a script wiped the last disk.

@@ -4,7 +4,8 @@
 //! two clients that have connected during a network partition meet afterwards.
 //!
 //! A session belongs to its user. Every node knows the owner of a persistent session. For all other sessions, a node
-//! asks the nodes that have users before it lets a client in.
+//! asks the nodes that have users before it lets a client in. If a thin link delays the refusal, the node of the owner
+//! answers the intruder's claim with a later one.
 
 use std::sync::Arc;
 
@@ -66,9 +67,31 @@ pub(crate) async fn is_anothers_elsewhere(hub: &Hub, identity: &Arc<Identity>) -
 }
 
 pub(super) fn answer(hub: &Hub, MayConnect(newcomer): &MayConnect) -> ClientIdUse {
-    let session = hub.registry.get(&newcomer.client_id);
-    let is_anothers = session.is_some_and(|session| session.lock().is_anothers(hub, newcomer));
+    let Some(session) = hub.registry.get(&newcomer.client_id) else { return ClientIdUse::Available };
+    let mut state = session.lock();
+    let is_anothers = state.is_anothers(hub, newcomer);
+    if let Some(connected) = state.attachment.connected_mut() {
+        connected.intruders = connected.intruders.saturating_add(is_anothers.into());
+        connected.expects_successor |= !is_anothers;
+    }
     if is_anothers { ClientIdUse::Anothers } else { ClientIdUse::Available }
+}
+
+/// Answers the later claim of a client that was refused with a new claim. The other node then ends that client's
+/// connection and its session. Returns false if the local connection has to yield.
+///
+/// Each refusal allows one such answer, so that two nodes do not outbid each other for ever.
+pub(super) fn defend(hub: &Hub, state: &mut SessionState, theirs: Stamp) -> bool {
+    let connected = state.attachment.connected_mut().filter(|one| one.intruders > 0 && !one.expects_successor);
+    let (Some(cluster), Some(connected)) = (hub.plane.node.cluster(), connected) else { return false };
+    connected.intruders -= 1;
+    let identity = Arc::clone(&connected.identity);
+    cluster.observe(theirs);
+    let claim = cluster.next_claim(&identity.client_id);
+    state.claim = Some(Box::new(claim));
+    tell(cluster, claim, &identity);
+    hub.replication.defer(&identity.client_id); // the row follows the claim
+    true
 }
 
 /// Makes the other nodes ask this one from now on, if the session belongs to a user. Its CONNACK waits until they do.
@@ -127,6 +150,9 @@ pub(super) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connect
     let mut state = session.lock();
     let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);
     let Some(identity) = state.identity().cloned().filter(|_| is_later) else { return };
+    if defend(hub, &mut state, stamp) {
+        return;
+    }
     state.yield_to_later(hub);
     drop(state);
     let here = identity.peer;

@@ -34,6 +34,8 @@ const COMMANDS: &str = "status, create, join, rotate, leave, forget, readmit, re
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
+const RESTORED: &str = "this broker was restored from a dump, and stays alone: `primer cluster join` connects it";
+
 const NOT_STORED: &str = "done, but the disk did not store that: check the disk";
 
 impl Commands for ClusterCommands {
@@ -44,7 +46,8 @@ impl Commands for ClusterCommands {
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
             let hub = self.0.upgrade().ok_or("the broker is stopping")?;
-            let cluster = || hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(ALONE);
+            let why_alone = if restored::holds_cluster(&hub.plane.node) { RESTORED } else { ALONE };
+            let cluster = || hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone);
             match command {
                 "status" => {
                     fields.finish()?;

@@ -3,12 +3,12 @@
 //! A rotation puts a new secret into a shared table, beside the former ones. A node that was off knows only a
 //! former secret, so members may still prove one of these. Their keys identify them. All other nodes need the newest.
 
-use std::sync::Weak;
+use std::{net::IpAddr, sync::Weak};
 
 use primer::{Node, cluster::NodeId, error::TableError};
 
 use super::keys::Secret;
-use crate::hub::Hub;
+use crate::{hub::Hub, inspect::model::AuditKind};
 
 /// Shared table of the secrets, each under its number and the node that has made it. The rotations on two sides of a
 /// cut therefore both stay, and all nodes agree on the newest.
@@ -26,14 +26,26 @@ impl Keyring {
     /// Returns the secrets that count for a connection with `other`, the newest first.
     pub(super) fn secrets_for(&self, other: NodeId) -> Vec<Secret> {
         let Some(hub) = self.hub.upgrade() else { return vec![self.given.clone()] };
-        let node = &hub.plane.node;
-        let is_member = node.cluster().is_some_and(|cluster| cluster.peers().iter().any(|peer| peer.id == other));
-        let mut secrets = history(node, &self.given);
-        if !is_member {
+        let mut secrets = history(&hub.plane.node, &self.given);
+        if !is_member(&hub.plane.node, other) {
             secrets.truncate(1);
         }
         secrets
     }
+
+    /// Adds a node that is no member to the audit trail, after it has given its proof of a secret.
+    pub(super) fn audit(&self, other: NodeId, from: IpAddr, is_proven: bool) {
+        let Some(hub) = self.hub.upgrade().filter(|hub| !is_member(&hub.plane.node, other)) else { return };
+        if is_proven {
+            hub.audit_node(AuditKind::SignIn, other, from, "is new to the cluster, and knows its secret");
+        } else {
+            hub.audit_node(AuditKind::Refusal, other, from, "does not know the secret of the cluster");
+        }
+    }
+}
+
+fn is_member(node: &Node, other: NodeId) -> bool {
+    node.cluster().is_some_and(|cluster| cluster.peers().iter().any(|peer| peer.id == other))
 }
 
 /// Returns all secrets that the cluster has had, the newest first. Before the first rotation, that is `given`.

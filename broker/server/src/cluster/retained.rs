@@ -101,6 +101,9 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
     let mut batch = Batch::of_task(hub);
     topics.into_iter().for_each(|topic| take_over_one(hub, cluster, &mut batch, topic));
     batch.finish(hub);
+    if hub.plane.budget.is_short() {
+        hub.timers_changed.notify_one(); // these messages cannot be refused, so others have to make room
+    }
 }
 
 /// Makes the retained store follow the row of a topic.

@@ -211,11 +211,15 @@ impl Ends {
     /// Carries out the handshake of a connection that another node has opened. Answers only those who know a secret.
     async fn welcome(&self, stream: TcpStream) -> io::Result<PeerStream> {
         let (address, reached_at) = self.addresses(&stream)?;
+        let from = stream.peer_addr()?.ip();
         let mut stream = TlsAcceptor::from(Arc::clone(&self.key.server)).accept(stream).await?;
         let (node, binding) = identify(stream.get_ref().1)?;
         let secrets = self.keyring.secrets_for(node);
-        let secret = read_proof(&mut stream, &secrets, &binding, true).await?;
-        stream.write_all(&secret.prove(&binding, false)).await?;
+        let secret = read_proof(&mut stream, &secrets, &binding, true).await;
+        if node != self.key.node {
+            self.keyring.audit(node, from, secret.is_ok());
+        }
+        stream.write_all(&secret?.prove(&binding, false)).await?;
         stream.flush().await?;
         Ok(PeerStream { stream: Box::new(stream), node, address, reached_at })
     }

@@ -25,7 +25,10 @@ use crate::{
         uncommitted::{Moved, Replaced},
     },
     schema,
-    session::{delivery::Delivered, party::kept::Keeper},
+    session::{
+        delivery::Delivered,
+        party::kept::{Keeper, Pool},
+    },
 };
 
 /// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if a cluster does
@@ -93,9 +96,12 @@ pub(crate) fn try_to_keep(
     let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = journal.is_some() && !publication.payload.is_empty();
     let keeper = Keeper::of(hub, batch.by.as_deref()).filter(|_| !is_vital && !publication.payload.is_empty());
-    if let Some(keeper) = keeper.as_ref().filter(|_| hub.plane.retained.grows_by(&message)) {
-        keeper.check_share(hub)?;
-    }
+    let cost = RetainedMessage::cost_of(&message);
+    let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(hub, cost)) {
+        Some(Ok(pool)) => pool,
+        Some(Err(why)) if hub.plane.retained.grows_by(&message) => return Err(why),
+        Some(Err(_)) | None => Pool::Share,
+    };
     let mut kept = None;
     if let Some(journal) = journal.filter(|_| is_stored) {
         let grows = hub.plane.retained.grows_by(&message);
@@ -112,7 +118,7 @@ pub(crate) fn try_to_keep(
         (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
-        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(RetainedMessage::cost_of(&message)))),
+        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(hub, pool, cost))),
         message,
         qos: qos as u8,
         kept,
@@ -120,7 +126,7 @@ pub(crate) fn try_to_keep(
         publisher: publisher.cloned(),
         unix_s,
     };
-    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital)?;
+    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == Pool::Reserve)?;
     if published.has_deadline {
         hub.timers_changed.notify_one();
     }

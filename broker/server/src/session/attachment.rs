@@ -44,6 +44,11 @@ pub(crate) struct Connected {
     /// Bytes charged for the client's topic aliases.
     pub(crate) alias_bytes: usize,
     pub(crate) ack_timer: Option<Box<AckTimer>>,
+    /// Number of clients of other users that were refused this identifier at other nodes, and may claim it all the
+    /// same.
+    pub(crate) intruders: u16,
+    /// True once another node has been told that a client may take this identifier over.
+    pub(crate) expects_successor: bool,
 }
 
 /// Stage in the life of a session.
@@ -112,6 +117,8 @@ impl Connected {
             silence_ms_max,
             alias_bytes: 0,
             ack_timer: None,
+            intruders: 0,
+            expects_successor: false,
         }
     }
 }

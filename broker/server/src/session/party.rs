@@ -82,8 +82,7 @@ impl Party {
     /// or if it has created many and memory is short.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
-        let is_short = budget.excess(budget.used()) > 0;
-        let may = begun <= node.queues_left() && (begun < QUEUES_FREE || !is_short);
+        let may = begun <= node.queues_left() && (begun < QUEUES_FREE || !budget.is_short());
         if may {
             queue.begun_by(&self.queues);
         }
@@ -98,7 +97,7 @@ fn is_used(party: &Arc<Party>) -> bool {
 
 /// Deposits for the bytes and the number of delayed messages, by the time at which the messages are due.
 #[derive(Debug, Default)]
-pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<[Deposit; 2]>>>);
+pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<Deposit>>>);
 
 impl DelayedDeposits {
     /// Releases the deposits of the messages that are due.
@@ -111,10 +110,19 @@ impl DelayedDeposits {
 }
 
 /// Parties with sessions, queues or kept messages.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Parties {
     by_name: Mutex<HashMap<Name, Arc<Party>>>,
     pub(crate) delayed: DelayedDeposits,
+    /// Bytes that all parties keep in the [reserve](kept::Pool::Reserve).
+    reserve: Arc<Budget>,
+}
+
+impl Default for Parties {
+    fn default() -> Self {
+        let reserve = Arc::new(Budget::new(usize::MAX));
+        Self { by_name: Mutex::default(), delayed: DelayedDeposits::default(), reserve }
+    }
 }
 
 impl Parties {
@@ -196,8 +204,7 @@ impl Membership {
     pub(crate) fn is_at_its_end(&self, node: &Budget, bytes: usize) -> bool {
         // A message that is sent is both in the queue and in the buffer. It must not take the last bytes from smaller
         // ones, but a node with enough memory takes a message of any size.
-        let is_short = node.excess(node.used()) > 0;
-        let takes_the_rest = is_short && node.used() + 2 * bytes >= node.limit();
+        let takes_the_rest = node.is_short() && node.used() + 2 * bytes >= node.limit();
         takes_the_rest || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
     }
 
@@ -218,7 +225,7 @@ impl Membership {
 
     /// Returns the number of bytes that the party may still use.
     pub(crate) fn room(&self, node: &Budget) -> usize {
-        let free = node.limit().saturating_sub(node.used());
+        let free = node.free();
         // Each further byte reduces the party's share by four bytes.
         self.party.as_ref().map_or(free, |party| free.saturating_mul(4).saturating_sub(party.memory.used()) / 5)
     }

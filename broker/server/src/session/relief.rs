@@ -3,12 +3,27 @@
 use std::sync::Arc;
 
 use primer::face::{Holder, Room};
+use tokio::time::Instant;
 
 use crate::{
     hub::Hub,
-    limits::{PUMP_BYTES_MAX, SWEEP_SLICE},
+    limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART},
     session::SharedSession,
 };
+
+/// Returns true if [`relieve`] must not wait for the next sweep.
+pub(crate) fn is_urgent(hub: &Hub) -> bool {
+    hub.plane.budget.free() < hub.plane.budget.limit() / URGENT_PART
+}
+
+/// Frees memory, and returns the earliest time for the next round. A round without an effect is not repeated soon: a
+/// closed connection frees its memory later, or there is nothing to drop.
+pub(crate) async fn relieve_urgently(hub: &Hub) -> Instant {
+    let before = hub.plane.budget.free();
+    relieve(hub).await;
+    let pause = if hub.plane.budget.free() > before { RELIEF_INTERVAL } else { 10 * RELIEF_INTERVAL };
+    Instant::now() + pause
+}
 
 /// Frees memory of the largest party if its share is exceeded. Closes connections that do not read, and drops
 /// queued messages, starting with the largest session. Handles one party per call, because the memory becomes

@@ -24,7 +24,10 @@ use crate::{
         incidents::{Event, MAY_NOT_SUBSCRIBE},
         model::Kind,
     },
-    limits::{FILTERS_PER_LOCK_MAX, LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX},
+    limits::{
+        FILTERS_PER_LOCK_MAX, LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SHARE_NAME_BYTES_MAX, SUBSCRIPTION_BYTES,
+        SUBSCRIPTIONS_MAX,
+    },
     schema::{self, Share},
     session::{
         SessionState, SharedSession, Subscription, browse,
@@ -332,6 +335,9 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
         Wanted { whole, filter, group, options, refused: None, why: None, is_new: true, address, is_routed, reading };
     if let Some(FilterAddress::Invalid(advice)) = address {
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice.to_owned()));
+    } else if group.is_some_and(|name| name.len() > SHARE_NAME_BYTES_MAX) {
+        let advice = format!("the name of a share group has at most {SHARE_NAME_BYTES_MAX} bytes");
+        wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     } else if reading == Reading::None {
         wanted.refuse(hub, &identity.client_id, Unserved(hub.denial(), "it may read nothing of it".to_owned()));
         wanted.why = None; // the code alone says as much as the operator wants to reveal

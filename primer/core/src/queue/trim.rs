@@ -25,6 +25,13 @@ impl<T: Content> Queue<T> {
         overflow == Overflow::Reject && len < messages_max && bytes + cost <= bytes_max
     }
 
+    /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.
+    #[must_use]
+    pub fn is_filled_by_another(&self, party: PartyId) -> bool {
+        let greedy = [self.len_shares.greedy(self.len), self.byte_shares.greedy(self.bytes)];
+        greedy.iter().any(Option::is_some) && greedy.iter().flatten().all(|(greedy, _)| *greedy != party)
+    }
+
     /// Trims expired messages first, then, if the policy allows, the oldest ones of the lowest priority, down to the
     /// low watermark, which is nine tenths of the high one. A user with more than four fifths of the messages or bytes
     /// loses before all others. Returns true if a message of `cost` bytes fits afterwards.

@@ -21,6 +21,7 @@ use primer_core::{
     commit::{Accepted, Refused},
     message::Message,
     queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name},
+    shares::PartyId,
 };
 use primer_mesh::replica::Dot;
 
@@ -258,7 +259,7 @@ impl SharedQueue {
         now_ms: u64,
         offer: Offer<'_>,
     ) -> Result<Taken, Refused> {
-        state.check_room(inner, offer.is_own)?;
+        state.check_room(inner, &offer)?;
         self.make_known(inner, state);
         self.replicate(inner, state, now_ms);
         let dot = match offer.copy_of {
@@ -395,17 +396,22 @@ impl SharedQueue {
 
 impl QueueState {
     /// Checks that the queue and the node take a message; see [`Offer::is_own`].
-    fn check_room(&self, inner: &Inner, is_own: bool) -> Result<(), Refused> {
+    fn check_room(&self, inner: &Inner, offer: &Offer<'_>) -> Result<(), Refused> {
+        let is_own = offer.is_own;
         if self.is_ended {
             return Err(Refused::Deleted);
         }
         if inner.is_stopping() && !is_own {
             return Err(Refused::Stopping);
         }
-        // Owners with few bytes in queues may continue while those with many are refused.
+        // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
+        // queue that one user has filled, but not with the last bytes.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
-        let is_too_much = || inner.budget.lacks_room_to_keep() && has() > inner.budget.limit() / SMALL_PART;
-        if !is_own && (inner.budget.is_spent() || is_too_much()) {
+        let is_large = || has() > inner.budget.limit() / SMALL_PART;
+        let is_anothers = || self.machine.is_filled_by_another(PartyId::of_user(offer.wishes.extra.user.as_deref()));
+        let has_reserve = || inner.budget.free() > inner.budget.limit() / SMALL_PART && is_anothers();
+        let is_too_much = || inner.budget.lacks_room_to_keep() && is_large() && !has_reserve();
+        if !is_own && (inner.budget.free() <= offer.message.len() || is_too_much()) {
             return Err(Refused::MemoryFull);
         }
         Ok(())

@@ -15,6 +15,7 @@ use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 
 use super::rows::{Rows, key_of, subscription_row};
 use crate::{
+    cluster::client_ids,
     hub::{Hub, Timer},
     limits::SWEEP_PAUSE_MS,
     schema,
@@ -125,6 +126,7 @@ fn while_connected(
         LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
     match connection.judge(row, stamp) {
         Verdict::Keep => {}
+        Verdict::Yield if client_ids::defend(hub, state, stamp) => {}
         Verdict::Yield => {
             state.yield_to_later(hub);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {

@@ -1,7 +1,8 @@
 //! Shares of users in the room for retained and delayed messages, which outlive the sessions that have published them.
 //!
 //! A user may have four times the room that is left, as with the memory of sessions. Each node counts what was
-//! published at it since its start.
+//! published at it since its start. A user can therefore still use up the room: with a share at each node, or with
+//! sessions that take the memory around it. Users who keep little then go on in a reserve.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use primer::face::{Budget, Deposit};
 use primer_core::commit::Refused;
 
 use super::Party;
-use crate::{access::Identity, hub::Hub};
+use crate::{access::Identity, hub::Hub, limits::RESERVE_PART};
 
 /// Bytes charged for a delayed message beside its own.
 const DELAYED_BYTES: usize = 256;
@@ -18,47 +19,66 @@ const DELAYED_BYTES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Keeper(Arc<Party>);
 
+/// Memory in which a user keeps a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pool {
+    /// The user's share of the room for all kept messages.
+    Share,
+    /// The free memory beyond that room, of which all users together get a half.
+    Reserve,
+}
+
 impl Keeper {
     /// Returns the account of a publisher; `None` without a proven user, whose rights nobody can narrow.
     pub(crate) fn of(hub: &Hub, by: Option<&Identity>) -> Option<Self> {
         by.filter(|by| by.proven().is_some() && !by.is_operator).map(|by| Self(hub.parties.of(by)))
     }
 
-    /// Checks that the user may add to the kept messages.
+    /// Returns the pool in which the user may keep so many bytes more.
     ///
     /// # Errors
     /// The user has its share of the memory or of the disk.
-    pub(crate) fn check_share(&self, hub: &Hub) -> Result<(), Refused> {
+    pub(crate) fn find_pool(&self, hub: &Hub, bytes: usize) -> Result<Pool, Refused> {
         let budget = &hub.plane.budget;
-        let has_share = |left| Budget::has_share(self.0.kept.used(), left);
-        let disk = hub.plane.journal().map(|journal| journal.store().taken_of_room());
-        if has_share(budget.room_to_keep()) {
-            Err(Refused::MemoryFull)
-        } else if disk.is_some_and(|(taken, room)| has_share(budget.disk_to_keep(taken, room))) {
-            Err(Refused::DiskFull)
-        } else {
-            Ok(())
+        let own = self.0.kept.used();
+        let is_within_share = !budget.lacks_room_to_keep() && !Budget::has_share(own, budget.room_to_keep());
+        let keeps_little = own + bytes <= budget.limit() / RESERVE_PART;
+        let has_reserve = keeps_little && hub.parties.reserve.used() + bytes < budget.free();
+        if !is_within_share && !has_reserve {
+            return Err(Refused::MemoryFull);
         }
+        let disk = hub.plane.journal().map(|journal| journal.store().taken_of_room());
+        if disk.is_some_and(|(taken, room)| Budget::has_share(own, budget.disk_to_keep(taken, room))) {
+            return Err(Refused::DiskFull);
+        }
+        Ok(if is_within_share { Pool::Share } else { Pool::Reserve })
     }
 
-    /// Checks that the user may add a delayed message.
+    /// Returns the pool for a delayed message of so many bytes.
     ///
     /// # Errors
     /// The user has its share of the memory, of the disk, or of the number of delayed messages.
-    pub(crate) fn check_delayed(&self, hub: &Hub) -> Result<(), Refused> {
+    pub(crate) fn find_pool_to_delay(&self, hub: &Hub, bytes: usize) -> Result<Pool, Refused> {
         hub.parties.delayed.release(hub.plane.clock.now_ms());
         let left = hub.options.node.delayed_max.saturating_sub(hub.delayed());
-        if Budget::has_share(self.0.delayed.used(), left) { Err(Refused::StoreFull) } else { self.check_share(hub) }
+        if Budget::has_share(self.0.delayed.used(), left) {
+            return Err(Refused::StoreFull);
+        }
+        self.find_pool(hub, DELAYED_BYTES + bytes)
     }
 
     /// Charges the bytes of a retained message to the user.
-    pub(crate) fn deposit(&self, bytes: usize) -> Deposit {
-        Deposit::new(&self.0.kept, bytes)
+    pub(crate) fn deposit(&self, hub: &Hub, pool: Pool, bytes: usize) -> Deposit {
+        let own = Deposit::new(&self.0.kept, bytes);
+        match pool {
+            Pool::Share => own,
+            Pool::Reserve => own.and(&hub.parties.reserve, bytes),
+        }
     }
 
     /// Charges a delayed message to the user until it is due.
-    pub(crate) fn add_delayed(&self, hub: &Hub, due_ms: u64, bytes: usize) {
-        let deposits = [self.deposit(DELAYED_BYTES + bytes), Deposit::new(&self.0.delayed, 1)];
-        hub.parties.delayed.0.lock().entry(due_ms.next_multiple_of(1_000)).or_default().push(deposits);
+    pub(crate) fn add_delayed(&self, hub: &Hub, pool: Pool, due_ms: u64, bytes: usize) {
+        let deposit = self.deposit(hub, pool, DELAYED_BYTES + bytes).and(&self.0.delayed, 1);
+        hub.parties.delayed.0.lock().entry(due_ms.next_multiple_of(1_000)).or_default().push(deposit);
     }
 }
