@@ -67,8 +67,9 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     eventually("it is a node of its own", || node_count(&cluster.nodes[1]) == 3);
 }
 
+/// Regression: the copy took the place of the live node, whose subscribers got no messages from other nodes.
 #[test]
-fn two_machines_with_one_identity_are_named() {
+fn a_copy_of_a_live_node_is_named_and_stays_out() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "invite");
     await_ready(&cluster.nodes[0]);
@@ -78,10 +79,20 @@ fn two_machines_with_one_identity_are_named() {
     assert!(copied.expect("cp runs").success());
     original.start_again();
     let data = original.dir().join("copy");
+    await_ready(original);
+    let mut reader = worker(original, "n");
     let _copy = start("node0", &["--data", data.to_str().expect("a path"), "--join", &join]);
     let third = &cluster.nodes[1];
     assert!(third.wait_for_line("Two machines run as node node0").contains("the second one at 127.0.0.1"));
     assert_eq!(status_of(third, 0)["copy_at"], "127.0.0.1");
+    publish_numbers(third, "n", 0..5);
+    expect_numbers(&mut reader, 0..5);
+
+    cluster.nodes[0].restart();
+    await_ready(&cluster.nodes[0]);
+    let mut reader = worker(&cluster.nodes[0], "m");
+    publish_numbers(&cluster.nodes[1], "m", 0..5);
+    expect_numbers(&mut reader, 0..5);
 }
 
 #[test]

@@ -91,12 +91,23 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         Frame::Hello { origin: self.origin, known: self.feed.known().clone(), is_answer, times: self.times(now_ms) }
     }
 
-    /// Returns true if a hello is a late frame of an earlier process.
+    /// Returns true if a hello comes from another process of the node than the known one, and does not replace it.
     ///
-    /// A lower term alone does not prove that, because a node with a read-only or restored disk does not remember its
-    /// last term. Such a node shows that it is the later one by speaking up after the known process has fallen silent.
-    fn is_late(&self, now_ms: u64, path: Path, origin: Origin) -> bool {
-        let Some(peer) = self.peers.get(&origin.node).filter(|peer| origin.term < peer.life.term) else { return false };
+    /// The known process keeps its place while it is heard, because the other one may run on a copy of its disk.
+    /// A lower term alone does not prove an earlier process, because a node with a read-only or restored disk does not
+    /// remember its last term. Such a node shows that it is the later one by speaking up after the known process has
+    /// fallen silent.
+    fn is_rival(&self, now_ms: u64, path: Path, origin: Origin) -> bool {
+        let Some(peer) = self.peers.get(&origin.node).filter(|peer| origin.term != peer.life.term) else {
+            return false;
+        };
+        if peer.is_copy(origin.term) {
+            // A short silence or a restart of the original must not let the copy in.
+            return now_ms < peer.heard_ms + LOST_MS;
+        }
+        if origin.term > peer.life.term {
+            return peer.life.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
+        }
         let has_outlived = match path {
             Path::Direct(id) => self.connections.get(&id).is_some_and(|one| one.opened_ms > peer.heard_ms + SILENT_MS),
             // Nothing tells how long a frame has waited at the node in between.
@@ -106,11 +117,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Notices two processes of one node that both go on. An earlier process would fall silent.
-    fn on_late_hello(&mut self, now_ms: u64, path: Path, origin: Origin) {
+    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin) {
         let (Path::Direct(connection), Some(peer)) = (path, self.peers.get_mut(&origin.node)) else { return };
         let rival = peer.life.rival.filter(|(term, _)| *term == origin.term).unwrap_or((origin.term, now_ms));
         peer.life.rival = Some(rival);
-        if peer.heard_ms > rival.1 + LOST_MS {
+        if peer.is_copy(origin.term) {
             self.tell(Event::Copied(origin.node, connection));
         }
     }
@@ -118,8 +129,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool, times: Times) {
         let node = origin.node;
         self.add_peer(now_ms, node);
-        if self.is_late(now_ms, path, origin) {
-            return self.on_late_hello(now_ms, path, origin);
+        if self.is_rival(now_ms, path, origin) {
+            return self.on_rival(now_ms, path, origin);
         }
         let Some(peer) = self.peers.get_mut(&node) else {
             return;

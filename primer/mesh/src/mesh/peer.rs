@@ -188,6 +188,12 @@ impl<C: Clone> Peer<C> {
         self.silence_ms(now_ms) > if self.life.is_congested { CONGESTED_SILENT_MS } else { SILENT_MS }
     }
 
+    /// Returns true if the process with this term runs on a copy of the node's disk: the known process has gone on for
+    /// seconds after the first hello of the other one.
+    pub(super) fn is_copy(&self, term: u64) -> bool {
+        self.life.rival.is_some_and(|(rival, since_ms)| rival == term && self.heard_ms > since_ms + LOST_MS)
+    }
+
     /// Returns true if the direct connection works.
     pub(super) fn is_direct(&self, now_ms: u64) -> bool {
         self.sending.is_some_and(Path::is_direct) && !self.is_silent(now_ms)
