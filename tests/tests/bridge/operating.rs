@@ -238,6 +238,18 @@ fn an_imported_bridge_runs_against_mosquitto() {
     assert_next(&mut there, "site/online", "0");
 }
 
+/// Regression: a delayed message was dropped when it was due, because the list of users did not have the bridge.
+#[test]
+fn a_bridge_can_delay_messages_at_a_broker_with_users() {
+    let far = Broker::start();
+    let rest = "in = [{ topic = 'down/#', to = '$delayed/1/#' }]\n[access]\nusers = ['a:a']\nallow_anonymous = true";
+    let edge = Edge::to(far.port(), rest);
+    let mut here = reader(edge.addr(), "lamp");
+    let mut publisher = Client::v5(far.addr(), "");
+    eventually("the bridge has subscribed", || publisher.publish("down/lamp", "on", 1) == 0);
+    assert_eq!(here.recv().text(), "on");
+}
+
 /// Regression: the remote reached the local queues through a mapping to `#`, and a local client those of the remote.
 #[test]
 fn a_wildcard_never_makes_a_topic_begin_with_a_dollar() {

@@ -34,6 +34,9 @@ pub use crate::{
     outlet::{Outlet, OutletRoute, OutletState},
 };
 
+/// Beginning of the client identifier under which a bridge publishes.
+const CLIENT_ID_PREFIX: &str = "$bridge/";
+
 /// Handle of a broker for bridges. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Bridging(pub(crate) Arc<Hub>);
@@ -43,7 +46,7 @@ impl Bridging {
     #[must_use]
     pub fn identity(name: &str) -> Arc<Identity> {
         Arc::new(Identity {
-            client_id: format!("$bridge/{name}").into(),
+            client_id: format!("{CLIENT_ID_PREFIX}{name}").into(),
             username: Some(format!("bridge/{name}").into()),
             peer: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
             standing: Standing::Proven,
@@ -53,6 +56,11 @@ impl Bridging {
             is_operator: false,
             grant: None,
         })
+    }
+
+    /// Returns true for the [identity](Self::identity) of a bridge. A client can choose its names, but has an address.
+    pub(crate) fn is_bridge(identity: &Identity) -> bool {
+        identity.client_id.starts_with(CLIENT_ID_PREFIX) && identity.peer.ip().is_unspecified()
     }
 
     /// Returns the node.

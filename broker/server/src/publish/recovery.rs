@@ -11,6 +11,7 @@ use primer_core::commit::Refused;
 
 use crate::{
     bans,
+    bridging::Bridging,
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
@@ -87,7 +88,8 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
 /// Returns true if the publisher of a delayed message still has the right to publish it.
 fn is_allowed(hub: &Hub, later: &Later) -> bool {
     let Some(by) = &later.by else { return true };
-    hub.may_stay(by)
+    // A bridge does not log in, so no list of users has it.
+    (Bridging::is_bridge(by) || hub.may_stay(by))
         && !bans::is_banned(&hub.plane.node, by)
         && hub.decider.may_publish(by, later.message.topic(), later.qos, later.retain)
 }
