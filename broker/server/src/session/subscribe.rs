@@ -218,12 +218,15 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]
 }
 
 /// Refuses new filters of a persistent session while the disk is full or has failed, because they could be lost in a
-/// restart. Existing subscriptions remain.
+/// restart. At a node that is cut off with a failed disk, every filter counts as new. Existing subscriptions remain.
 fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
     let Some(journal) = hub.plane.journal().filter(|journal| journal.takes_writes().is_err()) else { return };
+    // The client may have unsubscribed on the far side. That would win after a restart, unless a disk has this request.
+    let is_unrecorded = journal.is_read_only() && is_in_cut(hub) && hub.replication.view().others().next().is_none();
     let state = session.lock();
     if let Some(durable) = &state.durable {
-        let is_stored = |whole: &str| state.subscriptions.contains(whole) && !durable.has_unsaved_filters(journal);
+        let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(journal);
+        let is_stored = |whole: &str| are_filters_safe && state.subscriptions.contains(whole);
         let is_new = |one: &&mut Wanted<'_>| !one.is_browse() && !is_stored(one.whole);
         let refuse = |one: &mut Wanted<'_>| one.refused = one.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
         wanted.iter_mut().filter(is_new).for_each(refuse);

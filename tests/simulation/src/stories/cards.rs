@@ -280,3 +280,21 @@ fn a_bad_card_confirms_no_change_of_subscriptions() {
     drop(late);
     world.connect(SICK, persistent("late"), &[("old", 1)]);
 }
+
+/// Regression: the SUBACK came from memory. After a restart in the cut, an UNSUBSCRIBE on the far side won against it.
+#[test]
+fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended() {
+    const QUOTA_EXCEEDED: u8 = 0x97;
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut client = world.connect(SICK, persistent("client"), &[("old", 1)]);
+    let mut subscribe = |world: &mut World| {
+        client.send(&wire::subscribe(Version::V5, 2, &[("old", 1)]));
+        let Packet::Suback { codes, .. } = world.until("a SUBACK", |_| client.next()) else { panic!("no SUBACK") };
+        codes
+    };
+    break_card(world, Error::Eio);
+    assert_eq!(subscribe(world), [1]);
+    world.cut_off(SICK);
+    world.run(4 * SECOND);
+    assert_eq!(subscribe(world), [QUOTA_EXCEEDED]);
+}
