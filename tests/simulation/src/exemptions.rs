@@ -110,9 +110,11 @@ impl Exemptions {
                 all.add(Reason::MayHaveClients, node, spell.steps_off());
             }
             let Some(steps) = until_recovered(spell) else { continue };
-            let runs_alone =
-                |step| is_alone(schedule, node, step) && !restarts(schedule, node).any(|off| off.contains(&step));
-            if stops_writing(spell.fault) && steps.clone().any(runs_alone) {
+            // The only copy of a message can be at any other node, so every split counts.
+            let is_split = |step| schedule.spells.iter().any(|one| one.fault.is_split() && one.steps.contains(&step));
+            let is_running = |step| !restarts(schedule, node).any(|off| off.contains(&step));
+            let runs_cut_off = |step| (is_alone(schedule, node, step) || is_split(step)) && is_running(step);
+            if stops_writing(spell.fault) && steps.clone().any(runs_cut_off) {
                 all.add(Reason::OwnMessagesElsewhere, node, spell.steps.clone());
             }
             for node in 0..schedule.nodes {
