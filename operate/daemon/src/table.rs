@@ -60,7 +60,8 @@ pub(crate) fn terminal_width() -> Option<usize> {
     (size.ws_col > 0).then(|| usize::from(size.ws_col))
 }
 
-/// Returns the text on a single line, with escapes for all control characters.
+/// Returns the text on a single line, with escapes for all control characters, and for those that turn the direction of
+/// writing.
 pub(crate) fn plain(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
@@ -68,13 +69,18 @@ pub(crate) fn plain(text: &str) -> String {
             '\n' => shown.push_str("\\n"),
             '\r' => shown.push_str("\\r"),
             '\t' => shown.push_str("\\t"),
-            character if character.is_control() => {
+            character if character.is_control() || is_bidi_control(character) => {
                 let _ = write!(shown, "\\u{{{:x}}}", u32::from(character));
             }
             character => shown.push(character),
         }
     }
     shown
+}
+
+/// Returns true for an embedding, an override or an isolate (Unicode Standard Annex 9, section 2).
+const fn is_bidi_control(character: char) -> bool {
+    matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn chars(text: &str) -> usize {
@@ -106,5 +112,6 @@ mod tests {
     #[test]
     fn nothing_moves_the_cursor() {
         assert_eq!(plain("a\nb\t\u{1b}[2J\r\u{9b}"), "a\\nb\\t\\u{1b}[2J\\r\\u{9b}");
+        assert_eq!(plain("a\u{202e}b"), "a\\u{202e}b");
     }
 }

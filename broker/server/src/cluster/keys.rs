@@ -90,7 +90,8 @@ impl Secret {
     /// # Errors
     /// Fails if the secret is from the documentation.
     pub fn check_unpublished(&self) -> Result<(), PublishedSecret> {
-        if PUBLISHED.contains(&self.reveal()) { Err(PublishedSecret) } else { Ok(()) }
+        let is_published = PUBLISHED.iter().any(|one| one.eq_ignore_ascii_case(self.reveal().trim()));
+        if is_published { Err(PublishedSecret) } else { Ok(()) }
     }
 
     /// Returns the secret, for a line that is shown to the operator.

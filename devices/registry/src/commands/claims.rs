@@ -35,7 +35,7 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
     });
     let key = key?;
     let secret = secret?;
-    if secret == PUBLISHED_SECRET {
+    if secret.trim().eq_ignore_ascii_case(PUBLISHED_SECRET) {
         return Err("this secret is the published example: leave `secret` out, and the broker makes one".to_owned());
     }
     let names = fields.text("names")?;
