@@ -239,7 +239,14 @@ impl Found {
         state.stage = Stage::Established;
         state.session_expiry_s = entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes);
         // Without this entry, the client was connected when the process ended.
-        let stored_gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
+        let mut stored_gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
+        // The end of a session counts at all nodes, so a wall clock that is ahead here must not bring it about.
+        let off_ms = hub.plane.clock.doubtful_off_ms();
+        let may_end_early = off_ms > 0 && hub.replication.is_on() && state.session_expiry_s != SESSION_NEVER_EXPIRES;
+        if let Some(gone_at) = stored_gone_at.as_mut().filter(|gone_at| may_end_early && **gone_at != 0) {
+            *gone_at += off_ms;
+            durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
+        }
         let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
         let life_ms = u64::from(state.session_expiry_s) * 1000;
         state.ends_at_ms = match state.session_expiry_s {

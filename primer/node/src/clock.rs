@@ -188,6 +188,14 @@ impl Clock {
         Some(new_ms)
     }
 
+    /// Returns the time without a process that the start has counted, if a wall clock that is ahead can explain it; 0
+    /// otherwise. A deadline that has passed only by this time must not count for other nodes.
+    #[must_use]
+    pub fn doubtful_off_ms(&self) -> u64 {
+        let counted_ms = self.shared.boot.lock().map_or(0, |boot| off_ms(boot.last, boot.wall_ms));
+        if counted_ms < CLOCKS_APART_MS { 0 } else { counted_ms }
+    }
+
     /// Returns the last steady time that an earlier process has stored; 0 without one.
     #[must_use]
     pub fn stored_steady_ms(&self) -> u64 {

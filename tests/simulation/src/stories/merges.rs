@@ -205,6 +205,29 @@ fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value(
     }
 }
 
+/// Regression: the clock of a box had local time. It ended its sessions and their messages for the whole cluster.
+#[test]
+fn a_box_that_boots_hours_ahead_ends_no_session() {
+    const HOUR_MS: i64 = 3600 * 1000;
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let connect = || clean("away").clean(false).session_expiry(3600);
+    drop(world.connect(1, connect(), &[("valve", 1)]));
+    world.run(2 * SECOND);
+    let mut publisher = world.connect(0, clean(""), &[]);
+    let command = wire::publish(Version::V5, "valve", b"open").qos(1, 1);
+    publisher.send(&command.props(&[wire::prop::message_expiry_interval(600)]).build());
+    assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
+    for _ in 0..2 {
+        world.run(2 * SECOND);
+        world.cut_power(1);
+        world.machines[1].clock.set_ahead(2 * HOUR_MS);
+        world.boot(1);
+        world.run(15 * SECOND);
+    }
+    let mut client = world.connect(0, connect(), &[]);
+    assert_eq!(payloads(world, &mut client), ["open"]);
+}
+
 /// Regression: the box dated the will by its start, and the will beat what the device had said elsewhere since.
 #[test]
 fn the_will_from_before_a_power_cut_loses_against_a_later_value() {

@@ -11,7 +11,7 @@ use primer::{
             wire::{Message as _, Runs, SessionReport},
         },
     },
-    journal::Change,
+    journal::{Change, Whereabouts},
     limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{
@@ -248,7 +248,10 @@ impl SessionState {
             };
             let view = hub.replication.view();
             let is_first = view.first_holder(replica.messages.holders()) == Some(view.own);
-            match is_first && !is_evicted {
+            // The wall clock may have been ahead at the start. Other holders know whether the message has expired.
+            let at = durable::whereabouts(left);
+            let is_expiry_in_doubt = now_ms > expires_at_ms && is_from_before_long_pause(hub, &at);
+            match is_first && !is_evicted && !is_expiry_in_doubt {
                 true => replica.messages.finish(position.0),
                 // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].
                 false if now_ms > expires_at_ms => replica.messages.remove(position.0),
@@ -257,7 +260,7 @@ impl SessionState {
                     hub.counters.short.add(1);
                 }
             }
-            self.store_gone(position, durable::whereabouts(left));
+            self.store_gone(position, at);
         }
         self.schedule(hub);
     }
@@ -332,4 +335,10 @@ fn store_done(durable: &mut Option<Box<durable::Durable>>, actor: u64, done: &Do
     }
     let value = Runs::from(done).encode_to_vec().into();
     durable.change(if must_write { Change::Put { queue, key, value } } else { Change::PutLater { queue, key, value } });
+}
+
+/// Returns true if a message was stored before a pause of the node whose length is in doubt.
+fn is_from_before_long_pause(hub: &Hub, at: &Whereabouts) -> bool {
+    let (Whereabouts::At { sequence, .. }, Some(journal)) = (at, hub.plane.journal()) else { return false };
+    journal.is_restored(*sequence) && hub.plane.clock.doubtful_off_ms() > 0
 }
