@@ -56,6 +56,7 @@ impl Members {
             let name = String::from_utf8_lossy(&name).into_owned();
             let addresses = lines.lines().map(str::to_owned).collect();
             cluster.remember(id, Member { name, addresses, ..Member::default() });
+            self.known.insert(id); // the cluster may forget the member before the next turn
         }
     }
 

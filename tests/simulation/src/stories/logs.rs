@@ -58,6 +58,25 @@ fn either_of_two_boxes_is_replaced_without_a_command() {
     }
 }
 
+/// Regression: the replacement learnt of its predecessor and forgot it at once, and the other box never heard of that.
+#[test]
+fn a_replacement_can_start_before_the_other_box() {
+    let world = &mut two_nodes_with_a_log();
+    append(world, 0, 1..=10);
+    world.cut_power(0);
+    append(world, 1, 11..=20);
+    world.kill(1);
+    world.machines[0].replace_box();
+    world.boot(0);
+    world.run(10 * SECOND);
+    world.boot(1);
+    world.run(20 * SECOND);
+    append(world, 0, 21..=30);
+    for at in world.all() {
+        assert_eq!(numbers(world, at), Vec::from_iter(1..=30), "node{at}");
+    }
+}
+
 /// Regression: the head had not stored the watermark of its last record. After a power cut of both boxes it could not
 /// ask the other one, and its readers missed an acknowledged record.
 #[test]
