@@ -347,7 +347,7 @@ pub(crate) const PROVISION_BYTES_MAX: u32 = 8 << 10;
 /// identifiers of several moves in a row apart; with half of the range, every second move returns to the same ones.
 pub(crate) const PACKET_ID_STRIDE: u16 = 25_033;
 
-/// Range of the distance that each node adds to [`PACKET_ID_STRIDE`], so that two nodes with the same stale knowledge
+/// Range of the distance that each process adds to [`PACKET_ID_STRIDE`], so that two with the same stale knowledge
 /// begin at different identifiers. Four moves in a row still end more than 1,000 identifiers from their start.
 pub(crate) const PACKET_ID_SPREAD: u64 = 7_001;
 

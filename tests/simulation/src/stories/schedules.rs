@@ -214,3 +214,11 @@ fn a_deletion_stays_stored_behind_a_refused_message() {
     ];
     replay(1_010_839, 2, &[Workload::Retained], &faults);
 }
+
+/// The node went back to an old image, took the session over again, and chose the same packet identifiers as before.
+#[test]
+fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
+    let faults =
+        [(Fault::OldImage, 1, 1918..2403), (Fault::LargePacketsLost, 2, 2303..2363), (Fault::Sleep, 2, 2341..2731)];
+    replay(161_037, 3, &[Workload::Sessions, Workload::Log, Workload::Rule, Workload::Devices], &faults);
+}

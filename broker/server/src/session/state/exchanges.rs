@@ -90,7 +90,10 @@ impl SessionState {
         if let Some(later) = self.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
             self.replace_exchanges(&later);
         }
-        let stride = PACKET_ID_STRIDE + (hub.replication.view().own.0 % PACKET_ID_SPREAD) as u16;
+        // The term counts, because a node on an old image has the same knowledge as in its last process.
+        let view = hub.replication.view();
+        let term = view.get(view.own).map_or(0, |own| own.term);
+        let stride = PACKET_ID_STRIDE + ((view.own.0 ^ term) % PACKET_ID_SPREAD) as u16;
         self.machine.set_last_packet_id(self.machine.last_packet_id().wrapping_add(stride));
         self.release_done(hub, &[]);
         self.take_orphans(hub, own_orphans);
