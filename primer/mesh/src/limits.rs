@@ -66,6 +66,9 @@ pub const QUIET_MS: u64 = 800;
 /// Silence after which a node is lost, in milliseconds. A stall of 2 seconds is common on mobile networks.
 pub const LOST_MS: u64 = 3_000;
 
+/// Silence of a node after which a process on a copy of its disk may take its place. Longer than a reboot.
+pub const COPY_KEPT_OUT_MS: u64 = 180_000;
+
 /// Pause between two turns that shows that the process was stopped, in milliseconds. Other nodes take over after
 /// [`LOST_MS`].
 pub const ASLEEP_MS: u64 = 2_000;

@@ -80,6 +80,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     pub(super) fn on_times(&mut self, now_ms: u64, from: NodeId, times: Times) {
         let Some(peer) = self.peers.get_mut(&from).filter(|_| times != Times::default()) else { return };
         peer.life.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
+        peer.life.told_cluster_ms = times.cluster_ms;
         if std::mem::replace(&mut self.has_heard_time, true) {
             return self.feed.advance(now_ms, times.cluster_ms);
         }

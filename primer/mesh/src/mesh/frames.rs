@@ -6,8 +6,8 @@ use crate::{
     forwards::{Arrival, Forward},
     frame::{Frame, Times},
     id::{NodeId, Origin},
-    limits::{BUSY_BYTES_MIN, LOST_MS, SILENT_MS},
-    mesh::peer::{Life, Merge},
+    limits::{BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, LOST_MS, SILENT_MS},
+    mesh::peer::{Life, Merge, Rival},
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -101,9 +101,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.peers.get(&origin.node).filter(|peer| origin.term != peer.life.term) else {
             return false;
         };
-        if peer.is_copy(origin.term) {
-            // A short silence or a restart of the original must not let the copy in.
-            return now_ms < peer.heard_ms + LOST_MS;
+        if peer.copy_term == Some(origin.term) {
+            return now_ms < peer.heard_ms + COPY_KEPT_OUT_MS;
         }
         if origin.term > peer.life.term {
             return peer.life.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
@@ -117,11 +116,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Notices two processes of one node that both go on. An earlier process would fall silent.
-    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin) {
+    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin, times: Times) {
         let (Path::Direct(connection), Some(peer)) = (path, self.peers.get_mut(&origin.node)) else { return };
-        let rival = peer.life.rival.filter(|(term, _)| *term == origin.term).unwrap_or((origin.term, now_ms));
+        let since_cluster_ms = self.feed.time_ms(now_ms).max(times.cluster_ms);
+        let first_hello = Rival { term: origin.term, since_ms: now_ms, since_cluster_ms };
+        let rival = peer.life.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
         peer.life.rival = Some(rival);
-        if peer.is_copy(origin.term) {
+        // A thin link brings the frames of a dead process for a long time, but they have old times.
+        let has_gone_on =
+            peer.heard_ms > rival.since_ms + LOST_MS && peer.life.told_cluster_ms > rival.since_cluster_ms + LOST_MS;
+        if has_gone_on {
+            peer.copy_term = Some(origin.term);
+        }
+        if peer.copy_term == Some(origin.term) {
             self.tell(Event::Copied(origin.node, connection));
         }
     }
@@ -130,7 +137,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let node = origin.node;
         self.add_peer(now_ms, node);
         if self.is_rival(now_ms, path, origin) {
-            return self.on_rival(now_ms, path, origin);
+            return self.on_rival(now_ms, path, origin, times);
         }
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
@@ -138,6 +145,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let is_new_term = origin.term != peer.life.term;
         if is_new_term {
             peer.life = Life { term: origin.term, ..Life::default() };
+            peer.copy_term.take_if(|term| *term == origin.term);
             self.has_member_change = true;
         }
         peer.life.has = known;

@@ -53,14 +53,27 @@ pub(super) struct Peer<C> {
     /// Time of the last sign that the peer hears this node.
     pub(super) answered_ms: u64,
     pub(super) dialled_ms: u64,
+    /// Term of a process that has run beside the known one, on a copy of its disk.
+    pub(super) copy_term: Option<u64>,
     pub(super) life: Life,
+}
+
+/// Another process that has greeted as a known node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rival {
+    pub(super) term: u64,
+    /// Time of its first hello.
+    pub(super) since_ms: u64,
+    /// The same moment in cluster time.
+    pub(super) since_cluster_ms: u64,
 }
 
 /// State of another node in its present term. A node that has lost its memory begins a new term.
 #[derive(Debug, Default)]
 pub(super) struct Life {
-    /// Term of another process that has greeted as this node, and the time of its first hello.
-    pub(super) rival: Option<(u64, u64)>,
+    pub(super) rival: Option<Rival>,
+    /// Cluster time that the peer has last told.
+    pub(super) told_cluster_ms: u64,
     pub(super) term: u64,
     /// Path on which the peer sends.
     pub(super) receiving: Option<Path>,
@@ -149,6 +162,7 @@ impl<C: Clone> Peer<C> {
             heard_ms: long_ago_ms,
             answered_ms: long_ago_ms,
             dialled_ms: 0,
+            copy_term: None,
             life: Life { term, incoming, ..Life::default() },
         }
     }
@@ -186,12 +200,6 @@ impl<C: Clone> Peer<C> {
 
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
         self.silence_ms(now_ms) > if self.life.is_congested { CONGESTED_SILENT_MS } else { SILENT_MS }
-    }
-
-    /// Returns true if the process with this term runs on a copy of the node's disk: the known process has gone on for
-    /// seconds after the first hello of the other one.
-    pub(super) fn is_copy(&self, term: u64) -> bool {
-        self.life.rival.is_some_and(|(rival, since_ms)| rival == term && self.heard_ms > since_ms + LOST_MS)
     }
 
     /// Returns true if the direct connection works.

@@ -28,7 +28,7 @@ use crate::clock::Clock;
 const ADDRESSES_MAX: usize = 8;
 
 /// Time for which the copy of a node counts as running after its last hello, in milliseconds.
-const COPY_SHOWN_MS: u64 = 60_000;
+const COPY_SHOWN_MS: u64 = 10_000;
 
 /// Returns the key of the retained message of a topic.
 pub(super) fn retained_key(topic: &str) -> Vec<u8> {
@@ -341,8 +341,8 @@ impl State {
         if !self.copies.contains_key(&node) {
             let name = self.name_of(node);
             tracing::error!(
-                "Two machines run as {name}, the second one at {host}: one data directory is a copy. Stop the copy, or \
-                 start it with an empty data directory"
+                "Two machines run as {name}, the second one at {host}. Stop the one whose data directory is a copy, \
+                 and restart the other one if it stays alone"
             );
         }
         self.copies.insert(node, (host, self.mesh.next_deadline_ms()));
