@@ -62,6 +62,10 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
     let keys = matches!(command, "createBridge" | "updateBridge").then(|| fields.object("definition")).transpose()?;
     let takes_letters = command == "retryBridge" && fields.flag("dead_letters")?;
     fields.finish()?;
+    let lacks_secrets = || registry.state.lock().running.get(&name).is_some_and(|one| one.supervisor.lacks_secrets);
+    if command == "resumeBridge" && lacks_secrets() {
+        return Err(format!("a dump has left out the secrets of this bridge: `primer bridge update {name}` sets them"));
+    }
     let mut more = json!({});
     match (command, keys) {
         (_, Some(keys)) => define(registry, &name, keys, command == "createBridge")?,

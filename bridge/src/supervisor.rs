@@ -52,7 +52,7 @@ pub(crate) struct Supervisor {
     /// True if the configuration of this node defines the bridge.
     is_local: bool,
     /// True if the definition has `***` in place of its secrets.
-    lacks_secrets: bool,
+    pub(crate) lacks_secrets: bool,
     /// Consumer that is active at the node that runs the bridge.
     candidate: Option<Consumer>,
     runners: Vec<JoinHandle<()>>,

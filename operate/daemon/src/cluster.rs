@@ -81,6 +81,9 @@ pub(crate) struct Join {
     /// dump needs none to join the cluster of its configuration.
     #[arg(value_name = "SECRET@HOST")]
     invitation: Option<String>,
+    /// Let a restored broker bring the waiting messages of its dump along. Those that the cluster has had come again.
+    #[arg(long)]
+    with_messages: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -141,9 +144,7 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             })
         }
         Cluster::Zones(Only { target }) => tell(&target, "status", &json!({}), zones),
-        Cluster::Join(Join { invitation, target }) => tell(&target, "join", &json!({"join": invitation}), |_| {
-            "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
-        }),
+        Cluster::Join(join) => join.run(),
         Cluster::Rotate(Only { target }) => tell(&target, "rotate", &json!({}), rotated),
         Cluster::Leave(Only { target }) => tell(&target, "leave", &json!({}), |data| {
             let rest = match data["is_configured"].as_bool() {
@@ -181,8 +182,21 @@ fn created(data: &Value) -> String {
     format!("Start each other node with this line. Whoever has it can join:\n\n  primer serve --join {join}\n{kept}")
 }
 
+impl Join {
+    fn run(&self) -> anyhow::Result<()> {
+        let mut fields = json!({"join": self.invitation});
+        if self.with_messages {
+            fields["with_messages"] = json!(true); // older brokers do not know the field
+        }
+        tell(&self.target, "join", &fields, |_| {
+            "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
+        })
+    }
+}
+
 fn rotated(data: &Value) -> String {
     let mut shown = "The cluster has a new secret. Members with a data directory need no change.\n".to_owned();
+    shown.push_str("A node that starts with an empty disk or from a dump needs the new secret.\n");
     if data["absent"].get(0).is_some() {
         let absent = joined(&data["absent"], ", ");
         shown.push_str(&format!("These nodes accept the old secret until they reach another member: {absent}\n"));
@@ -246,7 +260,8 @@ fn status(data: &Value) -> String {
     }
     for (node, address) in nodes(data).iter().filter_map(|node| Some((node, node["copy_at"].as_str()?))) {
         let [name, address] = [text(&node["name"]), address].map(plain);
-        shown.push_str(&format!("\ntwo machines run as {name}, the second one at {address}: stop the copy\n"));
+        shown.push_str(&format!("\ntwo machines run as {name}, the second one at {address}:\n"));
+        shown.push_str("stop the one whose data directory is a copy, and restart the other one if it stays alone\n");
     }
     for pair in data["blocked"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let [from, to] = ["from", "to"].map(|end| plain(text(&pair[end])));

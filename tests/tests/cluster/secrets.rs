@@ -1,6 +1,6 @@
 //! The secret of a cluster and the identity of a node: in dumps, in copies, and over a rotation.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use primer_harness::{Broker, Client, Launch, TIMEOUT, port::free_port, program};
 
@@ -57,6 +57,7 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
     let _line = spare.wait_for_line("`primer cluster join` connects it");
     let _line = spare.wait_for_line("a dump has left out its secrets");
+    assert!(String::from_utf8_lossy(&primer(&spare, &["bridge", "resume", "up"]).stderr).contains("bridge update"));
     json(&spare, &["bridge", "update", "up", "password=hunter2"]);
     assert_eq!(json(&spare, &["bridge", "show", "up"])["state"], "paused");
     assert!(!primer(&spare, &["cluster", "status"]).status.success());
@@ -88,11 +89,34 @@ fn a_copy_of_a_live_node_is_named_and_stays_out() {
     publish_numbers(third, "n", 0..5);
     expect_numbers(&mut reader, 0..5);
 
-    cluster.nodes[0].restart();
+    cluster.nodes[0].kill9();
+    eventually("the original is lost", || status_of(&cluster.nodes[1], 0)["state"] == "lost");
+    std::thread::sleep(Duration::from_secs(2)); // the copy dials each second
+    cluster.nodes[0].start_again();
     await_ready(&cluster.nodes[0]);
     let mut reader = worker(&cluster.nodes[0], "m");
     publish_numbers(&cluster.nodes[1], "m", 0..5);
     expect_numbers(&mut reader, 0..5);
+}
+
+/// Regression: the jobs of the dump came a second time, and after a rotation `join` reported success and did nothing.
+#[test]
+fn a_restored_broker_says_what_keeps_it_from_joining() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let join = invitation(&cluster.nodes[1], "invite");
+    let node = &mut cluster.nodes[0];
+    Client::v5(node.addr(), "").publish("$queue/jobs", "once", 1);
+    stop(node);
+    run_beside(node, &["dump", "--data", "data", "all.jsonl"]);
+    run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
+    invitation(&cluster.nodes[1], "rotate");
+
+    let data = cluster.nodes[0].dir().join("spare");
+    let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
+    for (options, why) in [(&[][..], "--with-messages"), (&["--with-messages"], "another secret")] {
+        let refused = primer(&spare, &[&["cluster", "join"], options].concat());
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
+    }
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! ```text
 //! {"command":"status"}                     all nodes as this one sees them, and pairs that do not reach each other
 //! {"command":"create"}                     begin a cluster, or repeat its invitation
-//! {"command":"join","join":"SECRET@HOST"}  join a cluster; without "join", the one from before a restore
+//! {"command":"join","join":"SECRET@HOST"}  join a cluster; without "join", the one from before a restore.
+//!                                          A restored broker needs "with_messages":true while messages wait
 //! {"command":"rotate"}                     give all nodes a new secret
 //! {"command":"leave"}                      leave it
 //! {"command":"forget","node":"NAME"}       delete what the cluster knows about a lost node; with "force", any node
@@ -35,6 +36,13 @@ const COMMANDS: &str = "status, create, join, rotate, leave, forget, readmit, re
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
 const RESTORED: &str = "this broker was restored from a dump, and stays alone: `primer cluster join` connects it";
+
+const CONFIGURED: &str = "the configuration names a cluster: join that one without a line. For another cluster or a \
+    new secret, change the configuration, and restart the broker";
+
+const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
+    them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
+    empty data directory. If no other node has these messages, add --with-messages";
 
 const NOT_STORED: &str = "done, but the disk did not store that: check the disk";
 
@@ -118,6 +126,13 @@ fn only_here(hub: &Hub) -> usize {
     hub.plane.delayed.len() + local.map(|queue| queue.messages).sum::<usize>()
 }
 
+/// Returns true if any message waits in a queue or a session, or for its time.
+fn has_messages(hub: &Hub) -> bool {
+    hub.delayed() > 0
+        || hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
+        || hub.registry.all().iter().any(|session| !session.lock().queue.is_empty())
+}
+
 async fn create(hub: &Arc<Hub>) -> Result<Value, String> {
     if hub.plane.node.cluster().is_none() {
         if super::invitation(hub).is_some() {
@@ -141,10 +156,14 @@ fn invite(hub: &Hub) -> Result<Value, String> {
 
 async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
     let line = fields.text_if_any("join")?;
+    let with_messages = fields.flag("with_messages")?;
     fields.finish()?;
+    if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(hub) {
+        return Err(WOULD_REPEAT.to_owned());
+    }
     let invitation = match line {
         Some(_) if hub.plane.node.cluster().is_none() && hub.options.cluster.secret.is_some() => {
-            return Err("the configuration names a cluster: join that one without a line, or remove it there".into());
+            return Err(CONFIGURED.to_owned());
         }
         Some(line) => {
             let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;

@@ -205,7 +205,11 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
 
 /// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
 async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
-    run_now(hub, invitation, listen_now(hub, invitation)?).await
+    let transport = listen_now(hub, invitation)?;
+    if let Some(why) = transport.find_refusal(&invitation.seeds).await {
+        return Err(format!("{why}. If the configuration has the old one, change it there, and restart the broker"));
+    }
+    run_now(hub, invitation, transport).await
 }
 
 fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String> {

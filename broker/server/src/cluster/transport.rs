@@ -98,6 +98,19 @@ impl TlsTransport {
         Err(last)
     }
 
+    /// Returns the refusal of the secret, if any node answers and none takes it.
+    pub(super) async fn find_refusal(&self, addresses: &[String]) -> Option<io::Error> {
+        let mut refusal = None;
+        for address in addresses {
+            match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
+                Ok(Ok(peer)) if peer.node != self.node() => return None,
+                Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => refusal = Some(error),
+                _ => {}
+            }
+        }
+        refusal
+    }
+
     /// Returns the address on which the node listens.
     pub(super) fn address(&self) -> SocketAddr {
         self.ends.at
