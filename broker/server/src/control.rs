@@ -121,7 +121,10 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
         let devices = asked["devices"].as_array().into_iter().flatten();
         let objects = std::iter::once(asked).chain(devices).flat_map(|object| OBJECTS.map(|field| &object[field]));
         let objects = objects.chain(asked["ids"].as_array().into_iter().flatten());
-        let what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
+        let mut what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
+        if command.starts_with("update") {
+            what = format!("{what} ({})", settings(asked).join(", "));
+        }
         if answer.get("error").is_some() {
             hub.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
         } else {
@@ -130,6 +133,14 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
         }
     }
     has_change
+}
+
+/// Returns the names of the fields that a command sets. Their values may be secrets.
+fn settings(command: &Value) -> Vec<&str> {
+    let fields =
+        command.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null() && **value != json!({}));
+    let is_setting = |name: &&str| !OBJECTS.contains(name) && !["command", "correlationData"].contains(name);
+    fields.map(|(name, _)| name.as_str()).filter(is_setting).collect()
 }
 
 /// Destination of the answer.

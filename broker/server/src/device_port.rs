@@ -71,6 +71,10 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     /// Returns false if the registration of an admitted client has changed since its login.
     fn may_stay(&self, identity: &Identity) -> bool;
 
+    /// Returns the identity of a device with the groups that it has now; `None` unless the registry alone gives the
+    /// client its rights, and still has the same device and user.
+    fn present_identity(&self, identity: &Identity) -> Option<Identity>;
+
     /// Records that a client has its session. Calls for one client identifier come one after another.
     fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals);
 

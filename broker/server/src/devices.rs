@@ -128,6 +128,11 @@ impl DeviceHost {
         self.0.denials.tell(self.0.plane.clock.now_ms(), format_args!("request from {}: {why}", identity.peer));
     }
 
+    /// Records a change by a client, in the log and in the audit trail.
+    pub fn note_change(&self, by: &Identity, what: &str) {
+        self.0.note_change(by, "device", what);
+    }
+
     /// Sets or lifts a ban, like [`Console::set_ban`](crate::console::Console::set_ban).
     ///
     /// # Errors

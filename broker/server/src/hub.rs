@@ -265,6 +265,7 @@ impl Hub {
     fn audit_as(&self, kind: AuditKind, by: &Identity, reason: &str, what: &str) {
         // Only a refusal shows a name that is not proven, which may be a secret in the wrong field.
         let user = if kind == AuditKind::Refusal { by.username.as_deref().map(without_secret) } else { by.proven() };
+        let user = user.or(by.is_operator.then_some("(operator)"));
         let rest = if cut(what).len() < what.len() { "…" } else { "" };
         let entry = AuditEntry {
             unix_ms: self.plane.clock.unix_ms(),

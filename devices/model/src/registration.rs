@@ -54,7 +54,8 @@ pub enum Stage {
 /// Registration of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registration {
-    /// Random number that changes with the secret, the user and the groups. Logins of other revisions are void.
+    /// Random number whose lower half changes with the secret, the user and the groups. Logins of other
+    /// revisions are void.
     pub revision: u32,
     /// Time of creation, in seconds since 1970.
     pub created_s: u64,

@@ -18,6 +18,9 @@ use crate::{limits::share, saver::Saver};
 const WRONG_SECRET: Denial =
     (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "check the identifier and the secret of the device");
 
+/// Bits of a revision that stay until the device is removed. They tell it from a later device with its identifier.
+const LASTING_BITS: u32 = 0xffff_0000;
+
 /// Data derived from the rows. Locked after the table.
 #[derive(Debug, Default)]
 struct Index {
@@ -200,6 +203,21 @@ impl Registry {
         }
     }
 
+    /// Returns the identity of a device with its present groups; `None` if the device was removed since its login, has
+    /// another user, or has its rights from a token.
+    pub(crate) fn present_identity(&self, identity: &Identity) -> Option<Identity> {
+        let known = self.get(&identity.client_id).filter(|known| is_its_user(known, identity))?;
+        let grant =
+            identity.grant.as_ref().filter(|grant| matches!(grant.issuer, Issuer::Registry | Issuer::Groups))?;
+        if grant.revision? & LASTING_BITS != known.revision & LASTING_BITS {
+            return None;
+        }
+        let mut grant = Grant::clone(grant);
+        grant.groups = known.groups;
+        grant.revision = Some(known.revision);
+        Some(Identity { grant: Some(Arc::new(grant)), ..identity.clone() })
+    }
+
     /// Records that a device has used its credentials. Returns true if that was the first time.
     pub(crate) fn note_use(&self, identity: &Identity) -> bool {
         let Some(revision) = identity.grant.as_ref().and_then(|grant| grant.revision) else { return false };
@@ -213,9 +231,12 @@ impl Registry {
 
 /// Returns true if a client has proven the user name of a device that has no secret.
 fn is_device(known: &Registration, identity: &Identity) -> bool {
-    known.secret.is_none()
-        && known.stage != Stage::Pending
-        && identity.proven() == Some(known.user.as_deref().unwrap_or(&identity.client_id))
+    known.secret.is_none() && is_its_user(known, identity)
+}
+
+/// Returns true if a client has proven the user name of an approved device.
+fn is_its_user(known: &Registration, identity: &Identity) -> bool {
+    known.stage != Stage::Pending && identity.proven() == Some(known.user.as_deref().unwrap_or(&identity.client_id))
 }
 
 /// Checks that the disk takes changes.
@@ -233,7 +254,10 @@ pub(crate) fn random() -> Result<[u8; 32], String> {
 /// Makes all logins of a device void. With `has_secret`, the device gets a new secret, which is returned.
 pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result<Option<String>, String> {
     let [a, b, c, d, ..] = random()?;
-    registration.revision = u32::from_le_bytes([a, b, c, d]);
+    let random_bits = u32::from_le_bytes([a, b, c, d]);
+    let before = if registration.revision == 0 { random_bits } else { registration.revision };
+    let step = 1 + random_bits % !LASTING_BITS; // never a whole turn, which would change nothing
+    registration.revision = before & LASTING_BITS | before.wrapping_add(step) & !LASTING_BITS;
     let secret = has_secret.then(random).transpose()?.map(|bytes| secret_of(&bytes));
     secret.iter().for_each(|secret| registration.secret = Some(SecretHash::of(secret.as_bytes())));
     Ok(secret)

@@ -70,7 +70,7 @@ impl Service {
         }
         let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
         match &result {
-            Ok((name, _)) => tracing::info!("The device {name:?} at {} has got credentials by a claim", identity.peer),
+            Ok((name, _)) => self.host.note_change(identity, &format!("claim {name}")),
             Err(error) => self.host.note_refusal(identity, &format_args!("claim: {error}")),
         }
         let host = self.host.clone();
@@ -136,6 +136,10 @@ impl DeviceService for Service {
 
     fn may_stay(&self, identity: &Identity) -> bool {
         self.registry.may_stay(identity)
+    }
+
+    fn present_identity(&self, identity: &Identity) -> Option<Identity> {
+        self.registry.present_identity(identity)
     }
 
     fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals) {

@@ -346,7 +346,8 @@ pub(crate) fn is_of_bridges(topic: &str) -> bool {
 
 /// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
 pub(crate) fn without_secret(name: &str) -> &str {
-    if looks_like_secret(name) { "(secret)" } else { name }
+    let is_jwt = name.starts_with("eyJ") && name.split('.').count() == 3;
+    if looks_like_secret(name) || is_jwt { "(secret)" } else { name }
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use crate::{
     publish::{
         batch::{Batch, Publication, qos_of},
         bridged, pipeline,
+        targets::undelayed,
     },
 };
 pub use crate::{
@@ -60,7 +61,9 @@ impl Bridging {
 
     /// Returns true for the [identity](Self::identity) of a bridge. A client can choose its names, but has an address.
     pub(crate) fn is_bridge(identity: &Identity) -> bool {
-        identity.client_id.starts_with(CLIENT_ID_PREFIX) && identity.peer.ip().is_unspecified()
+        let has_names =
+            identity.client_id.starts_with(CLIENT_ID_PREFIX) && identity.proven() == identity.client_id.get(1..);
+        has_names && identity.peer.ip().is_unspecified()
     }
 
     /// Returns the node.
@@ -96,6 +99,7 @@ impl Bridging {
     #[must_use]
     pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
         let decider = &self.0.decider;
+        let topic = if action == Action::Write { undelayed(topic) } else { topic };
         let may = match action {
             Action::Read => decider.may_subscribe(identity, topic) != Reading::None,
             Action::Write => decider.may_publish(identity, topic, QoS::AtLeastOnce, false),

@@ -91,7 +91,7 @@ impl Secret {
     /// Fails if the secret is from the documentation.
     pub fn check_unpublished(&self) -> Result<(), PublishedSecret> {
         let is_published = PUBLISHED.iter().any(|one| one.eq_ignore_ascii_case(self.reveal().trim()));
-        if is_published { Err(PublishedSecret) } else { Ok(()) }
+        if is_published || self.reveal().starts_with("REPLACE-WITH-") { Err(PublishedSecret) } else { Ok(()) }
     }
 
     /// Returns the secret, for a line that is shown to the operator.

@@ -88,6 +88,8 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
 /// Returns true if the publisher of a delayed message still has the right to publish it.
 fn is_allowed(hub: &Hub, later: &Later) -> bool {
     let Some(by) = &later.by else { return true };
+    let present = hub.devices.service().and_then(|service| service.present_identity(by));
+    let by = present.as_ref().unwrap_or(by);
     // A bridge does not log in, so no list of users has it.
     (Bridging::is_bridge(by) || hub.may_stay(by))
         && !bans::is_banned(&hub.plane.node, by)

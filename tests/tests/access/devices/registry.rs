@@ -72,6 +72,26 @@ fn a_new_secret_or_group_disconnects_the_device_and_a_tag_does_not() {
     assert_eq!(may_write(&mut Client::open(broker.addr(), &login("p1", "p1", &new)), ["pumps/p1"]), [false]);
 }
 
+/// Regression: each new secret and each new group dropped the acknowledged delayed messages of the device.
+#[test]
+fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
+    let place = place();
+    let broker = start(&place, CONFIG);
+    let ids = ["p1", "p2", "p3"];
+    let secrets = ids.map(|id| add(&broker, &format!("{id} --group pumps")));
+    for (id, secret) in ids.into_iter().zip(&secrets) {
+        let mut pump = Client::open(broker.addr(), &login(id, id, secret));
+        assert_eq!(pump.publish(&format!("$delayed/5/pumps/{id}"), "late", 1), 0);
+    }
+    device(&broker, "update p1 --group pumps --group others --new-secret");
+    device(&broker, "update p2 --group others");
+    device(&broker, "rm p3");
+    add(&broker, "p3 --group pumps");
+    let _lines = ["p2", "p3"].map(|id| broker.wait_for_line(&format!("the delayed message of {id}")));
+    assert!(!broker.stderr().contains("the delayed message of p1"));
+    assert!(ran::against(&broker, "audit").stdout.contains("updateDevice p1 (groups, secret)"));
+}
+
 #[test]
 fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
     let place = place();
