@@ -82,3 +82,6 @@ pub(crate) const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 /// Times after the return of a node at which a disconnected bridge tries again. The election is usually over by the
 /// first.
 pub(crate) const HEAL_RETRIES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
+
+/// Number of connections in a row that begin with a PUBREL for each identifier. Some brokers hang up on an unknown one.
+pub(crate) const SWEEPS_MAX: u8 = 3;

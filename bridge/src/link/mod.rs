@@ -74,6 +74,13 @@ pub(crate) struct Memory {
     timeouts: u32,
     /// Pause after this broker has refused a message of the remote.
     stall: Duration,
+    /// True if the cluster was [split](is_split) at the end of the last connection.
+    was_split: bool,
+}
+
+/// Returns true if a node does not answer. That node may run the bridge too, with the same session at the remote.
+fn is_split(bridge: &Bridge) -> bool {
+    bridge.broker.node().cluster().is_some_and(|cluster| !cluster.peers().iter().all(primer::cluster::Peer::is_steady))
 }
 
 /// Reason for the end of a link.
@@ -169,8 +176,11 @@ impl<'l> Link<'l> {
             exchanges.stored(Way::Out).for_each(|(id, key)| memory.window.remember(key, Some(id), History::default()));
             memory.received = exchanges.stored(Way::In).map(|(id, value)| (id, Some(value as u32))).collect();
         }
-        let received = std::mem::take(&mut memory.received).into_iter().filter(|_| terms.is_resumed);
         let has_exchanges = plan.out.iter().any(|route| route.qos == QoS::ExactlyOnce);
+        if has_exchanges && (memory.was_split || is_split(bridge)) {
+            memory.window.handle_other_user();
+        }
+        let received = std::mem::take(&mut memory.received).into_iter().filter(|_| terms.is_resumed);
         let released = memory.window.begin(terms.is_resumed, has_exchanges);
         let lanes = Lanes::new(&orders.lanes, sending::prefetch(plan, &terms));
         let mut link = Self {
@@ -236,6 +246,7 @@ impl<'l> Link<'l> {
     pub(crate) async fn end(mut self, ending: Ending) -> Option<(String, Setback)> {
         self.settle();
         self.lanes.close();
+        self.memory.was_split = is_split(self.bridge);
         let is_hang_up = matches!(ending, Ending::HungUp(_));
         let (messages, culprit) = self.memory.window.end(is_hang_up, sending::key_of);
         let is_blamed = is_hang_up && (culprit.is_some() || !messages.is_empty()) && self.memory.poison.is_isolated();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 use tokio::time::Instant;
 
-use crate::limits::{EXCHANGE_ID_MAX, STRIKES_MAX};
+use crate::limits::{EXCHANGE_ID_MAX, STRIKES_MAX, SWEEPS_MAX};
 
 /// Answer that a packet waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +55,8 @@ pub(super) struct Window<M> {
     is_resumed: bool,
     /// Number of further attempts to release all identifiers. Zero once the exchanges at the remote are known.
     sweeps: u8,
+    /// True from the release of all identifiers until its last answer.
+    is_sweeping: bool,
 }
 
 impl<M> Default for Window<M> {
@@ -68,7 +70,8 @@ impl<M> Default for Window<M> {
             last: [0; 2],
             exchanges: 0,
             is_resumed: false,
-            sweeps: 3,
+            sweeps: SWEEPS_MAX,
+            is_sweeping: false,
         }
     }
 }
@@ -78,21 +81,33 @@ const fn is_of_exchange(id: u16) -> bool {
 }
 
 impl<M> Window<M> {
+    /// Records that another node may have used the session since the last connection. Any identifier may then stand for
+    /// a message of that node, so all are released, and unanswered messages are sent as new ones.
+    pub(super) fn handle_other_user(&mut self) {
+        if !self.is_sweeping {
+            self.sweeps = SWEEPS_MAX;
+        }
+        if self.sweeps > 0 {
+            self.forget_identifiers();
+        }
+    }
+
     /// Begins a connection. Returns the identifiers for which the caller has to send PUBREL.
     pub(super) fn begin(&mut self, is_resumed: bool, has_exchanges: bool) -> Vec<PacketId> {
         self.is_resumed = is_resumed;
         self.used = vec![0; (1 << 16) / 64];
         let released = std::mem::take(&mut self.released);
+        self.is_sweeping = is_resumed && has_exchanges && self.sweeps > 0;
         if !is_resumed {
             self.sweeps = 0;
             return Vec::new();
         }
         let reserved: Vec<u16> = self.unfinished.keys().map(|(_, id)| *id).collect();
         reserved.into_iter().for_each(|id| self.mark(id, true));
-        if self.sweeps == 0 || !has_exchanges {
+        if !self.is_sweeping {
             return released;
         }
-        // Another process or node has used the session. Some brokers hang up on an unknown identifier, hence the limit.
+        // Another process or node has used the session.
         self.sweeps -= 1;
         (1..=EXCHANGE_ID_MAX).filter(|id| !self.is_used(*id)).filter_map(PacketId::new).collect()
     }
@@ -142,6 +157,7 @@ impl<M> Window<M> {
         self.exchanges -= usize::from(is_of_exchange(id.get()));
         if self.exchanges == 0 && awaits == Awaits::PubComp {
             self.sweeps = 0;
+            self.is_sweeping = false;
         }
         Some((self.flights.remove(at)?, at == 0))
     }
@@ -165,10 +181,7 @@ impl<M> Window<M> {
         if flights.iter().any(|one| one.message.is_some()) {
             self.unfinished.retain(|(_, id), _| is_resumed && is_of_exchange(*id));
         } else if !is_resumed {
-            self.unfinished = std::mem::take(&mut self.unfinished)
-                .into_iter()
-                .map(|((key, _), history)| ((key, 0), history))
-                .collect();
+            self.forget_identifiers();
         }
         let mut culprit = None;
         let mut are_suspect = false;
@@ -202,6 +215,11 @@ impl<M> Window<M> {
     /// Returns the number of open exchanges at QoS 2.
     pub(super) const fn exchanges(&self) -> usize {
         self.exchanges
+    }
+
+    fn forget_identifiers(&mut self) {
+        let unfinished = std::mem::take(&mut self.unfinished);
+        self.unfinished = unfinished.into_iter().map(|((key, _), history)| ((key, 0), history)).collect();
     }
 
     fn is_used(&self, id: u16) -> bool {
@@ -248,6 +266,21 @@ mod tests {
         let released = window.begin(true, true);
         assert!(released.len() == 255 && released.iter().all(|id| id.get() != 5));
         assert_eq!(window.forget_unfinished(), [PacketId::new(5).unwrap()]);
+    }
+
+    /// Regression: in a split, one side used an identifier that the other had left open, and a message was lost.
+    #[test]
+    fn all_identifiers_are_released_after_another_user_unless_the_remote_keeps_hanging_up() {
+        let mut window = Window::default();
+        window.begin(false, true);
+        send(&mut window, 7, QoS::ExactlyOnce);
+        let released = [0; 5].map(|_| {
+            window.end(true, |message| *message);
+            window.handle_other_user();
+            window.begin(true, true).len()
+        });
+        assert_eq!(released, [256, 256, 256, 0, 256]);
+        assert!(!send(&mut window, 7, QoS::ExactlyOnce).1);
     }
 
     #[test]
