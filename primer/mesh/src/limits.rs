@@ -119,6 +119,15 @@ pub const CLOCKS_APART_MS: u64 = 60_000;
 /// Interval at which a lost node is dialled, in milliseconds.
 pub const REDIAL_MS: u64 = 1_000;
 
+/// Number of new connections to a node that stays unsteady, after which each further one doubles the pause.
+pub const PROMPT_OPENINGS_MAX: u32 = 4;
+
+/// Maximum number of these doublings.
+pub const DIAL_DOUBLINGS_MAX: u32 = 3;
+
+/// Time after such a connection in which the configured address of the node is not dialled: beyond the longest pause.
+pub const SEED_PAUSE_MS: u64 = (REDIAL_MS << DIAL_DOUBLINGS_MAX) + REDIAL_MS;
+
 /// Interval at which a node compares its feed with that of one other node, in milliseconds.
 pub const EXCHANGE_MS: u64 = 10_000;
 

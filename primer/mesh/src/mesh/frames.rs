@@ -21,6 +21,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
+    /// Records that the transport has reached a node. On a full link, the hello that follows may never arrive.
+    pub fn handle_handshake(&mut self, now_ms: u64, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.life.openings = peer.life.openings.saturating_add(1);
+            peer.life.opened_ms = now_ms;
+        }
+    }
+
     /// Handles received bytes, before the frames that they complete. They are a sign of life: on a slow link, the
     /// heartbeats wait behind a large message. Many bytes also mean that the peer hears this node, because TCP stops
     /// sending without acknowledgements.

@@ -6,7 +6,10 @@ use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
     id::NodeId,
-    limits::{CONGESTED_SILENT_MS, LATE_ANSWER_MS, LOST_MS, QUIET_MS, SILENT_MS, SLOW_MS},
+    limits::{
+        CONGESTED_SILENT_MS, DIAL_DOUBLINGS_MAX, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SILENT_MS,
+        SLOW_MS,
+    },
     wall_clock::WallClock,
 };
 
@@ -72,6 +75,10 @@ pub(super) struct Rival {
 #[derive(Debug, Default)]
 pub(super) struct Life {
     pub(super) rival: Option<Rival>,
+    /// Number of connections that have opened since the peer was last steady for [`LOST_MS`].
+    pub(super) openings: u32,
+    /// Time of the last of them.
+    pub(super) opened_ms: u64,
     /// Cluster time that the peer has last told.
     pub(super) told_cluster_ms: u64,
     pub(super) term: u64,
@@ -200,6 +207,12 @@ impl<C: Clone> Peer<C> {
 
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
         self.silence_ms(now_ms) > if self.life.is_congested { CONGESTED_SILENT_MS } else { SILENT_MS }
+    }
+
+    /// Returns the factor for the pause between two dials. Connections that open and do not help are a sign of a full
+    /// link, and each further one takes more than 10 KB of it.
+    pub(super) fn backoff(&self) -> u64 {
+        1 << self.life.openings.saturating_sub(PROMPT_OPENINGS_MAX).min(DIAL_DOUBLINGS_MAX)
     }
 
     /// Returns true if the direct connection works.

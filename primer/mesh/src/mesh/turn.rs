@@ -6,8 +6,8 @@ use crate::{
     frame::{Frame, Times},
     id::{NodeId, Origin},
     limits::{
-        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LATE_ANSWER_MS, LOST_MS, REDIAL_MS, TIMES_MS,
-        TURN_MS, UNSTEADY_MS,
+        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LATE_ANSWER_MS, LOST_MS, REDIAL_MS, SEED_PAUSE_MS,
+        TIMES_MS, TURN_MS, UNSTEADY_MS,
     },
     mesh::peer::Merge,
 };
@@ -37,6 +37,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.life.busy_until_ms = now_ms + LOST_MS;
             }
             peer.life.is_congested &= now_ms < peer.life.busy_until_ms;
+            if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + LOST_MS) {
+                peer.life.openings = 0;
+            }
             peer.time_answers(now_ms);
             let heard = peer.life.heard;
             let is_slow = peer.life.is_slow;
@@ -165,7 +168,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         let pause_ms = if peer.presence == Presence::Lost || !is_silent { REDIAL_MS } else { TURN_MS };
-        if now_ms < peer.dialled_ms + pause_ms {
+        if now_ms < peer.dialled_ms + pause_ms * peer.backoff() {
             return;
         }
         peer.dialled_ms = now_ms;
@@ -200,9 +203,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         // Machines that are switched on together find each other before their first clients connect.
         self.next_seed_ms = now_ms + if now_ms < self.started_ms + LOST_MS { TURN_MS } else { REDIAL_MS };
-        let is_there = |node: &NodeId| {
-            *node == self.origin.node || self.peers.get(node).is_some_and(|peer| peer.presence != Presence::Lost)
+        // A node on a full link is dialled by its own addresses, with pauses.
+        let is_found = |peer: &Peer<C>| {
+            peer.presence != Presence::Lost || peer.backoff() > 1 && now_ms < peer.life.opened_ms + SEED_PAUSE_MS
         };
+        let is_there = |node: &NodeId| *node == self.origin.node || self.peers.get(node).is_some_and(is_found);
         let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_there));
         self.outputs.extend(missing.map(|(seed, _)| Output::DialSeed(seed)));
     }

@@ -202,6 +202,7 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         let id = ConnectionId(state.next_link);
         state.outflow.links.insert(id, Link::to(peer.address.clone()));
         state.learn_address(now_ms, &peer.reached_at);
+        state.mesh.handle_handshake(now_ms, peer.node);
         state.mesh.handle_opened(now_ms, id, dialled.is_some(), seed);
         Some(id)
     });
