@@ -298,3 +298,18 @@ fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended
     world.run(4 * SECOND);
     assert_eq!(subscribe(world), [QUOTA_EXCEEDED]);
 }
+
+/// Regression: the card had missed the DISCONNECT, and the next process published the will.
+#[test]
+fn a_will_that_a_bad_card_has_kept_does_not_outlive_a_disconnect() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut observer = world.connect(1, persistent("observer"), &[("gone", 1)]);
+    let mut device = world.connect(SICK, persistent("device").will(Will::new("gone", b"device").qos(1)), &[]);
+    break_card(world, Error::Eio);
+    device.send(&wire::disconnect());
+    world.run(2 * SECOND);
+    world.kill(SICK);
+    world.machines[SICK].disk.set_fault(None);
+    world.boot(SICK);
+    assert_eq!(world.within(15 * SECOND, |_| observer.next()), None);
+}

@@ -176,7 +176,9 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     }
     let has_new_epoch = std::mem::replace(&mut replica.note.epoch, row.epoch) != row.epoch;
     state.claim = Some(Box::new(claim::of(stamp)));
-    if followed == Followed::NewTerms {
+    // Such a will is from a disk that has missed the DISCONNECT, or the publication of the will.
+    let has_stale_will = state.will.is_some() && row.will.is_none() && !row.is_connected;
+    if followed == Followed::NewTerms || has_stale_will {
         take_terms(hub, session, state, row);
     }
     state.store_note();
