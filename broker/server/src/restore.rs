@@ -347,8 +347,8 @@ impl Found {
 }
 
 /// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall
-/// clock has shown at the start.
-pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: u64) {
+/// clock has shown at the start. A negative time postpones the expiry of the messages.
+pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     let Some(journal) = hub.plane.journal() else { return };
     let is_restored = |retained: &RetainedMessage| match retained.kept.as_ref().map(|kept| &kept.at) {
         Some(Whereabouts::At { sequence, .. }) => journal.is_restored(*sequence),
@@ -362,7 +362,7 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: u64) {
         // session's row has its end.
         let life_ms = u64::from(state.session_expiry_s) * 1000;
         if state.ends_at_ms <= life_ms && !state.is_connected() && state.replica.is_none() {
-            state.ends_at_ms = state.ends_at_ms.saturating_sub(missed_ms);
+            state.ends_at_ms = state.ends_at_ms.saturating_sub(missed_ms.max(0).cast_unsigned());
             hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
     }

@@ -15,10 +15,10 @@ const GAPS_MAX: usize = 8;
 /// Deadline of a message that never expires.
 pub const NEVER_MS: u64 = u64::MAX;
 
-/// Returns a deadline that is nearer by a time, unless it is [`NEVER_MS`].
+/// Returns a deadline that is nearer by a time, unless it is [`NEVER_MS`]. A negative time postpones it.
 #[must_use]
-pub const fn hastened(deadline_ms: u64, by_ms: u64) -> u64 {
-    if deadline_ms == NEVER_MS { NEVER_MS } else { deadline_ms.saturating_sub(by_ms) }
+pub const fn hastened(deadline_ms: u64, by_ms: i64) -> u64 {
+    if deadline_ms == NEVER_MS { NEVER_MS } else { deadline_ms.saturating_add_signed(-by_ms) }
 }
 
 /// Range in a message's memory. 32 bits are enough: no packet is longer than 256 MiB.

@@ -150,6 +150,18 @@ impl Clock {
         }
     }
 
+    /// Returns the milliseconds since 1970 by the clocks of most members, for times that all nodes act on.
+    #[must_use]
+    pub fn common_unix_ms(&self) -> u64 {
+        self.wall_time().unix_ms()
+    }
+
+    /// Returns true unless the members disagree about the time of day.
+    #[must_use]
+    pub fn is_agreed(&self) -> bool {
+        matches!(self.wall_time(), WallTime::Agreed(_))
+    }
+
     /// Records the time of day in the cluster; `None` when the node leaves.
     pub(crate) fn set_wall_time(&self, time: Option<WallTime>) {
         *self.shared.wall_time.lock() = time.map(|time| (time, self.now_ms()));
@@ -175,15 +187,19 @@ impl Clock {
     ///
     /// A box without a clock battery starts in 1970, or with the time of its shutdown. It learns how long it was off
     /// only when its clock is set. The deadlines of earlier processes are then nearer by this time. Those of this
-    /// process are right as they are.
-    pub fn newly_missed_ms(&self, counted_ms: &mut u64) -> Option<u64> {
+    /// process are right as they are. The time is negative if the clock was ahead at the start.
+    pub fn newly_missed_ms(&self, counted_ms: &mut i64) -> Option<i64> {
         let boot = self.shared.boot.lock().filter(|_| self.now_ms() <= SETTING_MS_MAX)?;
         // The time of the cluster can only confirm the own clock: the last stamp may have the error of that clock.
         let WallTime::Agreed(agreed_ms) = self.wall_time() else { return None };
         let own_ms = Some(wall_ms()).filter(|own_ms| own_ms.abs_diff(agreed_ms) < CLOCKS_APART_MS)?;
         let really_off_ms = off_ms(boot.last, own_ms.saturating_sub(self.now_ms()));
-        let missed_ms = really_off_ms.saturating_sub(off_ms(boot.last, boot.wall_ms));
-        let new_ms = missed_ms.checked_sub(*counted_ms).filter(|new_ms| *new_ms > DRIFT_MS_MAX)?;
+        let missed_ms = really_off_ms.cast_signed() - off_ms(boot.last, boot.wall_ms).cast_signed();
+        let new_ms = missed_ms - *counted_ms;
+        let was_ahead = missed_ms <= -CLOCKS_APART_MS.cast_signed();
+        if new_ms.unsigned_abs() <= DRIFT_MS_MAX || new_ms < 0 && !was_ahead {
+            return None;
+        }
         *counted_ms = missed_ms;
         Some(new_ms)
     }
@@ -403,12 +419,21 @@ mod tests {
     async fn missed_time_counts_once_and_only_soon_after_the_start() {
         let clock = set_right_after_five_hours_off();
         let mut counted_ms = 0;
-        assert!(clock.newly_missed_ms(&mut counted_ms).is_some_and(|missed_ms| missed_ms >= 5 * HOUR_MS));
-        counted_ms += HOUR_MS / 2; // real time passes between the two calls
+        assert!(clock.newly_missed_ms(&mut counted_ms).is_some_and(|missed_ms| missed_ms >= 5 * HOUR_MS.cast_signed()));
+        counted_ms += HOUR_MS.cast_signed() / 2; // real time passes between the two calls
         assert_eq!(clock.newly_missed_ms(&mut counted_ms), None);
 
         tokio::time::advance(Duration::from_millis(SETTING_MS_MAX + 1)).await;
         assert_eq!(clock.newly_missed_ms(&mut 0), None);
+    }
+
+    /// Regression: a clock that had local time at the start took hours from each stored message for good.
+    #[test]
+    fn the_correction_of_a_clock_that_was_ahead_gives_the_time_back() {
+        let clock = Clock::start();
+        let last = stamp(1000, wall_ms());
+        *clock.shared.boot.lock() = Some(Boot { last, wall_ms: last.wall_ms + 2 * HOUR_MS });
+        assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
     }
 
     /// Regression: each restart of a node whose clock is always an hour late took an hour from its messages.

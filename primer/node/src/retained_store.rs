@@ -179,7 +179,7 @@ impl RetainedStore {
     }
 
     /// Brings the expiry of some messages nearer.
-    pub fn hasten_expiry(&self, budget: &Budget, by_ms: u64, is_meant: impl Fn(&RetainedMessage) -> bool) {
+    pub fn hasten_expiry(&self, budget: &Budget, by_ms: i64, is_meant: impl Fn(&RetainedMessage) -> bool) {
         let mut state = self.state.write();
         let expiring =
             state.topics.iter().map(|(_, kept)| kept).filter(|kept| kept.message.expires_at_ms() != NEVER_MS);

@@ -9,7 +9,9 @@ use crate::{heavy, hub::Hub, session::SharedSession};
 /// Sets or lifts a ban, and removes the ended bans.
 pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
     let table = hub.plane.node.shared_table(TABLE);
-    for (key, _) in table.entries("").iter().filter(|(_, value)| in_force(&hub.plane.node, value).is_none()) {
+    // A removal counts at all nodes, so one wrong clock must not decide.
+    let has_ended = |value: &[u8]| hub.plane.clock.is_agreed() && in_force(&hub.plane.node, value).is_none();
+    for (key, _) in table.entries("").iter().filter(|(_, value)| has_ended(value)) {
         table.set(key, None)?;
     }
     table.set(&key(kind, who), ban.and_then(|ban| serde_json::to_vec(ban).ok()).as_deref())?;

@@ -76,7 +76,7 @@ fn key(kind: BanKind, who: &str) -> String {
 fn in_force(node: &Node, value: &[u8]) -> Option<Ban> {
     serde_json::from_slice(value)
         .ok()
-        .filter(|ban: &Ban| ban.until_unix_ms.is_none_or(|until| node.clock().unix_ms() < until))
+        .filter(|ban: &Ban| ban.until_unix_ms.is_none_or(|until| node.clock().common_unix_ms() < until))
 }
 
 /// Returns a ban in force.

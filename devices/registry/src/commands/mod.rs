@@ -79,7 +79,7 @@ fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value,
     let node = service.host.node();
     let mut ban = None;
     if is_ban {
-        let at_unix_ms = node.clock().unix_ms();
+        let at_unix_ms = node.clock().common_unix_ms();
         let reason = fields.text_if_any("reason")?.unwrap_or_default();
         let until_unix_ms = Some(at_unix_ms + seconds(&mut fields, 86_400)? * 1_000);
         ban = Some(Ban { kind, who: who.clone(), by: "command".to_owned(), reason, at_unix_ms, until_unix_ms });

@@ -73,7 +73,7 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
-    pub fn hasten_expiry(&mut self, by_ms: u64, is_meant: impl Fn(u64) -> bool) {
+    pub fn hasten_expiry(&mut self, by_ms: i64, is_meant: impl Fn(u64) -> bool) {
         let stubs = self.cold.iter_mut().flat_map(|cold| cold.stored.iter_mut());
         for stub in stubs.filter(|stub| is_meant(stub.reference)) {
             stub.expires_at_ms = hastened(stub.expires_at_ms, by_ms);

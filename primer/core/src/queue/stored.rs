@@ -150,13 +150,13 @@ impl<T: Content> Queue<T> {
     }
 
     /// Brings the expiry of the messages below a position nearer.
-    pub fn hasten_expiry(&mut self, by_ms: u64, below: Position) {
+    pub fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
         self.each_entry(|entry| {
             if entry.position < below.0 {
                 entry.expires_at_ms = hastened(entry.expires_at_ms, by_ms);
             }
         });
-        self.soonest_expiry_ms = hastened(self.soonest_expiry_ms, by_ms);
+        self.soonest_expiry_ms = hastened(self.soonest_expiry_ms, by_ms.max(0));
     }
 
     /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.

@@ -48,6 +48,8 @@ pub(super) struct ClockReading {
     unix_ms: u64,
     steady_ms: u64,
     leap: Option<Leap>,
+    /// Time since the start of the node.
+    pub(super) uptime_ms: u64,
 }
 
 impl Aging {
@@ -73,7 +75,7 @@ impl Aging {
             // If the entry is lost, the next process finds the same leap again.
             let _ = node.table(TABLE).set(KEY, Some(&self.history.to_bytes()));
         }
-        Some(reading)
+        Some(ClockReading { uptime_ms: clock.now_ms(), ..reading })
     }
 
     fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
@@ -94,7 +96,7 @@ impl Aging {
             // Small steps must not add up to a leap.
             self.history.offset_ms = offset_ms;
         }
-        ClockReading { unix_ms, steady_ms, leap: self.history.leap }
+        ClockReading { unix_ms, steady_ms, leap: self.history.leap, uptime_ms: 0 }
     }
 }
 

@@ -214,9 +214,9 @@ impl Chores {
     /// The head comes first. Another replica steps in a little later, because a head with a small disk may not have the
     /// records that exceed the age or the size of the log.
     async fn retain(&mut self, log: &Arc<SharedLog>, reading: Option<ClockReading>) -> io::Result<()> {
-        let (status, definition, is_head) = {
+        let (status, definition, is_head, restored_end) = {
             let state = log.state.lock();
-            (state.status(), Arc::clone(&state.definition), state.is_head)
+            (state.status(), Arc::clone(&state.definition), state.is_head, state.restored_end)
         };
         let mut first = status.first;
         let patience = if is_head { 0 } else { FOLLOWER_STEPS };
@@ -232,12 +232,17 @@ impl Chores {
                 .fold(first, |first, gap| if (gap.first..gap.end).contains(&first) { gap.end } else { first });
         }
         if let Some(age_ms) = definition.age_max.map(millis)
-            && let Some(unix_ms) = reading.map(|reading| reading.unix_ms_for(age_ms))
+            && let Some(reading) = reading
+            && let unix_ms = reading.unix_ms_for(age_ms)
             && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms, 1)
         {
             // A hole behind old records may have young ones.
             let hole = status.next_missing(status.next_held(first).unwrap_or(first));
-            first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole));
+            // A clock that was late has dated records too early. Those of this process are not older than the process.
+            let young = if reading.uptime_ms < age_ms { restored_end } else { status.end };
+            if first < young {
+                first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole).min(young));
+            }
         }
         if exceeds(log.state.lock().file_bytes, definition.bytes_max, 0) {
             first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.bytes_max))).await?);

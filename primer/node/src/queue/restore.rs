@@ -148,7 +148,13 @@ fn restore_one(
                 if let Some((since, has_worked)) =
                     group.entries.get(record::IDLE).and_then(|value| record::read_idle(value))
                 {
-                    state.machine.restore_idle(Idle { group: added, since_ms: since, has_worked });
+                    // A wall clock that is ahead must not end a group with its messages.
+                    let since_ms = since + inner.clock.doubtful_off_ms();
+                    if since_ms != since {
+                        let value = record::idle(since_ms, has_worked);
+                        state.draft.change(Change::Put { queue, key: record::IDLE.into(), value });
+                    }
+                    state.machine.restore_idle(Idle { group: added, since_ms, has_worked });
                     kept.noted.insert(added);
                 } else {
                     // The group had a consumer until the process ended, or shortly before.

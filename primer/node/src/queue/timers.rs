@@ -93,8 +93,8 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
     }
 }
 
-/// Brings the expiry of restored messages nearer once the node [learns](Clock::newly_missed_ms) how long it was off.
-fn count_missed_time(inner: &Arc<Inner>, counted_ms: &mut u64) {
+/// Corrects the expiry of restored messages once the node [learns](Clock::newly_missed_ms) how long it was off.
+fn count_missed_time(inner: &Arc<Inner>, counted_ms: &mut i64) {
     let Some(by_ms) = inner.clock.newly_missed_ms(counted_ms) else { return };
     for shared_queue in inner.registry.all() {
         shared_queue.with(inner, |state, _| {

@@ -405,6 +405,21 @@ fn a_log_that_was_created_on_an_old_image_is_kept() {
     assert_eq!(numbers(world, first), [1, 2, 3]);
 }
 
+/// Regression: the box booted in 1970, and its new records were too old once the clock was set.
+#[test]
+fn the_correction_of_a_late_clock_ages_no_new_record() {
+    let world = &mut World::start_with(0, &[FEATURE_LEVEL], [Workload::Log].into(), Observers::default());
+    world.run(5 * SECOND);
+    world.cut_power(0);
+    world.machines[0].clock.set_to_1970();
+    world.boot(0);
+    world.run(5 * SECOND);
+    append(world, 0, 1..=10);
+    world.machines[0].clock.set_ahead(0);
+    world.run(10 * SECOND);
+    assert_eq!(numbers(world, 0), Vec::from_iter(1..=10));
+}
+
 /// Regression: a lone node deleted all records of a log when its clock showed the next month for a moment.
 #[test]
 fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {

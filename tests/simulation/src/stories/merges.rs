@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use primer::cluster::FEATURE_LEVEL;
+use primer::{Definition, cluster::FEATURE_LEVEL};
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
 use serde_json::json;
 
 use crate::{
     load::persistent,
+    schedule::Workload,
     sim::{Error, Fault, What},
-    world::{Connection, SECOND, World},
+    world::{Connection, Observers, SECOND, World},
 };
 
 /// Reason code of a publish without subscribers.
@@ -226,6 +227,30 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
     }
     let mut client = world.connect(0, connect(), &[]);
     assert_eq!(payloads(world, &mut client), ["open"]);
+}
+
+/// Regression: the box ended idle groups with their messages, and removed the bans of the others.
+#[test]
+fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
+    const DAY_S: u64 = 24 * 3600;
+    let world = &mut World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Devices].into(), Observers::default());
+    let jobs = Definition { group_expiry: Some(Duration::from_secs(DAY_S)), ..Definition::default() };
+    world.all().for_each(|at| world.with(at, |node| node.define("jobs", jobs.clone())).unwrap());
+    drop(world.connect(1, clean(""), &[("$share/idle/$queue/jobs", 1)]));
+    world.run(11 * 60 * SECOND); // until the stores have noted that the group is idle
+    world.command(0, "device", &json!({"command": "ban", "who": "thief", "seconds": 3600}));
+    world.cut_power(1);
+    world.machines[1].clock.set_ahead(3 * DAY_S.cast_signed() * 1000);
+    world.boot(1);
+    world.run(SECOND);
+    world.with(1, |node| node.define("jobs", jobs.clone())).unwrap();
+    world.run(15 * SECOND);
+    world.command(1, "device", &json!({"command": "ban", "who": "other"}));
+    world.run(2 * SECOND);
+    let groups = world.with(0, |node| node.queue("jobs").unwrap().info().groups);
+    assert!(groups.iter().any(|group| group.name == "idle"), "{groups:?}");
+    let mut thief = world.dial(0, clean("thief")).unwrap();
+    assert_ne!(world.until("a CONNACK", |_| thief.next()).reason(), Some(0));
 }
 
 /// Regression: the box dated the will by its start, and the will beat what the device had said elsewhere since.
