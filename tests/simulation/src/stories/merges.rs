@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use primer::{Definition, cluster::FEATURE_LEVEL};
+use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
 use serde_json::json;
 
@@ -234,16 +234,18 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
 fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
     const DAY_S: u64 = 24 * 3600;
     let world = &mut World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Devices].into(), Observers::default());
-    let jobs = Definition { group_expiry: Some(Duration::from_secs(DAY_S)), ..Definition::default() };
-    world.all().for_each(|at| world.with(at, |node| node.define("jobs", jobs.clone())).unwrap());
+    let definition = json!({"group_expiry_ms": DAY_S * 1000});
+    world.command(0, "queue", &json!({"command": "createQueue", "name": "jobs", "definition": definition}));
     drop(world.connect(1, clean(""), &[("$share/idle/$queue/jobs", 1)]));
+    let mut publisher = world.connect(0, clean(""), &[]);
+    world.run(SECOND);
+    publisher.send(&wire::publish(Version::V5, "$queue/jobs", b"job").qos(1, 1).build());
     world.run(11 * 60 * SECOND); // until the stores have noted that the group is idle
     world.command(0, "device", &json!({"command": "ban", "who": "thief", "seconds": 3600}));
+    world.run(10 * SECOND);
     world.cut_power(1);
     world.machines[1].clock.set_ahead(3 * DAY_S.cast_signed() * 1000);
     world.boot(1);
-    world.run(SECOND);
-    world.with(1, |node| node.define("jobs", jobs.clone())).unwrap();
     world.run(15 * SECOND);
     world.command(1, "device", &json!({"command": "ban", "who": "other"}));
     world.run(2 * SECOND);
