@@ -54,10 +54,6 @@ pub(crate) enum Reason {
     /// The node's disk took no writes, so only other nodes have what was published at it. It was cut off before it had
     /// fetched these messages, and its clients got newer ones first.
     OwnMessagesElsewhere,
-    /// A split has begun less than a second after the end of another one. The nodes had not agreed again on the homes
-    /// of the sessions, so only the far side may hold what the node has taken in between. Or two splits overlap, and
-    /// the node changes sides without the holders of what it has taken before.
-    HeldByFarSide,
     /// The node has closed connections, because it has stopped or because its disk has failed.
     ConnectionsEnded,
     /// The node is off for good. The others cannot tell that from a cut, behind which clients may be connected, and
@@ -92,9 +88,6 @@ impl Exemptions {
                 }
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
-                    for between in before_next_splits(schedule, spell) {
-                        (0..schedule.nodes).for_each(|node| all.add(Reason::HeldByFarSide, node, between.clone()));
-                    }
                 }
                 fault if fault.refuses_writes() => all.add(Reason::WillInMemory, node, will_in_memory(schedule, spell)),
                 _ => {}
@@ -215,19 +208,6 @@ fn has_no_witness(schedule: &Schedule, image: &Spell) -> bool {
     let mut sick = schedule.spells.iter().filter(is_sick).filter(|spell| spell.steps.contains(&image.steps.end));
     let has_started_in = |spell: &Spell| restarts(schedule, spell.node).any(|off| spell.steps.contains(&off.end));
     schedule.nodes == 2 && sick.any(has_started_in)
-}
-
-/// Returns the times whose messages the next split can take away: from the end of a split to the beginning of the next
-/// one, if that is less than a second, or from its beginning, if the next one has other sides and outlasts it.
-fn before_next_splits(schedule: &Schedule, split: &Spell) -> impl Iterator<Item = Range<u64>> {
-    let Range { start, end } = split.steps;
-    let splits = schedule.spells.iter().filter(|next| next.fault.is_split());
-    splits.filter_map(move |next| {
-        let changes_sides = schedule.nodes > 3 && next.steps.contains(&end) && next.steps.start > start;
-        let follows_soon = (end..end + SECOND).contains(&next.steps.start);
-        let since = if follows_soon { Some(end) } else { changes_sides.then_some(start) };
-        since.map(|since| since..next.steps.start)
-    })
 }
 
 /// Returns the time of a failing disk, if its node restarts before it has recovered.

@@ -58,6 +58,8 @@ pub enum Supply {
     Stale,
     /// Later, from a node that holds the message.
     Repaired,
+    /// From a local publisher, although the node is no holder (docs/decisions/0069).
+    Spare,
 }
 
 impl Supply {
@@ -186,6 +188,11 @@ impl Replica {
         if self.seen.contains(dot) {
             return None;
         }
+        if supply == Supply::Spare {
+            // The node needs no earlier message. The offer makes the holders tell it when the message is done.
+            self.offer(now_ms + OFFER_PAUSE_MS_MIN);
+            return Some(self.order.place_fetched(end));
+        }
         let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
         let arrived = if supply.is_new() { self.note_arrival(dot) } else { 0 };
         let mut gap = DotSet::default();
@@ -196,7 +203,7 @@ impl Replica {
             let is_backlog = match supply {
                 Supply::Published { is_merging } => is_merging || arrived == 0,
                 Supply::Stale => true,
-                Supply::Repaired => false,
+                Supply::Repaired | Supply::Spare => false,
             };
             if is_backlog {
                 self.gaps.add_elsewhere(&gap);

@@ -9,7 +9,7 @@ mod tests;
 
 use std::cmp::Ordering;
 
-use super::{claim, wire::SessionRow};
+use super::{View, claim, wire::SessionRow};
 use crate::id::{NodeId, Stamp};
 
 /// Knowledge of one node about the home and the connection of a persistent session.
@@ -179,6 +179,12 @@ impl Ownership {
     #[must_use]
     pub const fn gone_at_ms(&self) -> Option<u64> {
         self.gone_at_ms
+    }
+
+    /// Returns true if the client is connected to a node that answers.
+    #[must_use]
+    pub fn is_served_in(&self, view: &View) -> bool {
+        self.gone_at_ms.is_none() && view.get(self.home()).is_some()
     }
 
     /// Returns the step of a move to the local node.

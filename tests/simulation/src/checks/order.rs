@@ -44,9 +44,8 @@ fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -
 }
 
 fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
-    let Some(sent) = evidence.load.numbers.get(number) else { return false };
-    let reasons = [Reason::OwnMessagesElsewhere, Reason::HeldByFarSide];
-    reasons.into_iter().any(|reason| evidence.exemptions.covers(reason, sent.node, sent.sent_at))
+    let sent = evidence.load.numbers.get(number);
+    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::OwnMessagesElsewhere, sent.node, sent.sent_at))
 }
 
 fn is_of_two_histories(evidence: &Evidence<'_>, number: Number) -> bool {

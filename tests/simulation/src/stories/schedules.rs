@@ -222,3 +222,11 @@ fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
         [(Fault::OldImage, 1, 1918..2403), (Fault::LargePacketsLost, 2, 2303..2363), (Fault::Sleep, 2, 2341..2731)];
     replay(161_037, 3, &[Workload::Sessions, Workload::Log, Workload::Rule, Workload::Devices], &faults);
 }
+
+/// Two other nodes held what node 2 had taken in the first split. The second split left it with the client alone.
+#[test]
+fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
+    let faults =
+        [(Fault::Split, 2, 900..2179), (Fault::ThinLinks(1250), 2, 2179..2429), (Fault::Split, 1, 2379..2593)];
+    replay(187_046, 4, &[Workload::Sessions, Workload::Bulk], &faults);
+}

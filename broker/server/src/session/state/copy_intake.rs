@@ -127,12 +127,20 @@ impl SessionState {
             }
         };
         let dot = message.dot;
+        let may_be_cut_off = || {
+            !replica.ownership.is_served_in(&hub.replication.view())
+                && hub.replication.membership().may_miss_clients(batch.now_ms)
+        };
         let mut delivered = Delivered::Live;
         if message.holders.contains(&own) {
             // The own messages of a node have no backlog.
             let supply = Supply::Published { is_merging: false };
             let is_first = message.first == Some(own);
             delivered = self.hold(hub, batch, &Held { burst, index, wish, dot, supply, is_first });
+        } else if may_be_cut_off() {
+            // The next cut may leave this node with the client and without the holders. Its new messages would then
+            // overtake this one. The acknowledgement does not depend on the spare copy.
+            self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Spare, is_first: false });
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
             if replica.messages.handle_own_refusal(own, &mut message) {
@@ -162,7 +170,8 @@ impl SessionState {
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
-        if std::mem::take(&mut replica.may_lack) && hub.replication.membership().is_merging(batch.now_ms) {
+        let may_lack = held.supply != Supply::Spare && std::mem::take(&mut replica.may_lack);
+        if may_lack && hub.replication.membership().is_merging(batch.now_ms) {
             replica.messages.catch_up();
         }
         let intake = replica.messages.take_in(batch.now_ms, arrival, room, self.queue.next_position().0);
@@ -273,7 +282,7 @@ impl SessionState {
         }
         self.queue.insert(position, item);
         assert!(replica.messages.insert(position.0, dot), "an admitted message is new");
-        hub.counters.repaired.add(u64::from(!held.supply.is_new()));
+        hub.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
         if self.queue.ready_len() > READY_KEPT_MAX || self.attachment.connected().is_none() {
             self.queue.chill();
         }
