@@ -3,7 +3,7 @@
 use crate::{
     feed::{Batch, Difference, Known},
     forwards::{Forward, Reply},
-    id::{NodeId, Origin},
+    id::{Mark, NodeId, Origin},
     routes::Audience,
 };
 
@@ -56,8 +56,19 @@ pub enum Frame<V, C> {
         /// Inner frame.
         frame: Box<Self>,
     },
-    /// New rows of one node.
+    /// New rows of one node, which need not be the sender.
     Rows(Batch<V>),
+    /// The sender has all rows of some origins, each up to a mark.
+    Announce {
+        /// The marks.
+        marks: Vec<Mark>,
+        /// True if no push of these rows is on its way, so that a receiver that lacks them asks at once.
+        is_eager: bool,
+    },
+    /// Request to push the new rows of this writer from now on.
+    Graft(NodeId),
+    /// Request to push the rows of this writer no more.
+    Prune(NodeId),
     /// Rows that the receiver lacks.
     Difference(Difference<V>),
     /// Request for a [`Difference`].
@@ -78,4 +89,26 @@ pub enum Frame<V, C> {
     },
     /// Message that needs no answer and is not repeated (QoS 0).
     Live(Audience, C),
+    /// The same for nodes of another zone.
+    Multicast(Multicast<C>),
+}
+
+/// Message that needs no answer, on its way to the nodes of one zone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Multicast<C> {
+    /// Node at which the message was published.
+    pub from: Origin,
+    /// Number of the frame at that node.
+    pub number: u64,
+    /// Nodes that get the message, each with its subscribers.
+    pub receivers: Vec<(NodeId, Audience)>,
+    /// The message.
+    pub content: C,
+}
+
+impl<V, C> Frame<V, C> {
+    /// Returns true for a message that needs no answer.
+    pub const fn is_live(&self) -> bool {
+        matches!(self, Self::Live(..) | Self::Multicast(_))
+    }
 }

@@ -13,6 +13,7 @@ pub mod link_shares;
 pub mod log;
 pub mod membership;
 pub mod mesh;
+pub mod plumtree;
 pub mod queue;
 pub mod replica;
 pub mod routes;

@@ -131,6 +131,13 @@ pub const SEED_PAUSE_MS: u64 = (REDIAL_MS << DIAL_DOUBLINGS_MAX) + REDIAL_MS;
 /// Interval at which a node compares its feed with that of one other node, in milliseconds.
 pub const EXCHANGE_MS: u64 = 10_000;
 
+/// Number of nodes of its zone to which a node pushes a new row. Up to five nodes get all rows from their writers, and
+/// 85 within three hops.
+pub const FANOUT: usize = 4;
+
+/// Time for which a node waits for an announced row before it asks the announcer, in milliseconds.
+pub const GRAFT_MS: u64 = TURN_MS;
+
 /// Maximum size of a part of a frame, in bytes: 16 KiB. A heartbeat waits for at most one part, which takes 130 ms at
 /// 1 Mbit/s.
 pub const CHUNK_BYTES_MAX: usize = 16 << 10;

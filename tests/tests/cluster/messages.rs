@@ -1,8 +1,8 @@
 //! Messages between clients at different nodes.
 
-use primer_harness::SILENCE;
+use primer_harness::{Publish, SILENCE};
 
-use crate::cluster::fixture::Cluster;
+use crate::cluster::fixture::{Cluster, DATA, eventually, json};
 
 /// NO_MATCHING_SUBSCRIBERS
 const NOBODY: u8 = 0x10;
@@ -59,5 +59,27 @@ fn messages_of_a_publisher_stay_in_order() {
         let arrived: Vec<Vec<u8>> = subscriber.recv_publishes(500).into_iter().map(|message| message.payload).collect();
         let expected: Vec<Vec<u8>> = (0..500).map(|n| format!("{n}").into_bytes()).collect();
         assert_eq!(arrived, expected, "QoS {qos}");
+    }
+}
+
+#[test]
+fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    cluster.nodes[0].add_args(&["--zone", "van"]);
+    cluster.nodes[0].restart();
+    let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
+    let hears_all =
+        |node| json(node, &["cluster", "status"]).to_string().matches(r#""state":"connected""#).count() == 2;
+    eventually("the van is back", || cluster.nodes.iter().all(hears_all));
+    for subscriber in &mut subscribers {
+        subscriber.subscribe("position", 0);
+    }
+    let mut publisher = cluster.client(0, "publisher");
+    for number in 0..500 {
+        publisher.publish("position", number.to_string(), 0);
+    }
+    for subscriber in &mut subscribers {
+        let got = subscriber.recv_publishes(500);
+        assert!(got.iter().map(Publish::text).eq((0..500).map(|number| number.to_string())));
     }
 }

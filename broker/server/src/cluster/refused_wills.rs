@@ -86,6 +86,11 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
 }
 
 async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, request: RefusedWill) {
+    // The request could overtake the row that has released the will, and the other node would drop the will.
+    if let Some(known) = cluster.routes_known() {
+        // Nodes never refuse a row.
+        let _ = known.wait().await;
+    }
     if cluster.ask(to, &request).await.is_none() {
         hub.waiting_wills.add_unstored(request.client_id, request.will);
     }

@@ -20,6 +20,11 @@ pub trait RowValue: Clone {
         true
     }
 
+    /// Returns the zone in the value of a member; `None` for a member that passes on no rows or messages of others.
+    fn gossip_zone(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns the length of the prefix of a key that names its table. Tables share the room for deletions fairly.
     fn table_len(_key: &[u8]) -> usize {
         0

@@ -1,13 +1,14 @@
 //! Handling of connections and of received frames.
 
-use super::{Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, Peer, Presence, Value, read_key};
+use super::{Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, Peer, Value, read_key};
 use crate::{
-    feed::{Batch, Difference, Known, Merged, Row, RowValue},
+    feed::{Difference, Known, Merged, Row, RowValue},
     forwards::{Arrival, Forward},
     frame::{Frame, Times},
     id::{NodeId, Origin},
     limits::{BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, LOST_MS, SILENT_MS},
     mesh::peer::{Life, Merge, Rival},
+    plumtree::Edge,
 };
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -222,13 +223,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         if peer.life.receiving != Some(path) {
-            if let Frame::Live(audience, content) = frame {
-                let is_in_order = peer.life.previous == Some(path);
-                self.tell(if is_in_order {
-                    Event::Arrived { from: origin, number: None, audience, content }
-                } else {
-                    Event::Dropped(1)
-                });
+            match frame.is_live() {
+                true if peer.life.previous == Some(path) => self.on_live(origin, frame),
+                true => self.tell(Event::Dropped(1)),
+                false => {}
             }
             return; // the peer has repeated on its present path whatever was not answered
         }
@@ -252,9 +250,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 if batch.rows.is_empty() {
                     peer.life.is_comparing = false; // the peer repeats what may be lost
                 }
-                let merged = self.feed.apply_batch(now_ms, &batch);
-                self.on_rows(now_ms, node, &merged);
+                let merged = self.on_push(now_ms, node, &batch);
+                self.on_rows(now_ms, node, batch.origin.node, &merged);
             }
+            Frame::Announce { marks, is_eager } => self.on_announcement(now_ms, node, &marks, is_eager),
+            Frame::Graft(writer) => self.plumtree.handle_graft(Edge { writer, peer: node }),
+            Frame::Prune(writer) => self.plumtree.handle_prune(Edge { writer, peer: node }),
             Frame::Difference(difference) => self.on_difference(now_ms, node, difference),
             Frame::Compare(known) => {
                 let difference = self.feed.difference(&known);
@@ -270,9 +271,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 let numbers = peer.outgoing.numbers(first, last);
                 numbers.into_iter().for_each(|number| self.on_answer(node, number, &reply));
             }
-            Frame::Live(audience, content) => {
+            Frame::Live(..) | Frame::Multicast(_) => {
                 peer.life.previous = None;
-                self.tell(Event::Arrived { from: origin, number: None, audience, content });
+                self.on_live(origin, frame);
             }
         }
     }
@@ -283,10 +284,16 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.life.has_told = !difference.has_more;
             peer.life.is_partial = difference.has_more;
         }
+        let seen_before = self.feed.known().seen.clone();
         let merged = self.feed.apply(now_ms, difference);
-        self.on_rows(now_ms, node, &merged);
+        self.on_rows(now_ms, node, node, &merged);
+        self.announce_difference(now_ms, node, &seen_before, &merged);
         // A difference has rows of all nodes.
-        for writer in self.peers.keys().copied().filter(|writer| *writer != node).collect::<Vec<_>>() {
+        let has_news = |(writer, peer): &(&NodeId, &Peer<C>)| {
+            self.feed.seen_of(Origin { node: **writer, term: peer.life.term }) > peer.life.confirmed
+        };
+        let writers: Vec<NodeId> = self.peers.iter().filter(has_news).map(|(writer, _)| *writer).collect();
+        for writer in writers {
             self.confirm(writer);
         }
     }
@@ -328,19 +335,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Carries out changed rows, and confirms them to their writer.
-    fn on_rows(&mut self, now_ms: u64, from: NodeId, merged: &Merged<Value<V>>) {
+    fn on_rows(&mut self, now_ms: u64, from: NodeId, writer: NodeId, merged: &Merged<Value<V>>) {
         merged.written.iter().for_each(|batch| self.broadcast(batch));
         for row in &merged.changed {
             match row.key.first() {
                 Some(&HOST) => self.tell_host(row),
-                Some(&MEMBER) => self.on_member(now_ms, from, row),
+                Some(&MEMBER) => self.on_member(now_ms, row),
                 _ => self.on_route(now_ms, row),
             }
         }
         if merged.has_gap {
             self.compare_with(from);
         } else {
-            self.confirm(from);
+            self.confirm(writer);
         }
     }
 
@@ -362,18 +369,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Tells a node which of its rows this node uses. Rows are complete only after the last part of a difference.
-    fn confirm(&mut self, writer: NodeId) {
+    pub(super) fn confirm(&mut self, writer: NodeId) {
         if self.is_partial() {
             return;
         }
-        let Some(peer) = self.peers.get(&writer) else {
+        let Some(peer) = self.peers.get_mut(&writer) else {
             return;
         };
         let known = self.feed.seen_of(Origin { node: writer, term: peer.life.term });
+        peer.life.confirmed = known;
         self.send(writer, Frame::Knows(known));
     }
 
-    fn on_member(&mut self, now_ms: u64, from: NodeId, row: &std::sync::Arc<Row<Value<V>>>) {
+    fn on_member(&mut self, now_ms: u64, row: &Row<Value<V>>) {
         let Some((_, node, _)) = read_key(row) else {
             return;
         };
@@ -386,20 +394,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         if row.value.is_none() {
+            self.update_trees(node);
             return self.on_member_gone(node);
         }
         self.add_peer(now_ms, node);
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.life.has_left = false;
         }
-        // Nodes that have joined at the same time learn of each other at once, and not at the next comparison.
-        let after = row.mark.number.saturating_sub(1);
-        let batch = Batch { origin: row.mark.origin, after, rows: vec![std::sync::Arc::clone(row)] };
-        let is_steady = |(_, peer): &(&NodeId, &Peer<C>)| peer.presence == Presence::Steady;
-        let others: Vec<NodeId> = self.peers.iter().filter(is_steady).map(|(other, _)| *other).collect();
-        for other in others.into_iter().filter(|other| *other != from && *other != node) {
-            self.send(other, Frame::Rows(batch.clone()));
-        }
+        self.update_trees(node);
     }
 
     pub(super) fn add_peer(&mut self, now_ms: u64, node: NodeId) {

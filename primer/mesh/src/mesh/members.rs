@@ -156,6 +156,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         };
         self.has_member_change = true;
+        self.update_trees(node);
         let Life { term, incoming, .. } = peer.life;
         self.former.insert(node, Former { last: peer.outgoing.last(), term, incoming });
         self.close_all_of(node);

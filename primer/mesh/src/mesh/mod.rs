@@ -4,13 +4,16 @@
 //! [`handle_closed`](Mesh::handle_closed), [`handle_turn`](Mesh::handle_turn)) and carries out the [`Output`]s. Times
 //! are milliseconds of a monotonic clock, which the driver starts at the last cluster time that the node has stored.
 //!
-//! A message goes directly to every node with a matching route. [`Mesh::subscribe`] returns the number of a row. Once
-//! all steady nodes know this row ([`Event::Known`]), no message that is published anywhere is missed.
+//! Rows spread along trees (`gossip.rs`). A message goes to every node with a matching route. [`Mesh::subscribe`]
+//! returns the number of a row. Once all steady nodes know this row ([`Event::Known`]), no message that is published
+//! anywhere is missed.
 
 mod clocks;
 mod frames;
+mod gossip;
 mod groups;
 mod interests;
+mod live;
 mod members;
 mod peer;
 mod saving;
@@ -26,11 +29,12 @@ pub use self::{
     peer::{ConnectionId, Presence},
 };
 use crate::{
-    feed::{Batch, Feed, Row, RowValue},
+    feed::{Feed, Row, RowValue, Seen},
     forwards::{Answer, Forward, Outgoing, Parcel, Reply},
     frame::Frame,
     id::{NodeId, Origin, Stamp},
     limits::{EXCHANGE_MS, LOST_MS},
+    plumtree::Plumtree,
     routes::{Audience, Interest, OwnRoutes, Reach, Readers, RoutingTable},
     wall_clock::WallClock,
 };
@@ -191,6 +195,15 @@ pub struct Mesh<V, C> {
     origin: Origin,
     member: V,
     feed: Feed<Value<V>>,
+    plumtree: Plumtree,
+    /// Last rows of other writers that have arrived since the last turn.
+    unannounced: Seen,
+    /// Number of the last own row at the last turn.
+    written_at_turn: u64,
+    /// Nodes through which messages without an answer enter other zones, by zone.
+    live_entries: BTreeMap<String, NodeId>,
+    /// Number of the last [`Multicast`](crate::frame::Multicast).
+    multicasts: u64,
     own_routes: OwnRoutes,
     routes: RoutingTable,
     /// Routes of [`Interest::Live`].
@@ -245,6 +258,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             origin,
             member: member.clone(),
             feed: Feed::new(origin),
+            plumtree: Plumtree::new(origin.node),
+            unannounced: Seen::new(),
+            written_at_turn: 0,
+            live_entries: BTreeMap::new(),
+            multicasts: 0,
             own_routes: OwnRoutes::default(),
             routes: RoutingTable::default(),
             own_live_routes: OwnRoutes::default(),
@@ -272,6 +290,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             outputs: Vec::new(),
         };
         mesh.write_row(now_ms, &key_of(MEMBER, origin.node, ""), Value::Member(member));
+        mesh.update_trees(origin.node);
         mesh
     }
 
@@ -365,6 +384,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.member = member.clone();
         self.has_member_change = true;
         self.write_row(now_ms, &key_of(MEMBER, self.origin.node, ""), Value::Member(member));
+        self.update_trees(self.origin.node);
     }
 
     /// Returns the identifier of this node.
@@ -414,30 +434,25 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         weight: Weight,
         content: &C,
     ) -> Vec<Sent> {
-        let mut all = Vec::new();
         let mut nodes = self.routes.find(topic, reach, |node| self.is_steady(node));
-        if !needs_answer && !self.live_routes.is_empty() {
-            for node in self.live_routes.find(topic, reach, |_| true).into_keys() {
-                nodes.entry(node).or_default().has_subscribers = true;
+        if !needs_answer {
+            if !self.live_routes.is_empty() {
+                for node in self.live_routes.find(topic, reach, |_| true).into_keys() {
+                    nodes.entry(node).or_default().has_subscribers = true;
+                }
             }
+            let all = nodes.keys().map(|to| Sent { to: *to, number: None, is_awaited: false }).collect();
+            self.send_live(nodes, content);
+            return all;
         }
-        if let Reach::All { full, .. } = reach
-            && needs_answer
-        {
+        if let Reach::All { full, .. } = reach {
             nodes.extend(self.fallback(full, &nodes));
         }
+        let mut all = Vec::new();
         for (to, audience) in nodes {
-            if needs_answer {
-                let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
-                self.forward_to_audience(
-                    to,
-                    Parcel { topic, party: weight.party, ..Parcel::new(weight.bytes, audience, content.clone()) },
-                    &mut all,
-                );
-            } else {
-                self.send_live(to, audience, content.clone());
-                all.push(Sent { to, number: None, is_awaited: false });
-            }
+            let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
+            let parcel = Parcel { topic, party: weight.party, ..Parcel::new(weight.bytes, audience, content.clone()) };
+            self.forward_to_audience(to, parcel, &mut all);
         }
         all
     }
@@ -494,15 +509,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         Some(Sent { to, number, is_awaited })
     }
 
-    /// Sends a message that needs no answer, or drops it if there is no way to the node.
-    fn send_live(&mut self, to: NodeId, audience: Audience, content: C) {
-        if self.peers.get(&to).is_some_and(|peer| peer.sending.is_some()) {
-            self.send(to, Frame::Live(audience, content));
-        } else {
-            self.tell(Event::Dropped(1));
-        }
-    }
-
     fn outgoing(&self, to: NodeId) -> Option<&Outgoing<C>> {
         if to == self.origin.node { Some(&self.own) } else { self.peers.get(&to).map(|peer| &peer.outgoing) }
     }
@@ -547,12 +553,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if let Some(batch) = self.feed.delete(now_ms, key) {
             self.broadcast(&batch);
             self.tell_known();
-        }
-    }
-
-    fn broadcast(&mut self, batch: &Batch<Value<V>>) {
-        for node in self.peers.keys().copied().collect::<Vec<_>>() {
-            self.send(node, Frame::Rows(batch.clone()));
         }
     }
 

@@ -92,6 +92,12 @@ pub(super) struct Life {
     pub(super) has: Known,
     /// Number of the last own row that the peer uses for its messages.
     pub(super) knows: u64,
+    /// Number of the peer's last row that this node has confirmed.
+    pub(super) confirmed: u64,
+    /// Highest number of a [`Multicast`](crate::frame::Multicast) of the peer that has arrived.
+    pub(super) last_multicast: u64,
+    /// Node that has sent or passed on the last one.
+    pub(super) multicast_sender: Option<NodeId>,
     /// True once the peer has sent the rows that this node lacked.
     pub(super) has_told: bool,
     /// True while only a part of the peer's rows has arrived. This node confirms no rows until the last part.

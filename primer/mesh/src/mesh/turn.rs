@@ -47,6 +47,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.send(node, Frame::Beat { heard, misses, times, is_slow });
             self.dial_if_silent(now_ms, node);
         }
+        self.gossip(now_ms);
         self.dial_seeds(now_ms);
         self.close_unused(now_ms);
         if now_ms >= self.next_exchange_ms {
@@ -94,6 +95,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.close_all_of(node);
             self.catch_up_elsewhere(node);
         }
+        self.update_trees(node);
         if presence != Presence::Steady {
             // Before the event, which ends the waits for the node. Publishers then wait for the next member instead.
             self.redirect_all(node);

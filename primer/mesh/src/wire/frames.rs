@@ -8,14 +8,15 @@ use prost::Message;
 use super::{
     Content, WireError,
     heads::{
-        AnswerHead, BeatHead, DifferenceHead, HelloHead, KnownHead, ListHead, MarksHead, MessageHead, NumberHead,
-        ReadersHead, RelayHead, ReturnedHead, RowHead, RowsHead, RuleHead, ScopeHead, SeenHead, WriterHead,
+        AnnounceHead, AnswerHead, BeatHead, DifferenceHead, EdgeHead, HelloHead, KnownHead, ListHead, MarksHead,
+        MessageHead, MulticastHead, NumberHead, ReadersHead, ReceiverHead, RelayHead, ReturnedHead, RowHead, RowsHead,
+        RuleHead, ScopeHead, SeenHead, WriterHead,
     },
 };
 use crate::{
     feed::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
     forwards::{Forward, Reply},
-    frame::{Frame, Times},
+    frame::{Frame, Multicast, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::HELLO_BYTES_MIN,
     mesh::Value,
@@ -33,6 +34,10 @@ const KNOWS: u8 = 8;
 const MESSAGE: u8 = 9;
 const ANSWER: u8 = 10;
 const REMOVED: u8 = 11;
+const ANNOUNCE: u8 = 12;
+const GRAFT: u8 = 13;
+const PRUNE: u8 = 14;
+const MULTICAST: u8 = 15;
 
 /// Appends a frame: its kind, the length of the head as a varint, the head, and the content.
 pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
@@ -62,6 +67,15 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
             let rows = row_heads(now_ms, rows, Mark { origin: *origin, number: *after });
             put(ROWS, &RowsHead { node: origin.node.0, term: origin.term, after: *after, rows }, out);
         }
+        Frame::Announce { marks, is_eager } => {
+            put(
+                ANNOUNCE,
+                &AnnounceHead { marks: marks.iter().copied().map(mark_head).collect(), is_eager: *is_eager },
+                out,
+            );
+        }
+        Frame::Graft(writer) => put(GRAFT, &EdgeHead { writer: writer.0 }, out),
+        Frame::Prune(writer) => put(PRUNE, &EdgeHead { writer: writer.0 }, out),
         Frame::Difference(difference) => put(DIFFERENCE, &difference_head(now_ms, difference), out),
         Frame::Compare(known) => put(COMPARE, &known_head(known), out),
         Frame::Knows(number) => put(KNOWS, &NumberHead { number: *number }, out),
@@ -74,6 +88,10 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
         Frame::Live(audience, content) => {
             put(MESSAGE, &message_head(audience), out);
             content.encode(now_ms, out);
+        }
+        Frame::Multicast(multicast) => {
+            put(MULTICAST, &multicast_head(multicast), out);
+            multicast.content.encode(now_ms, out);
         }
     }
 }
@@ -115,24 +133,28 @@ pub(super) fn decode<V: Content, C: Content>(
             let rows = rows_of(now_ms, rows, Mark { origin, number: after }).ok_or(damaged)?;
             Frame::Rows(Batch { origin, after, rows })
         }
+        ANNOUNCE => {
+            let AnnounceHead { marks, is_eager } = take(*kind, &mut rest)?;
+            Frame::Announce { marks: marks.into_iter().map(mark_of).collect(), is_eager }
+        }
+        GRAFT => Frame::Graft(NodeId(take::<EdgeHead>(*kind, &mut rest)?.writer)),
+        PRUNE => Frame::Prune(NodeId(take::<EdgeHead>(*kind, &mut rest)?.writer)),
         DIFFERENCE => Frame::Difference(difference_of(now_ms, take(*kind, &mut rest)?).ok_or(damaged)?),
         COMPARE => Frame::Compare(known_of(take(*kind, &mut rest)?)),
         KNOWS => Frame::Knows(take::<NumberHead>(*kind, &mut rest)?.number),
         MESSAGE => {
-            let MessageHead { number, after, oldest, is_for_groups_only, groups, is_final, addressees } =
-                take(*kind, &mut rest)?;
-            let groups = groups.into_iter().map(Arc::from).collect();
-            let audience = Audience {
-                has_subscribers: !is_for_groups_only,
-                groups,
-                is_final,
-                addressees: addressees.map(Arc::from),
-            };
+            let head: MessageHead = take(*kind, &mut rest)?;
+            let MessageHead { number, after, oldest, .. } = head;
+            let audience = audience_of(head);
             let content = C::decode(now_ms, rest).ok_or(damaged)?;
             match number {
                 0 => Frame::Live(audience, content),
                 _ => Frame::Forward(Forward { number, after, oldest, audience, content }),
             }
+        }
+        MULTICAST => {
+            let head = take(*kind, &mut rest)?;
+            Frame::Multicast(multicast_of(head, C::decode(now_ms, rest).ok_or(damaged)?))
         }
         ANSWER => answer_of(take(*kind, &mut rest)?).ok_or(damaged)?,
         _ => return Ok(None),
@@ -178,6 +200,23 @@ fn message_head(audience: &Audience) -> MessageHead {
     MessageHead { is_for_groups_only, groups, is_final, addressees, ..MessageHead::default() }
 }
 
+fn audience_of(MessageHead { is_for_groups_only, groups, is_final, addressees, .. }: MessageHead) -> Audience {
+    let groups = groups.into_iter().map(Arc::from).collect();
+    Audience { has_subscribers: !is_for_groups_only, groups, is_final, addressees: addressees.map(Arc::from) }
+}
+
+fn multicast_head<C>(Multicast { from, number, receivers, .. }: &Multicast<C>) -> MulticastHead {
+    let head = |(node, audience): &(NodeId, Audience)| ReceiverHead { node: node.0, audience: message_head(audience) };
+    let receivers = receivers.iter().map(head).collect();
+    MulticastHead { from: from.node.0, from_term: from.term, number: *number, receivers }
+}
+
+fn multicast_of<C>(MulticastHead { from, from_term, number, receivers }: MulticastHead, content: C) -> Multicast<C> {
+    let receiver = |ReceiverHead { node, audience }| (NodeId(node), audience_of(audience));
+    let from = Origin { node: NodeId(from), term: from_term };
+    Multicast { from, number, receivers: receivers.into_iter().map(receiver).collect(), content }
+}
+
 fn answer_head(first: u64, last: u64, Reply { answer, returned }: &Reply) -> AnswerHead {
     let head = |(group, reason): &(Arc<str>, u8)| ReturnedHead { group: group.to_string(), reason: (*reason).into() };
     let reason = answer.err().map_or(0, u32::from);
@@ -203,14 +242,20 @@ fn readers_of(head: ReadersHead) -> Readers {
     Readers(head.scopes.into_iter().map(scope).collect())
 }
 
+const fn mark_head(Mark { origin, number }: Mark) -> SeenHead {
+    SeenHead { node: origin.node.0, term: origin.term, number }
+}
+
+const fn mark_of(SeenHead { node, term, number }: SeenHead) -> Mark {
+    Mark { origin: Origin { node: NodeId(node), term }, number }
+}
+
 fn seen_heads(seen: &Seen) -> Vec<SeenHead> {
-    let head = |(origin, number): (&Origin, &u64)| SeenHead { node: origin.node.0, term: origin.term, number: *number };
-    seen.iter().map(head).collect()
+    seen.iter().map(|(origin, number)| mark_head(Mark { origin: *origin, number: *number })).collect()
 }
 
 fn seen_of(heads: Vec<SeenHead>) -> Seen {
-    let one = |SeenHead { node, term, number }| (Origin { node: NodeId(node), term }, number);
-    heads.into_iter().map(one).collect()
+    heads.into_iter().map(mark_of).map(|mark| (mark.origin, mark.number)).collect()
 }
 
 fn known_head(known: &Known) -> KnownHead {

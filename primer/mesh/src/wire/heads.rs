@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 /// Number up to which the rows of an origin were seen.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct SeenHead {
     #[prost(fixed64, tag = "1")]
     pub(super) node: u64,
@@ -224,4 +224,38 @@ pub(super) struct RuleHead {
     pub(super) allows: bool,
     #[prost(string, tag = "2")]
     pub(super) filter: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct AnnounceHead {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) marks: Vec<SeenHead>,
+    #[prost(bool, tag = "2")]
+    pub(super) is_eager: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct EdgeHead {
+    #[prost(fixed64, tag = "1")]
+    pub(super) writer: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct MulticastHead {
+    #[prost(fixed64, tag = "1")]
+    pub(super) from: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) from_term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) number: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub(super) receivers: Vec<ReceiverHead>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct ReceiverHead {
+    #[prost(fixed64, tag = "1")]
+    pub(super) node: u64,
+    #[prost(message, required, tag = "2")]
+    pub(super) audience: MessageHead,
 }

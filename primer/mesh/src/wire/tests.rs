@@ -7,7 +7,7 @@ use super::{frames::Order, *};
 use crate::{
     feed::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
     forwards::{Forward, Reply},
-    frame::{Frame, Times},
+    frame::{Frame, Multicast, Times},
     id::{Mark, NodeId, Origin, Stamp},
     limits::{CHUNK_BYTES_MAX, HELLO_BYTES_MIN},
     mesh::Value,
@@ -112,6 +112,20 @@ fn audiences() -> impl Strategy<Value = Audience> {
     })
 }
 
+fn gossip_frames() -> impl Strategy<Value = Wire> {
+    let nodes = || any::<u64>().prop_map(NodeId);
+    let receivers = prop::collection::vec((nodes(), audiences()), 0..3);
+    prop_oneof![
+        (prop::collection::vec(marks(), 0..3), any::<bool>())
+            .prop_map(|(marks, is_eager)| Frame::Announce { marks, is_eager }),
+        nodes().prop_map(Frame::Graft),
+        nodes().prop_map(Frame::Prune),
+        (origins(), any::<u64>(), receivers, texts()).prop_map(|(from, number, receivers, content)| {
+            Frame::Multicast(Multicast { from, number, receivers, content })
+        }),
+    ]
+}
+
 fn frames() -> impl Strategy<Value = Wire> {
     let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| Known { seen, forgotten });
     let times = || any::<[u64; 2]>().prop_map(|[cluster_ms, wall_ms]| Times { cluster_ms, wall_ms });
@@ -138,6 +152,7 @@ fn frames() -> impl Strategy<Value = Wire> {
             Frame::Answer { first, last: first + u64::from(more), reply }
         }),
         (audiences(), texts()).prop_map(|(audience, content)| Frame::Live(audience, content)),
+        gossip_frames(),
     ];
     let relayed = |(frame, from, to)| Frame::Relay { from, to, frame: Box::new(frame) };
     simple.prop_flat_map(

@@ -45,13 +45,20 @@ impl Content for Message {
     }
 }
 
-/// Value of the host that all nodes have.
+/// Value of the host that all nodes have. That of a member is the number of its zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Number(pub(crate) u64);
+
+/// Value of a member of an older version, which passes nothing on.
+pub(crate) const OLDER_VERSION: Number = Number(99);
 
 impl RowValue for Number {
     fn bytes(&self) -> usize {
         8
+    }
+
+    fn gossip_zone(&self) -> Option<&str> {
+        "abcdefghij".get(self.0 as usize..=self.0 as usize)
     }
 }
 

@@ -149,9 +149,9 @@ impl World {
         }
         let before = self.nodes[node].mesh.feed().origin().term;
         let term = if self.plan.mutant == Some(Mutant::OldTerm) { before } else { before + 1 };
-        let Node { published, ahead_ms, .. } = self.nodes[node];
+        let Node { published, ahead_ms, zone, .. } = self.nodes[node];
         let seeds = std::mem::take(&mut self.nodes[node].seeds);
-        self.nodes[node] = Node::new(self.now_ms, node, term, seeds, ahead_ms);
+        self.nodes[node] = Node::new(self.now_ms, node, term, seeds, ahead_ms, zone);
         self.nodes[node].published = published;
         let acked = self.nodes.iter_mut().flat_map(|node| node.subscriptions.values_mut());
         acked.filter_map(|one| one.acked_with.as_mut()).for_each(|with| {

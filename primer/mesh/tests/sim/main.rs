@@ -1,4 +1,4 @@
-//! Simulator of a cluster: the state machines of 2 to 7 nodes, a network with faults, and checks of what a cluster
+//! Simulator of a cluster: the state machines of 2 to 200 nodes, a network with faults, and checks of what a cluster
 //! promises. One seed determines a whole run. `PRIMER_SEED=N` runs only the seed N and prints its events.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
@@ -10,6 +10,7 @@
 
 mod clients;
 mod faults;
+mod gossip;
 mod logs;
 mod network;
 mod queues;
@@ -22,12 +23,19 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use self::{
     faults::{Faults, Mutant},
-    world::{Plan, Trace, World},
+    world::{Plan, Trace, World, Zones},
 };
 
 /// Up to seven nodes for twelve seconds.
-const LARGE: Plan =
-    Plan { nodes_min: 2, nodes_max: 7, busy_ms: 12_000, faults: Faults::None, mutant: None, trace: Trace::Nothing };
+const LARGE: Plan = Plan {
+    nodes_min: 2,
+    nodes_max: 7,
+    zones: Zones::Any,
+    busy_ms: 12_000,
+    faults: Faults::None,
+    mutant: None,
+    trace: Trace::Nothing,
+};
 
 /// Two or three nodes for two seconds, of which thousands run in a second.
 const SMALL: Plan = Plan { nodes_max: 3, busy_ms: 2_000, ..LARGE };
@@ -68,6 +76,11 @@ fn small_clusters_with_crashes() {
 }
 
 #[test]
+fn clusters_with_inner_nodes_in_their_trees_outlive_crashes() {
+    run(100, Plan { nodes_min: 8, nodes_max: 16, busy_ms: 6_000, faults: Faults::Crashes, ..LARGE });
+}
+
+#[test]
 fn fifty_nodes_with_cuts() {
     run(3, Plan { nodes_min: 50, nodes_max: 50, busy_ms: 3_000, faults: Faults::Network, ..LARGE });
 }
@@ -75,7 +88,9 @@ fn fifty_nodes_with_cuts() {
 /// The figures in docs/guides/clusters.md.
 #[test]
 fn idle_nodes_send_little() {
-    let traffic = |nodes| World::new(1, Plan { nodes_min: nodes, nodes_max: nodes, ..LARGE }).idle_traffic();
+    let traffic = |nodes| {
+        World::new(1, Plan { nodes_min: nodes, nodes_max: nodes, zones: Zones::Exactly(1), ..LARGE }).idle_traffic()
+    };
     let all = [3, 10, 50].map(traffic);
     println!("bytes per second of a node in a cluster of 3, 10 and 50: {all:?}");
     assert!(all[0] < 500 && all[1] < 2_000 && all[2] < 10_000, "{all:?}");

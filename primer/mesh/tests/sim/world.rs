@@ -14,7 +14,7 @@ use primer_mesh::{
 };
 
 use crate::{
-    clients::{GROUP, Ledger, Message, Number, Subscription, Subscriptions, TOPICS},
+    clients::{GROUP, Ledger, Message, Number, OLDER_VERSION, Subscription, Subscriptions, TOPICS},
     faults::{Faults, Mutant},
     network::{Network, Wire},
     random::Random,
@@ -33,11 +33,21 @@ const SETTLE_MS: u64 = 5_000;
 pub(crate) struct Plan {
     pub(crate) nodes_min: usize,
     pub(crate) nodes_max: usize,
+    pub(crate) zones: Zones,
     /// Time during which clients are active and faults happen.
     pub(crate) busy_ms: u64,
     pub(crate) faults: Faults,
     pub(crate) mutant: Option<Mutant>,
     pub(crate) trace: Trace,
+}
+
+/// Zones of the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Zones {
+    /// One to three zones, and now and then a node of an older version.
+    Any,
+    /// So many zones, over which the nodes are dealt in turn.
+    Exactly(usize),
 }
 
 /// Use of the events of a run.
@@ -51,6 +61,7 @@ pub(crate) enum Trace {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) mesh: Mesh<Number, Message>,
+    pub(crate) zone: Number,
     /// Nodes at the configured addresses.
     pub(crate) seeds: Vec<usize>,
     pub(crate) subscriptions: Subscriptions,
@@ -75,8 +86,8 @@ pub(crate) struct World {
     pub(crate) ledger: Ledger,
     /// Number of attempts to connect.
     dials: u32,
-    /// Bytes that all nodes have sent; `None` while nobody wants to know.
-    sent_bytes: Option<usize>,
+    /// Frames that all nodes have sent, each with sender and receiver; `None` while nobody wants to know.
+    pub(crate) sent: Option<Vec<(usize, usize, Wire)>>,
     /// Highest numbers that were sent, for the mutants.
     highest: BTreeMap<(usize, usize, u8), u64>,
     /// Hash of all events, which tells whether two runs are equal.
@@ -113,24 +124,31 @@ impl World {
             let other = if node == 0 { 1 } else { random.index(node) };
             std::iter::once(other).chain((0..random.index(3)).map(|_| random.index(count))).collect()
         };
+        let zones = 1 + random.below(3);
         let node = |node: usize| {
+            let zone = match plan.zones {
+                Zones::Exactly(zones) => Number((node % zones) as u64),
+                Zones::Any if random.once_in(10) => OLDER_VERSION,
+                Zones::Any => Number(random.below(zones)),
+            };
             let ahead_ms = if random.once_in(4) { random.below(1 << 40) } else { random.below(5_000) };
-            Node::new(now_ms, node, 1, seeds(node, &mut random), ahead_ms)
+            Node::new(now_ms, node, 1, seeds(node, &mut random), ahead_ms, zone)
         };
         let nodes = (0..count).map(node).collect();
         let network = Network::new(count, latency_ms);
         let ledger = Ledger::default();
         let highest = BTreeMap::new();
-        Self { seed, plan, random, now_ms, nodes, network, ledger, dials: 0, sent_bytes: None, highest, hash: 0 }
+        Self { seed, plan, random, now_ms, nodes, network, ledger, dials: 0, sent: None, highest, hash: 0 }
     }
 
     /// Returns the bytes per second that each node sends while nothing happens.
     pub(crate) fn idle_traffic(mut self) -> usize {
         const SECONDS: usize = 20;
         self.rest(HEAL_MS);
-        self.sent_bytes = Some(0);
+        self.sent = Some(Vec::new());
         self.rest(SECONDS as u64 * 1_000);
-        self.sent_bytes.unwrap_or(0) / self.nodes.len() / SECONDS
+        let bytes: usize = self.sent.iter().flatten().map(|(.., frame)| bytes_of(frame)).sum();
+        bytes / self.nodes.len() / SECONDS
     }
 
     /// Runs the whole scenario. Returns the hash of all events.
@@ -195,7 +213,7 @@ impl World {
     }
 
     /// Checks that all nodes are connected, have the same rows, and owe nothing to their clients.
-    fn check_rest(&self) -> Result<(), String> {
+    pub(crate) fn check_rest(&self) -> Result<(), String> {
         let that = |is_so: bool, why: std::fmt::Arguments<'_>| if is_so { Ok(()) } else { Err(why.to_string()) };
         for (at, node) in self.nodes.iter().enumerate() {
             let absent: Vec<_> = node.mesh.peers().filter(|(_, presence)| *presence != Presence::Steady).collect();
@@ -272,7 +290,7 @@ impl World {
         self.note(format_args!("publish {message:?} to {topic}"));
     }
 
-    fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         let nodes = &self.nodes;
         let now_ms = self.now_ms;
         let arriving = self.network.arriving(now_ms, |node| nodes[node].asleep_until_ms <= now_ms);
@@ -356,12 +374,8 @@ impl World {
         if is_passed_on && self.plan.faults != Faults::None && self.random.once_in(20) {
             return;
         }
-        if let Some(bytes) = &mut self.sent_bytes {
-            const RECORD_BYTES: usize = 22; // around the frames in TLS 1.3
-            let mut encoder = Encoder::default();
-            let before = encoder.len();
-            encoder.push(0, &frame);
-            *bytes += encoder.len() - before + RECORD_BYTES;
+        if let Some(sent) = &mut self.sent {
+            sent.push((from, self.network.other_end(end), frame.clone()));
         }
         // The encoding is part of one run in eight, because it takes most of the time.
         if self.seed.is_multiple_of(8) {
@@ -434,6 +448,14 @@ impl World {
     }
 }
 
+fn bytes_of(frame: &Wire) -> usize {
+    const RECORD_BYTES: usize = 22; // around the frames in TLS 1.3
+    let mut encoder = Encoder::default();
+    let before = encoder.len();
+    encoder.push(0, frame);
+    encoder.len() - before + RECORD_BYTES
+}
+
 fn over_the_wire(frame: &Wire) -> Wire {
     let mut encoder = Encoder::default();
     let mut bytes = Vec::new();
@@ -447,10 +469,11 @@ fn over_the_wire(frame: &Wire) -> Wire {
 }
 
 impl Node {
-    pub(crate) fn new(now_ms: u64, node: usize, term: u64, seeds: Vec<usize>, ahead_ms: u64) -> Self {
-        let mesh = Mesh::new(now_ms + ahead_ms, Origin { node: id_of(node), term }, Number(node as u64), seeds.len());
+    pub(crate) fn new(now_ms: u64, node: usize, term: u64, seeds: Vec<usize>, ahead_ms: u64, zone: Number) -> Self {
+        let mesh = Mesh::new(now_ms + ahead_ms, Origin { node: id_of(node), term }, zone, seeds.len());
         Self {
             mesh,
+            zone,
             seeds,
             subscriptions: BTreeMap::new(),
             published: 0,

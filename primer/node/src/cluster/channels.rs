@@ -3,6 +3,9 @@
 //! A request travels as a message without an audience, with the name of its channel as the topic. It therefore arrives
 //! once, and in order with the messages of its sender. The answer is the one byte that answers each message. A node
 //! that does not know a channel answers without a code, so that a new version can add channels.
+//!
+//! Rows take other ways, so a request can overtake them. A request that relies on a row first waits for
+//! [`Cluster::routes_known`].
 
 use std::{collections::BTreeMap, fmt::Debug, marker::PhantomData, sync::Arc};
 

@@ -95,9 +95,9 @@ pub struct Member {
     pub logs: Option<LogMember>,
 }
 
-/// Features of this version: 0 replicates sessions, 1 also queues, and 2 takes one message for several share groups.
-/// Two nodes use the features that both have.
-pub const FEATURE_LEVEL: u32 = 2;
+/// Features of this version: 0 replicates sessions, 1 also queues, 2 takes one message for several share groups, and 3
+/// passes on the rows and messages of other nodes. Two nodes use the features that both have.
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]
@@ -129,6 +129,13 @@ impl RowValue for Common {
 
     fn returns_groups(&self) -> bool {
         matches!(self, Self::Member(member) if member.level >= 2)
+    }
+
+    fn gossip_zone(&self) -> Option<&str> {
+        match self {
+            Self::Member(member) if member.level >= 3 => Some(&member.zone),
+            _ => None,
+        }
     }
 
     /// Each shared or keyed table counts by itself.

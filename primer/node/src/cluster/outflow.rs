@@ -142,7 +142,7 @@ impl Outflow {
         {
             return link.defer(frame, share.party, bytes);
         }
-        let may_be_lost = matches!(frame, Frame::Live(..) | Frame::Rows(_) | Frame::Relay { .. });
+        let may_be_lost = frame.is_live() || matches!(frame, Frame::Rows(_) | Frame::Relay { .. });
         if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {
             return live.is_none();
         }
@@ -189,6 +189,7 @@ impl Outflow {
 fn live_message(frame: &NodeFrame) -> Option<&Forwarded> {
     match frame {
         Frame::Live(_, forwarded) => Some(forwarded),
+        Frame::Multicast(multicast) => Some(&multicast.content),
         Frame::Relay { frame, .. } => live_message(frame),
         _ => None,
     }

@@ -17,6 +17,13 @@ fn replay(seed: u64, nodes: usize, workloads: &[Workload], faults: &[(Fault, usi
     assert!(violations.is_empty(), "{violations:?}");
 }
 
+/// Does the same with the whole schedule of a seed.
+#[track_caller]
+fn replay_seed(seed: u64) {
+    let violations = run(&Schedule::of(seed), Observers::default());
+    assert!(violations.is_empty(), "{violations:?}");
+}
+
 /// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
 #[test]
 fn a_group_waits_for_the_records_of_a_node_that_returns_from_an_old_image() {
@@ -226,7 +233,12 @@ fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
 /// Two other nodes held what node 2 had taken in the first split. The second split left it with the client alone.
 #[test]
 fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
-    let faults =
-        [(Fault::Split, 2, 900..2179), (Fault::ThinLinks(1250), 2, 2179..2429), (Fault::Split, 1, 2379..2593)];
+    let faults = [(Fault::Split, 2, 900..2179), (Fault::ThinLinks(1250), 2, 2179..2429), (Fault::Split, 1, 2379..2593)];
     replay(187_046, 4, &[Workload::Sessions, Workload::Bulk], &faults);
+}
+
+/// The will went to another node, and overtook the row that had released it on its way through a third one.
+#[test]
+fn a_refused_will_does_not_overtake_its_row() {
+    replay_seed(200_383);
 }

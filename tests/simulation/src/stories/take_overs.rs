@@ -76,6 +76,8 @@ fn single_faults_repeat_nothing_at_qos_2() {
             world.machines[at].process.as_mut().unwrap().wake_up();
             load.await_ready(world);
             returned.send(&wire::disconnect());
+            // The wills come 3 s after a restart. A node that dies while it publishes one may publish it again.
+            load.run(world, 4 * SECOND);
         }
         check(world, load);
     });

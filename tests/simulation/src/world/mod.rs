@@ -75,6 +75,8 @@ pub(crate) struct Observers {
 
 pub(crate) struct World {
     pub(crate) seed: u64,
+    /// Number of zones, over which the nodes are dealt in turn.
+    pub(crate) zones: usize,
     pub(crate) steps: u64,
     pub(crate) workloads: Workloads,
     /// Choices of a script.
@@ -98,6 +100,7 @@ impl World {
         let network = Network::new(Dice::new(seed, "network"), observers.trace.clone());
         let mut world = Self {
             seed,
+            zones: if seed % 4 == 3 { 2 } else { 1 },
             steps: 0,
             workloads,
             dice: Dice::new(seed, "script"),
@@ -194,6 +197,7 @@ impl World {
         let configuration = Configuration {
             node: cluster::ClusterOptions {
                 name: format!("node{at}"),
+                zone: format!("zone{}", at % self.zones),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
                 redundancy: cluster::Redundancy { short: machine.short, ..Default::default() },

@@ -1,0 +1,118 @@
+//! Messages that need no answer (QoS 0). A message for several nodes of another zone crosses to that zone once.
+//!
+//! All such messages for a zone go through one of its nodes, the *entry*, also those for a single node. Messages of one
+//! publisher would otherwise overtake each other. The entry is the first receiver in its zone, and stays until it falls
+//! silent or closes its connection. Messages that the former entry passes on after that are dropped if they are late.
+
+use std::collections::BTreeMap;
+
+use super::{Event, Mesh, Path, Value};
+use crate::{
+    feed::RowValue,
+    frame::{Frame, Multicast},
+    id::{NodeId, Origin},
+    routes::Audience,
+};
+
+impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
+    /// Sends a message to some nodes. Drops it for those to which there is no way.
+    pub(super) fn send_live(&mut self, receivers: BTreeMap<NodeId, Audience>, content: &C) {
+        let mut by_entry: BTreeMap<NodeId, Vec<(NodeId, Audience)>> = BTreeMap::new();
+        for (to, audience) in receivers {
+            if !self.is_in_other_zone(to) {
+                self.send_directly(to, audience, content.clone());
+            } else if let Some(entry) = self.entry_for(to) {
+                by_entry.entry(entry).or_default().push((to, audience));
+            } else {
+                self.tell(Event::Dropped(1));
+            }
+        }
+        for (entry, receivers) in by_entry {
+            self.multicasts += 1;
+            let multicast =
+                Multicast { from: self.origin, number: self.multicasts, receivers, content: content.clone() };
+            self.send(entry, Frame::Multicast(multicast));
+        }
+    }
+
+    /// Handles a frame for which [`Frame::is_live`] is true.
+    pub(super) fn on_live(&mut self, sender: Origin, frame: Frame<Value<V>, C>) {
+        match frame {
+            Frame::Live(audience, content) => {
+                self.tell(Event::Arrived { from: sender, number: None, audience, content });
+            }
+            Frame::Multicast(multicast) => self.on_multicast(sender.node, multicast),
+            _ => {}
+        }
+    }
+
+    fn on_multicast(&mut self, sender: NodeId, Multicast { from, number, receivers, content }: Multicast<C>) {
+        for (to, audience) in receivers {
+            let content = content.clone();
+            if to == self.origin.node && self.is_in_order(from, sender, number) {
+                self.tell(Event::Arrived { from, number: None, audience, content });
+            } else if sender == from.node && self.takes_multicast(to) {
+                let receivers = vec![(to, audience)];
+                self.send(to, Frame::Multicast(Multicast { from, number, receivers, content }));
+            } else {
+                self.tell(Event::Dropped(1));
+            }
+        }
+    }
+
+    /// Records the arrival of a message. Returns false if a later message has come by another way.
+    ///
+    /// On one way the numbers need not ascend, because the host lets the messages of a busy user wait for the others.
+    fn is_in_order(&mut self, from: Origin, sender: NodeId, number: u64) -> bool {
+        let Some(peer) = self.peers.get_mut(&from.node).filter(|peer| peer.life.term == from.term) else { return true };
+        let life = &mut peer.life;
+        let is_in_order = life.multicast_sender == Some(sender) || number > life.last_multicast;
+        if is_in_order {
+            life.multicast_sender = Some(sender);
+            life.last_multicast = number.max(life.last_multicast);
+        }
+        is_in_order
+    }
+
+    /// Returns true if a node is in another zone, and both nodes pass messages on.
+    fn is_in_other_zone(&self, node: NodeId) -> bool {
+        let zones = self.plumtree.zone_of(self.origin.node).zip(self.plumtree.zone_of(node));
+        zones.is_some_and(|(own, other)| own != other)
+    }
+
+    /// Returns the entry for a node of another zone; `None` if there is no way.
+    fn entry_for(&mut self, to: NodeId) -> Option<NodeId> {
+        let zone = self.plumtree.zone_of(to)?;
+        let is_fit = |entry: &NodeId| {
+            self.plumtree.contains(*entry)
+                && self.plumtree.zone_of(*entry) == Some(zone)
+                && self.takes_multicast(*entry)
+        };
+        if let Some(entry) = self.live_entries.get(zone).copied().filter(is_fit) {
+            return Some(entry);
+        }
+        if !self.takes_multicast(to) {
+            return None;
+        }
+        self.live_entries.insert(zone.to_owned(), to);
+        Some(to)
+    }
+
+    /// Returns true if a node has a path that passes a multicast. A relay of an older version drops that frame.
+    /// A plain frame over such a path would have no number, and could overtake a multicast unnoticed.
+    fn takes_multicast(&self, node: NodeId) -> bool {
+        match self.peers.get(&node).and_then(|peer| peer.sending) {
+            Some(Path::Direct(_)) => true,
+            Some(Path::Relay(through)) => self.plumtree.zone_of(through).is_some(),
+            None => false,
+        }
+    }
+
+    fn send_directly(&mut self, to: NodeId, audience: Audience, content: C) {
+        if self.peers.get(&to).is_some_and(|peer| peer.sending.is_some()) {
+            self.send(to, Frame::Live(audience, content));
+        } else {
+            self.tell(Event::Dropped(1));
+        }
+    }
+}
