@@ -10,7 +10,8 @@
 //! - An exchange whose message is done at another node continues with the PUBREL.
 //! - A former home reports its open packet identifiers as *orphans* until a later home has *settled* them. That home
 //!   sends a PUBREL for each identifier that it has not adopted. A follower reports orphans too, if a later connection
-//!   has begun without the exchanges that the follower had stored before its restart.
+//!   has begun without the exchanges that the follower had stored before its restart, or has got from a
+//!   home that may be gone.
 //!
 //! The host keeps the exchanges of the client's last connection at this node. The parameter `served_ms` is the claim of
 //! that connection, or 0 if there was none.
@@ -35,8 +36,8 @@ pub struct ExchangeReplica {
     /// Version of the last report of the local exchanges.
     version: u64,
     restored: Option<Restored>,
-    /// True while `later` is from the disk, so that the connection may have gone on unseen.
-    is_later_restored: bool,
+    /// True if the home of `later` may never report its orphans: `later` is from the disk, or that home may be gone.
+    is_later_in_doubt: bool,
     /// Packet identifiers of a connection at another node, which the next connection has not taken over.
     left_behind: BTreeSet<u32>,
     /// Lists of orphans that other nodes have reported, and that are not settled yet.
@@ -74,7 +75,7 @@ impl ExchangeReplica {
         // The last report of that millisecond may not have reached the disk.
         let version = version_at(stored_ms).saturating_sub(1);
         let restored = (served_ms > 0).then_some(Restored { claim_ms: served_ms, version });
-        let mut replica = Self { restored, is_later_restored: true, ..Self::default() };
+        let mut replica = Self { restored, is_later_in_doubt: true, ..Self::default() };
         match stored {
             Some(later) if later.claim_ms > served_ms => replica.later = Some(Box::new(later)),
             adopted => replica.resume(adopted.unwrap_or_default()),
@@ -95,6 +96,12 @@ impl ExchangeReplica {
         Some(Exchanges { claim_ms: served_ms, version: self.version, settled: self.settled.clone(), ..open })
     }
 
+    /// Records that the home of the known exchanges may be gone. The host calls this before [`learn`](Self::learn) if a
+    /// cut has just ended and a node is still missing.
+    pub const fn doubt_former_home(&mut self) {
+        self.is_later_in_doubt = true;
+    }
+
     /// Handles the exchanges in the report of another node.
     pub fn learn(&mut self, served_ms: u64, new: Exchanges) -> Learned<'_> {
         if let Some(restored) = &mut self.restored
@@ -112,8 +119,8 @@ impl ExchangeReplica {
         // Exchanges at QoS 1 change with each message, and their loss costs only a repetition.
         let replaces_stored = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
         let must_store = replaces_stored || new.has_exactly_once();
-        let was_restored = std::mem::take(&mut self.is_later_restored);
-        if let Some(earlier) = known.filter(|known| was_restored && known.claim_ms != new.claim_ms) {
+        let was_in_doubt = std::mem::take(&mut self.is_later_in_doubt);
+        if let Some(earlier) = known.filter(|known| was_in_doubt && known.claim_ms != new.claim_ms) {
             self.left_behind.extend(not_taken_over(earlier, &new));
         }
         let later = self.later.insert(Box::new(new));

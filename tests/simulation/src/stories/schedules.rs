@@ -237,6 +237,12 @@ fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
     replay(187_046, 4, &[Workload::Sessions, Workload::Bulk], &faults);
 }
 
+/// The client changed sides before its PUBREL. Its former home died, and the follower forgot the exchange in the merge.
+#[test]
+fn a_follower_reports_the_exchanges_of_a_home_that_has_died_in_a_cut() {
+    replay_seed(200_470);
+}
+
 /// The will went to another node, and overtook the row that had released it on its way through a third one.
 #[test]
 fn a_refused_will_does_not_overtake_its_row() {

@@ -72,6 +72,10 @@ impl SessionState {
     pub(crate) fn learn_exchanges(&mut self, hub: &Hub, new: Exchanges) -> bool {
         let Some(replica) = &mut self.replica else { return false };
         let before = replica.exchanges.left_behind();
+        let membership = hub.replication.membership();
+        if membership.lacks_members() && membership.is_healing(hub.plane.clock.now_ms()) {
+            replica.exchanges.doubt_former_home();
+        }
         match (replica.exchanges.learn(replica.note.served_ms, new), &mut self.durable) {
             (Learned::Own(told), _) => self.recover_exchanges(hub, &told),
             (Learned::Store(later), Some(durable)) => {
