@@ -2,12 +2,7 @@
 
 use std::{fs, path::Path};
 
-/// Returns the name of this machine.
-#[must_use]
-pub fn host_name() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
-}
+use primer::system::host_name;
 
 /// Returns a text that tells this broker from a clone of the data: the name of the machine, the address of the first
 /// network adapter, and the path of the data directory.

@@ -15,7 +15,7 @@ use primer_core::address::REPLY;
 use crate::{
     calls,
     cluster::{
-        Arrived, Cluster, ClusterOptions, NodeId, Stamp, Transport,
+        Arrived, Cluster, ClusterOptions, NodeId, OWN_TABLE, Stamp, Transport,
         content::{KEYED, TABLES},
         host::{Departure, Host},
     },
@@ -27,10 +27,6 @@ use crate::{
     node::Node,
     queue::cluster::replicator,
 };
-
-/// Table of the node with the state of the cluster that outlives the process. The key `term` has the number of the
-/// last start (u64, little-endian). The broker adds its private key and its invitation.
-const TABLE: &str = "$cluster";
 
 impl Node {
     /// Joins a cluster. Call this once, after the start of the node and before its first subscription.
@@ -116,7 +112,7 @@ impl Node {
 
     /// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
     fn next_term(&self) -> u64 {
-        let table = self.table(TABLE);
+        let table = self.table(OWN_TABLE);
         let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
         let term = self.inner.clock.start_number(last);
         // The row becomes durable before the first connection.
@@ -140,7 +136,7 @@ impl Node {
     /// Makes rows of the stamps that older versions have stored: under `c/TABLE/KEY`, with a 1 behind for a deletion.
     fn convert_older_stamps(&self, cluster: &Cluster, table: &str, own: &BTreeMap<String, Vec<u8>>) {
         let prefix = format!("c/{table}/");
-        let notes = self.table(TABLE);
+        let notes = self.table(OWN_TABLE);
         for (name, note) in notes.entries(&prefix) {
             let Some((key, (stamp, flag))) = name.strip_prefix(&prefix).zip(Stamp::read(&note)) else { continue };
             match own.get(key) {

@@ -39,6 +39,8 @@ mod subscription;
 pub mod system;
 mod table;
 mod table_name;
+#[cfg(feature = "cluster")]
+pub mod tls;
 mod transaction;
 mod watched;
 

@@ -84,6 +84,13 @@ pub fn fill_secret(bytes: &mut [u8]) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the name of this machine.
+#[must_use]
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
+}
+
 /// Returns a hasher with a random key, for hashes that influence what the node does, such as the order of a table.
 #[must_use]
 pub fn hash_state() -> HashState {

@@ -21,10 +21,11 @@ use std::sync::{Arc, Weak};
 use primer::{
     cluster::{Cluster, NodeId, Peer, Presence, SILENT_MS, Skew},
     face::{Carrying, Commands, Fields},
+    tls,
 };
 use serde_json::{Value, json};
 
-use super::{Invitation, Secret, keyring, questions, sessions::leaving};
+use super::{Invitation, Secret, questions, sessions::leaving};
 use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
 
 /// Handler of the commands.
@@ -149,7 +150,7 @@ fn new_secret() -> Result<Secret, &'static str> {
 
 /// Returns the line that starts another node.
 fn invite(hub: &Hub) -> Result<Value, String> {
-    let secret = keyring::newest(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
+    let secret = tls::newest_secret(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
     let invitation = Invitation { secret, seeds: vec![super::own_address(hub)] };
     Ok(json!({"join": invitation.to_string(), "is_kept": super::is_kept(hub)}))
 }
@@ -184,7 +185,7 @@ async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
 async fn rotate(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
     let node = &hub.plane.node;
     let given = super::invitation(hub).ok_or(ALONE)?.secret;
-    keyring::rotate(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
+    tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
     if let Some(known) = cluster.routes_known() {
         // A node that does not answer gets the secret when it returns.
         let _ = known.wait().await;

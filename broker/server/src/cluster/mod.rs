@@ -1,4 +1,4 @@
-//! The broker as a node of a cluster: encrypted connections to the other nodes, and delivery of their messages.
+//! The broker as a node of a cluster: joining, leaving, and delivery of the messages of other nodes.
 //!
 //! `publish/pipeline.rs` sends messages to the other nodes, as one destination of a publish. `session/subscribe.rs`
 //! tells them about subscriptions.
@@ -8,10 +8,7 @@ pub(crate) mod client_ids;
 pub(crate) mod commands;
 mod corrections;
 mod delayed;
-mod invitation;
 mod kept_wills;
-mod keyring;
-mod keys;
 pub(crate) mod older_rows;
 pub(crate) mod options;
 mod packet_ids;
@@ -21,39 +18,26 @@ pub(crate) mod replication;
 pub(crate) mod retained;
 pub(crate) mod retained_notes;
 pub(crate) mod sessions;
-mod transport;
 
-use std::{
-    io,
-    sync::{Arc, Weak},
-};
+use std::{io, sync::Arc};
 
 use primer::{
-    cluster::{Cluster, Request, Responder, Transport},
+    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport},
     face::name,
+    tls::{self, KEY_ENTRY, TlsTransport},
 };
 use serde_json::{Value, json};
 
-use self::{
-    keyring::Keyring,
-    keys::NodeKey,
-    questions::{MayStop, Readiness},
-    transport::TlsTransport,
-};
-use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
+use self::questions::{MayStop, Readiness};
+use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored};
 
 pub(crate) use self::arrivals::deliver;
-pub use self::{
-    invitation::{Invitation, NoInvitation, is_host},
-    keys::{SECRET_CHARS_MIN, Secret, ShortSecret},
-    options::{CLUSTER_PORT, ClusterOptions},
+pub use self::options::ClusterOptions;
+pub use primer::{
+    system::host_name,
+    tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
 };
-pub use crate::host::host_name;
 
-/// Table of the node with the state of the cluster.
-const TABLE: &str = "$cluster";
-/// Key of the node's private key.
-const KEY: &str = "key";
 /// Key of the invitation, if the cluster was created or joined while the broker was running.
 const INVITATION: &str = "join";
 /// Key that only the node has that has created the cluster.
@@ -62,7 +46,7 @@ const CREATED: &str = "created";
 /// Returns true for a table with the identity of a node, the secret of its cluster, or the other members.
 #[must_use]
 pub fn is_membership_table(name: &str) -> bool {
-    name.strip_prefix(TABLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    name.strip_prefix(OWN_TABLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 /// Returns the invitation from the options, or from an earlier command.
@@ -72,13 +56,13 @@ pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
         let seeds = if options.node.seeds.is_empty() { vec![own_address(hub)] } else { options.node.seeds.clone() };
         return Some(Invitation { secret: secret.clone(), seeds });
     }
-    let saved = hub.plane.node.table(TABLE).get(INVITATION)?;
+    let saved = hub.plane.node.table(OWN_TABLE).get(INVITATION)?;
     std::str::from_utf8(&saved).ok()?.parse().ok()
 }
 
 fn own_address(hub: &Hub) -> String {
     let advertised = hub.options.cluster.node.addresses.first().cloned();
-    advertised.unwrap_or_else(|| invitation::own_address(hub.options.cluster.bind))
+    advertised.unwrap_or_else(|| tls::own_address(hub.options.cluster.bind))
 }
 
 /// Returns true if the broker is in the cluster after its next start as well.
@@ -127,13 +111,13 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
         None => announced(listen(hub, &invitation)?),
     };
     prepare(hub, &invitation, transport);
-    if keyring::newest(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
+    if tls::newest_secret(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
         tracing::warn!("The secret of this cluster is a published example: run `primer cluster rotate`");
     }
     if hub.options.cluster.is_remembered {
         let text = invitation.to_string();
         // The next commit makes the row durable.
-        let _ = hub.plane.node.table(TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
+        let _ = hub.plane.node.table(OWN_TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
     }
     Ok(())
 }
@@ -148,20 +132,16 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 }
 
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
-    let table = hub.plane.node.table(TABLE);
-    let key = match table.get(KEY).and_then(|bytes| NodeKey::read(&bytes)) {
-        Some(known) => known,
-        None => {
-            let bytes = NodeKey::generate().ok_or_else(|| io::Error::other("the system gives no random bytes"))?;
-            // The next commit makes the row durable.
-            let _ = table.set(KEY, Some(&bytes)).map_err(io::Error::other)?;
-            NodeKey::read(&bytes).ok_or_else(|| io::Error::other("the new key cannot be used"))?
+    let weak = hub.me().as_ref().map(Arc::downgrade).unwrap_or_default();
+    let audit = move |node, from, is_proven| {
+        let Some(hub) = weak.upgrade() else { return };
+        if is_proven {
+            hub.audit_node(AuditKind::SignIn, node, from, "is new to the cluster, and knows its secret");
+        } else {
+            hub.audit_node(AuditKind::Refusal, node, from, "does not know the secret of the cluster");
         }
     };
-    keyring::forget_others(&hub.plane.node, &invitation.secret).map_err(io::Error::other)?;
-    let keyring =
-        Keyring { given: invitation.secret.clone(), hub: hub.me().as_ref().map_or_else(Weak::new, Arc::downgrade) };
-    TlsTransport::listen(hub.options.cluster.bind, key, keyring)
+    TlsTransport::listen(&hub.plane.node, hub.options.cluster.bind, invitation.secret.clone(), Box::new(audit))
 }
 
 /// Logs the address of a transport that the node is going to use.
@@ -176,7 +156,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) ->
     if node.is_witness {
         tracing::info!("This node is a witness: it votes about logs, and takes no messages");
     }
-    let table = hub.plane.node.table(TABLE);
+    let table = hub.plane.node.table(OWN_TABLE);
     node.is_first = if options.secret.is_some() { node.seeds.is_empty() } else { table.get(CREATED).is_some() };
     node.seeds.clone_from(&invitation.seeds);
     if node.name.is_empty() {
@@ -191,7 +171,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) ->
 /// with this node. If no seed answers, nothing has changed.
 async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
     let transport = listen_now(hub, invitation)?;
-    let table = hub.plane.node.table(TABLE);
+    let table = hub.plane.node.table(OWN_TABLE);
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
         known.seeds = vec![own_address(hub)];
@@ -237,7 +217,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     hub.plane.node.run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
     let saved = Some(invitation.to_string()).filter(|_| hub.options.cluster.secret.is_none());
-    let table = hub.plane.node.table(TABLE);
+    let table = hub.plane.node.table(OWN_TABLE);
     let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
     let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";
     if receipt.durable().await { Ok(()) } else { Err(why.to_owned()) }
@@ -257,8 +237,8 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
     }
     sessions::leaving::set_draining(hub, false);
     sessions::leaving::forget_all(hub);
-    let table = hub.plane.node.table(TABLE);
-    for key in [INVITATION, KEY, CREATED] {
+    let table = hub.plane.node.table(OWN_TABLE);
+    for key in [INVITATION, KEY_ENTRY, CREATED] {
         let receipt = table.set(key, None).map_err(|error| error.to_string())?;
         if !receipt.durable().await {
             return Err("this broker has left, but the disk did not store that: check the disk, and run \

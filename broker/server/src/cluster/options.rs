@@ -5,13 +5,11 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{CopySync, LOST_MS, Short};
+use primer::{
+    cluster::{CopySync, LOST_MS, Short},
+    tls::{CLUSTER_PORT, Secret},
+};
 use primer_core::topic;
-
-use super::keys::Secret;
-
-/// Port for connections between nodes.
-pub const CLUSTER_PORT: u16 = 7883;
 
 /// Options of a broker in a cluster.
 #[derive(Debug, Clone)]

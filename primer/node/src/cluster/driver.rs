@@ -36,7 +36,7 @@ const DIALS_MAX: usize = 4;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the tasks when `is_numbered` ends. They end with the node.
 pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + Send + 'static) {

@@ -55,6 +55,8 @@ pub use primer_mesh::{
 };
 
 pub(crate) use self::channels::Encoded;
+#[cfg(feature = "cluster")]
+pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
     channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
@@ -65,6 +67,10 @@ pub use self::{
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
+
+/// Table with the part of a node in its cluster that outlives the process. The entry `term` has the number of the last
+/// start (u64, little-endian). The transport adds the node's private key, and a broker its invitation.
+pub const OWN_TABLE: &str = "$cluster";
 
 /// Settings of a node in a cluster.
 #[derive(Debug, Clone, Default)]

@@ -10,7 +10,6 @@
 
 use std::{fmt, sync::Arc};
 
-use primer::cluster::NodeId;
 use ring::{
     digest, hmac,
     rand::SystemRandom,
@@ -31,6 +30,8 @@ use rustls::{
     sign::CertifiedKey,
     version::TLS13,
 };
+
+use crate::cluster::NodeId;
 
 /// Maximum size of a TLS record, in bytes. Only whole records are signs of life; 4 KiB take 0.25 s at 128 kbit/s.
 const RECORD_BYTES_MAX: usize = 4 << 10;
@@ -81,7 +82,7 @@ impl Secret {
     pub fn generate() -> std::io::Result<Self> {
         const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         let mut bytes = [0; 26];
-        primer::system::fill_secret(&mut bytes)?;
+        crate::system::fill_secret(&mut bytes)?;
         Ok(Self(bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()))
     }
 

@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{NodeId, Opening, PeerStream, Transport};
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::{
@@ -21,11 +20,19 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{
-    keyring::Keyring,
+    keyring::{self, Audit, Keyring},
     keys::{NodeKey, PROOF_BYTES, Secret, binding_of, node_of},
-    options::CLUSTER_PORT,
 };
-use crate::limits::ACCEPT_PAUSE;
+use crate::{
+    cluster::{ACCEPT_PAUSE, NodeId, OWN_TABLE, Opening, PeerStream, Transport},
+    node::Node,
+};
+
+/// Port for connections between nodes.
+pub const CLUSTER_PORT: u16 = 7883;
+
+/// Entry of the node's private key in the table [`OWN_TABLE`]. Without it, the node starts as a new member.
+pub const KEY_ENTRY: &str = "key";
 
 /// Maximum number of handshakes at the same time. Above this number, a new connection ends the oldest handshake, so
 /// that idle connections of strangers do not keep the nodes out.
@@ -47,7 +54,7 @@ const ACCEPTED_MAX: usize = 16;
 
 /// Encrypted connections of one node.
 #[derive(Debug)]
-pub(super) struct TlsTransport {
+pub struct TlsTransport {
     ends: Arc<Ends>,
     accepted: Mutex<mpsc::Receiver<PeerStream>>,
     listening: JoinHandle<()>,
@@ -63,8 +70,21 @@ struct Ends {
 }
 
 impl TlsTransport {
-    /// Listens on an address. The task runs until the transport is dropped.
-    pub(super) fn listen(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {
+    /// Listens on an address with the key of a node, which is created at the first call. The task runs until the
+    /// transport is dropped.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound, or if the system gives no random bytes for a key.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn listen(node: &Node, address: SocketAddr, secret: Secret, audit: Audit) -> io::Result<Self> {
+        let key = key_of(node)?;
+        keyring::forget_others(node, &secret).map_err(io::Error::other)?;
+        Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.inner), audit })
+    }
+
+    fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind(address).or_else(|error| match address {
             // A machine without IPv6.
             SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
@@ -84,7 +104,7 @@ impl TlsTransport {
     ///
     /// # Errors
     /// Returns a sentence for people about the last address.
-    pub(super) async fn find_any(&self, addresses: &[String]) -> Result<(), String> {
+    pub async fn find_any(&self, addresses: &[String]) -> Result<(), String> {
         let mut last = String::new();
         for address in addresses {
             let why = match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
@@ -99,7 +119,7 @@ impl TlsTransport {
     }
 
     /// Returns the refusal of the secret, if any node answers and none takes it.
-    pub(super) async fn find_refusal(&self, addresses: &[String]) -> Option<io::Error> {
+    pub async fn find_refusal(&self, addresses: &[String]) -> Option<io::Error> {
         let mut refusal = None;
         for address in addresses {
             match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
@@ -112,7 +132,8 @@ impl TlsTransport {
     }
 
     /// Returns the address on which the node listens.
-    pub(super) fn address(&self) -> SocketAddr {
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
         self.ends.at
     }
 }
@@ -149,6 +170,18 @@ impl Transport for TlsTransport {
             }
         })
     }
+}
+
+/// Returns the key of a node, and creates it if the node has none.
+fn key_of(node: &Node) -> io::Result<NodeKey> {
+    let table = node.table(OWN_TABLE);
+    if let Some(known) = table.get(KEY_ENTRY).and_then(|bytes| NodeKey::read(&bytes)) {
+        return Ok(known);
+    }
+    let bytes = NodeKey::generate().ok_or_else(|| io::Error::other("the system gives no random bytes"))?;
+    // The next commit makes the row durable.
+    let _ = table.set(KEY_ENTRY, Some(&bytes)).map_err(io::Error::other)?;
+    NodeKey::read(&bytes).ok_or_else(|| io::Error::other("the new key cannot be used"))
 }
 
 async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<PeerStream>) {
@@ -291,8 +324,9 @@ mod tests {
 
     fn start(secret: &str) -> TlsTransport {
         let key = NodeKey::read(&NodeKey::generate().unwrap()).unwrap();
-        let keyring = Keyring { given: Secret::new(secret).unwrap(), hub: std::sync::Weak::new() };
-        TlsTransport::listen("127.0.0.1:0".parse().unwrap(), key, keyring).unwrap()
+        let given = Secret::new(secret).unwrap();
+        let keyring = Keyring { given, node: std::sync::Weak::new(), audit: Box::new(|_, _, _| ()) };
+        TlsTransport::bind("127.0.0.1:0".parse().unwrap(), key, keyring).unwrap()
     }
 
     #[tokio::test]

@@ -3,44 +3,53 @@
 //! A rotation puts a new secret into a shared table, beside the former ones. A node that was off knows only a
 //! former secret, so members may still prove one of these. Their keys identify them. All other nodes need the newest.
 
-use std::{net::IpAddr, sync::Weak};
-
-use primer::{Node, cluster::NodeId, error::TableError};
+use std::{fmt, net::IpAddr, sync::Weak};
 
 use super::keys::Secret;
-use crate::{hub::Hub, inspect::model::AuditKind};
+use crate::{cluster::NodeId, inner::Inner, node::Node, table::TableError};
 
 /// Shared table of the secrets, each under its number and the node that has made it. The rotations on two sides of a
 /// cut therefore both stay, and all nodes agree on the newest.
 const TABLE: &str = "$cluster-secrets";
 
+/// Function that hears of each node that is no member, after the node has given its proof of a secret. The arguments
+/// are the node, its address, and true if the proof holds.
+pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool) + Send + Sync>;
+
 /// Secrets that a node accepts.
-#[derive(Debug)]
 pub(super) struct Keyring {
     /// Secret from the configuration or from the invitation.
     pub(super) given: Secret,
-    pub(super) hub: Weak<Hub>,
+    pub(super) node: Weak<Inner>,
+    pub(super) audit: Audit,
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Keyring")
+    }
 }
 
 impl Keyring {
     /// Returns the secrets that count for a connection with `other`, the newest first.
     pub(super) fn secrets_for(&self, other: NodeId) -> Vec<Secret> {
-        let Some(hub) = self.hub.upgrade() else { return vec![self.given.clone()] };
-        let mut secrets = history(&hub.plane.node, &self.given);
-        if !is_member(&hub.plane.node, other) {
+        let Some(node) = self.node() else { return vec![self.given.clone()] };
+        let mut secrets = history(&node, &self.given);
+        if !is_member(&node, other) {
             secrets.truncate(1);
         }
         secrets
     }
 
-    /// Adds a node that is no member to the audit trail, after it has given its proof of a secret.
+    /// Reports a node to the [`Audit`], unless it is a member.
     pub(super) fn audit(&self, other: NodeId, from: IpAddr, is_proven: bool) {
-        let Some(hub) = self.hub.upgrade().filter(|hub| !is_member(&hub.plane.node, other)) else { return };
-        if is_proven {
-            hub.audit_node(AuditKind::SignIn, other, from, "is new to the cluster, and knows its secret");
-        } else {
-            hub.audit_node(AuditKind::Refusal, other, from, "does not know the secret of the cluster");
+        if self.node().is_some_and(|node| !is_member(&node, other)) {
+            (self.audit)(other, from, is_proven);
         }
+    }
+
+    fn node(&self) -> Option<Node> {
+        self.node.upgrade().map(|inner| Node { inner })
     }
 }
 
@@ -59,13 +68,17 @@ fn history(node: &Node, given: &Secret) -> Vec<Secret> {
     secrets
 }
 
-/// Returns the secret with which a new node joins.
-pub(super) fn newest(node: &Node, given: &Secret) -> Secret {
+/// Returns the secret with which a new node joins. `given` is the secret with which this node has joined.
+#[must_use]
+pub fn newest_secret(node: &Node, given: &Secret) -> Secret {
     history(node, given).swap_remove(0)
 }
 
-/// Makes `new` the secret of all nodes.
-pub(super) fn rotate(node: &Node, own: NodeId, given: &Secret, new: &Secret) -> Result<(), TableError> {
+/// Makes `new` the secret of all nodes. `own` is the identifier of this node.
+///
+/// # Errors
+/// Fails if the table of the secrets is full.
+pub fn rotate_secret(node: &Node, own: NodeId, given: &Secret, new: &Secret) -> Result<(), TableError> {
     let former = history(node, given);
     let table = node.shared_table(TABLE);
     let add =

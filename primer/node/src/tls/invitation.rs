@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     keys::{SECRET_CHARS_MIN, Secret},
-    options::CLUSTER_PORT,
+    transport::CLUSTER_PORT,
 };
 
 /// Secret of a cluster, and addresses of its nodes.
@@ -52,13 +52,14 @@ pub fn is_host(text: &str) -> bool {
 }
 
 /// Returns the address at which other machines most likely reach this one.
-pub(super) fn own_address(listening: SocketAddr) -> String {
+#[must_use]
+pub fn own_address(listening: SocketAddr) -> String {
     let ip = if listening.ip().is_unspecified() { outgoing_ip() } else { Some(listening.ip()) };
     let port = listening.port();
     match ip {
         Some(ip) if port == CLUSTER_PORT => ip.to_string(),
         Some(ip) => SocketAddr::new(ip, port).to_string(),
-        None => format!("{}:{port}", crate::host::host_name()),
+        None => format!("{}:{port}", crate::system::host_name()),
     }
 }
 

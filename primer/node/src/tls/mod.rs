@@ -1,0 +1,17 @@
+//! Encrypted connections between the nodes of a cluster: the [`Transport`](crate::cluster::Transport) that
+//! [`Builder::join`](crate::Builder::join) and `primer serve` use. Needs the feature `cluster`.
+//!
+//! A node is known by its key, and proves that it belongs to the cluster with the [`Secret`] of an [`Invitation`].
+//! `docs/protocol.md` describes the handshake.
+
+mod invitation;
+mod keyring;
+mod keys;
+mod transport;
+
+pub use self::{
+    invitation::{Invitation, NoInvitation, is_host, own_address},
+    keyring::{Audit, newest_secret, rotate_secret},
+    keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
+    transport::{CLUSTER_PORT, KEY_ENTRY, TlsTransport},
+};
