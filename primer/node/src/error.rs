@@ -4,10 +4,10 @@
 pub use primer_core::commit::Refused;
 
 pub use crate::{
+    builder::StartError,
     calls::CallError,
     definition::DefinitionError,
     message::MessageError,
-    node::StartError,
     publish::PublishError,
     queue::{LeaseOver, PushError, QueueError},
     subscription::FilterError,

@@ -4,6 +4,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod budget;
+mod builder;
 mod calls;
 mod clock;
 pub mod cluster;
@@ -50,11 +51,12 @@ pub use primer_core::queue::{GroupOptions, Mode, Order};
 #[doc(inline)]
 pub use self::journal::Options as StoreOptions;
 pub use self::{
+    builder::Builder,
     common_values::CommonValues,
     definition::{Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,
-    node::{Builder, Node},
+    node::Node,
     queue::{
         Browse, BrowseFrom, ConsumeOptions, Consumer, DEFAULT_GROUP, DeadLetter, Delivery, Envelope, Group, Publisher,
         Queue, Receipt, Settled,

@@ -1,0 +1,155 @@
+//! Start of a node: the [`Builder`], and the opening of the data directory.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use crate::{
+    definition::Definition,
+    journal::{self, Disk, Folder, FolderError, Journal, OpenError},
+    node::Node,
+    queue::{FoundQueues, QueueError},
+};
+
+/// Error of a node that did not start. Nothing is left running.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// The store in the data directory does not open.
+    #[error("cannot open the data directory {}", directory.display())]
+    Store {
+        /// The data directory.
+        directory: PathBuf,
+        /// The cause.
+        source: OpenError,
+    },
+    /// A queue definition is invalid.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
+    /// The thread that opened the store ended early.
+    #[error("the data directory was not opened: {0}")]
+    Opening(String),
+}
+
+#[derive(Debug)]
+enum Data {
+    Folder(PathBuf),
+    Disk(Arc<dyn Disk>),
+}
+
+/// Settings of a node before its start, made by [`Node::builder`].
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use primer::{Definition, Full, Node};
+/// let small = Definition { messages_max: 1000, overflow: Full::DeadLetter, ..Definition::default() };
+/// let node = Node::builder().memory_limit(64 << 20).queue("plant/+/alarms", small).start().await?;
+/// assert_eq!(node.queue("plant/7/alarms")?.definition().messages_max, 1000);
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Default)]
+pub struct Builder {
+    data: Option<Data>,
+    store: journal::Options,
+    memory_bytes_max: Option<usize>,
+    queues: Vec<(String, Definition)>,
+}
+
+impl Builder {
+    /// Stores queues in this directory, so that they survive restarts. Creates the directory if it is missing. By
+    /// default all queues are in memory only.
+    #[must_use]
+    pub fn data_dir(mut self, directory: impl AsRef<Path>) -> Self {
+        self.data = Some(Data::Folder(directory.as_ref().to_owned()));
+        self
+    }
+
+    /// Stores queues on a [`Disk`] that the program implements, such as a simulated disk for tests.
+    #[must_use]
+    pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
+        self.data = Some(Data::Disk(disk));
+        self
+    }
+
+    /// Sets the options of the durable store: its disk budget, and when an acknowledgement may be given.
+    #[must_use]
+    pub fn store(mut self, options: journal::Options) -> Self {
+        self.store = options;
+        self
+    }
+
+    /// Sets the number of bytes of memory that all queues may take together. Default: 1 GiB.
+    #[must_use]
+    pub const fn memory_limit(mut self, bytes: usize) -> Self {
+        self.memory_bytes_max = Some(bytes);
+        self
+    }
+
+    /// Defines the queues whose names match a pattern, such as `jobs`, `plant/+/alarms` or `plant/#`. The most specific
+    /// matching pattern applies. A pattern without wildcards creates its queue when the node starts.
+    #[must_use]
+    pub fn queue(mut self, pattern: impl Into<String>, definition: Definition) -> Self {
+        self.queues.push((pattern.into(), definition));
+        self
+    }
+
+    /// Starts the node on the current tokio runtime.
+    ///
+    /// # Errors
+    /// Fails if a definition is invalid or the data directory does not open.
+    ///
+    /// # Panics
+    /// Panics when called outside of a tokio runtime.
+    pub async fn start(self) -> Result<Node, StartError> {
+        let node = Node::still(self.memory_bytes_max.unwrap_or(1 << 30));
+        for (pattern, definition) in self.queues {
+            node.define(&pattern, definition)?;
+        }
+        if let Some(data) = self.data {
+            let opening = node.clone();
+            let store = self.store;
+            let opened = crate::system::spawn_blocking(move || opening.open(data, store));
+            opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
+        }
+        node.run()?;
+        Ok(node)
+    }
+}
+
+impl Node {
+    /// Returns a builder with default settings.
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    fn open(&self, data: Data, store: journal::Options) -> Result<(), StartError> {
+        let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
+            Data::Folder(directory) => (Folder::take_as_it_is(&directory, None)?, directory),
+            Data::Disk(disk) => (disk, PathBuf::new()),
+        };
+        let clock = &self.inner.clock;
+        let mut found = FoundQueues::default();
+        let opened = Journal::open(disk, store, clock, &mut |state, stored| {
+            found.take(clock, state, &stored);
+        });
+        let (journal, state, report) =
+            opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
+        self.inner.keep_in(journal);
+        self.restore(found, &state);
+        let directory = directory.display();
+        let messages = report.messages;
+        let queues = self.inner.registry.all().len();
+        tracing::info!(%directory, queues, messages, was_unclean = report.was_unclean, "the data directory is open");
+        if report.files_damaged() > 0 || report.damaged > 0 {
+            let missing = &report.missing;
+            let set_aside = report.set_aside.len();
+            tracing::error!(%directory, ?missing, set_aside, damaged_messages = report.damaged, "messages may be lost");
+        }
+        Ok(())
+    }
+}
