@@ -229,7 +229,7 @@ impl Supervisor {
     /// Ends the pause of the elected node after a split, in which the other side has taken the session at the remote.
     fn retry_after_heal(&mut self) {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return };
-        let nodes = cluster.peers().into_iter().filter(Peer::is_steady).count();
+        let nodes = cluster.brokers().into_iter().filter(Peer::is_steady).count();
         let now = Instant::now();
         if nodes > std::mem::replace(&mut self.nodes, nodes) {
             self.retries_at = HEAL_RETRIES.map(|delay| now + delay).into();

@@ -1,12 +1,13 @@
 //! Example programs that embed Primer. Each program is a file in `src/bin`:
 //!
 //! - `jobs`: a work queue for a pool of workers, with fire-and-forget jobs and a job that returns a result;
+//! - `cluster`: three processes that share a queue and a log, and go on when one of them is killed;
 //! - `pubsub`: topics, wildcards, and a queue that records every message;
 //! - `chat`: a chat server on TCP that shows the latest lines to new guests;
 //! - `iot`: a gateway that receives readings from devices over MQTT and handles them in the program;
 //! - `postgres`, `kafka`: gateways that acknowledge a batch of readings only after PostgreSQL or Kafka has the batch.
 //!
-//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run the first four. The last two need
+//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run the first five. The last two need
 //! a server, and the feature of the same name.
 //!
 //! The folder `workers` has workers of a queue for other people's clients: Python, JavaScript and Node-RED.

@@ -103,3 +103,9 @@ fn a_gateway_handles_what_devices_send() {
     late.subscribe("alarms/+", 0);
     assert!(late.recv().retain);
 }
+
+#[test]
+fn three_processes_finish_all_jobs_although_one_is_killed() {
+    let says = output(env!("CARGO_BIN_EXE_cluster"));
+    assert_eq!(says, "killed a worker after 50 jobs\nall 100 jobs are done\n");
+}

@@ -80,7 +80,11 @@ pub(crate) struct Memory {
 
 /// Returns true if a node does not answer. That node may run the bridge too, with the same session at the remote.
 fn is_split(bridge: &Bridge) -> bool {
-    bridge.broker.node().cluster().is_some_and(|cluster| !cluster.peers().iter().all(primer::cluster::Peer::is_steady))
+    bridge
+        .broker
+        .node()
+        .cluster()
+        .is_some_and(|cluster| !cluster.brokers().iter().all(primer::cluster::Peer::is_steady))
 }
 
 /// Reason for the end of a link.

@@ -463,8 +463,7 @@ pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
 /// is due.
 #[must_use]
 pub fn delayed_note(qos: QoS, retain: bool, due_unix_ms: u64, identity: Option<&Identity>) -> Vec<u8> {
-    let mut note = vec![qos as u8 | if retain { RETAIN } else { 0 }];
-    note.extend_from_slice(&due_unix_ms.to_le_bytes());
+    let mut note = primer::face::delayed_note(qos as u8, retain, due_unix_ms);
     if let Some(identity) = identity {
         note.extend_from_slice(&self::identity(identity));
     }

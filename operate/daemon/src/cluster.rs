@@ -224,7 +224,7 @@ fn status(data: &Value) -> String {
             ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
             (state, ..) => state.to_owned(),
         };
-        for flag in ["witness", "draining", "full", "unwritable", "unsteady", "slow"]
+        for flag in ["witness", "program", "draining", "full", "unwritable", "unsteady", "slow"]
             .into_iter()
             .filter(|flag| node["state"] != "lost" && node[format!("is_{flag}")] == true)
         {

@@ -45,12 +45,22 @@ pub struct ObservedMember {
     pub is_slow: bool,
     /// True if the node only votes, and has no clients.
     pub is_witness: bool,
+    /// True for a program without a broker, which takes no part in sessions.
+    pub is_program: bool,
     /// True if the version of the node replicates queues.
     pub has_queues: bool,
     /// True if sessions at the node may belong to users.
     pub has_users: bool,
     /// Part of the node in logs; `None` until its life is durable, and for an older version.
     pub logs: Option<LogMember>,
+}
+
+impl ObservedMember {
+    /// Returns true for a broker to which clients can connect.
+    #[must_use]
+    pub const fn has_clients(&self) -> bool {
+        !self.is_witness && !self.is_program
+    }
 }
 
 /// View of the cluster, with its recent history.
@@ -126,7 +136,7 @@ impl Membership {
         }
         self.is_leaving = observation.is_leaving;
         self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
-        self.lacks_news = *has_backlog || members.iter().any(|member| !member.is_steady && !member.is_witness);
+        self.lacks_news = *has_backlog || self.lacks_brokers();
         let may_deal = |member: &&ObservedMember| !member.is_witness && !member.candidate.is_draining;
         self.absent_dealers = members.iter().filter(may_deal).filter(|member| !member.is_steady).count();
         // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
@@ -134,9 +144,12 @@ impl Membership {
             self.healing_until_ms = now_ms + HEALING_MS;
         }
 
-        let silent = members.iter().filter(|member| !member.is_steady).map(|member| member.candidate.node);
+        let silent = members.iter().filter(|member| !member.is_steady && !member.is_program);
+        let silent = silent.map(|member| member.candidate.node);
         let awaited = silent.filter(|node| self.is_awaited(now_ms, *node)).collect();
-        let sessions = select(&self.sessions, members, awaited, |member| member.is_steady);
+        let sessions = select(&self.sessions, members, awaited, |member| {
+            member.candidate.node == own || member.is_steady && !member.is_program
+        });
         let stores_queues = |member: &ObservedMember| member.is_steady && member.has_queues && !member.is_witness;
         let queues = select(&self.queues, members, Vec::new(), |member| {
             member.candidate.node == own || stores_queues(local) && stores_queues(member)
@@ -162,7 +175,7 @@ impl Membership {
         &self.members
     }
 
-    /// Returns the nodes that answer.
+    /// Returns the local node, and the brokers that answer.
     #[must_use]
     pub const fn sessions(&self) -> &Arc<View> {
         &self.sessions
@@ -184,6 +197,12 @@ impl Membership {
     #[must_use]
     pub const fn lacks_members(&self) -> bool {
         self.lacks_members
+    }
+
+    /// Returns true if a member that can have clients does not answer.
+    #[must_use]
+    pub fn lacks_brokers(&self) -> bool {
+        self.members.iter().any(|member| !member.is_steady && member.has_clients())
     }
 
     /// Returns the number of members that do not answer, and may be dealing the messages of queues.

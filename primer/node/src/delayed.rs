@@ -1,4 +1,4 @@
-//! Delayed messages of a node, charged to its memory budget.
+//! Delayed messages of a node, charged to its memory budget, and the note that each of them has.
 
 use parking_lot::Mutex;
 use primer_core::{
@@ -10,6 +10,18 @@ use crate::budget::{Budget, Charge};
 
 /// Approximate bytes that an entry takes beyond its own.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// Flag of a retained message in a note. The two lowest bits are the QoS.
+const RETAIN: u8 = 4;
+
+/// Encodes the beginning of the note of a delayed message: u8 flags, and u64 due time in milliseconds. In the queue of
+/// a cluster the note is the key of the message, and the time is 0.
+#[must_use]
+pub fn delayed_note(qos: u8, retain: bool, due_ms: u64) -> Vec<u8> {
+    let mut note = vec![qos | if retain { RETAIN } else { 0 }];
+    note.extend_from_slice(&due_ms.to_le_bytes());
+    note
+}
 
 #[derive(Debug)]
 struct DelayedState<D> {

@@ -26,7 +26,7 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{Carrying, Commands, execute, refuse},
-    delayed::DelayedStore,
+    delayed::{DelayedStore, delayed_note},
     drops::Drops,
     fields::{Caller, Fields},
     ingress::{Admission, Arriving, Ingress, Product, Undo},

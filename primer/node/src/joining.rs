@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::address::REPLY;
+use primer_mesh::replica::intake::NOT_HELD_CODE;
 
 use crate::{
     calls,
@@ -29,7 +30,8 @@ use crate::{
 };
 
 impl Node {
-    /// Joins a cluster. Call this once, after the start of the node and before its first subscription.
+    /// Joins a cluster over a transport of the program's own. Call this once, after the start of the node and before
+    /// its first subscription. `Builder::join` does it over the transport of the feature `cluster`.
     ///
     /// # Panics
     /// Panics outside of a tokio runtime.
@@ -37,6 +39,7 @@ impl Node {
         // Without a face, nothing stores the retained messages.
         self.inner.saved_rows.lock().drop_history();
         let cluster = self.prepare_to_join(options, transport);
+        cluster.change_member(|member| member.is_program = true);
         self.run_cluster();
         cluster
     }
@@ -185,9 +188,14 @@ fn take_from_node(inner: &Inner, cluster: &Cluster, Arrived { forwarded, reply_t
 /// Delivers messages at a node without a face.
 fn deliver_to_program(inner: &Inner, cluster: &Cluster, messages: &[Arrived]) {
     let mut answers = Vec::new();
-    for Arrived { forwarded, reply_to, .. } in messages {
-        inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);
-        answers.extend(reply_to.map(|to| (to, Ok(()))));
+    for Arrived { forwarded, audience, reply_to, .. } in messages {
+        // A broker of an older version takes a program for a holder of sessions.
+        let is_for_session = audience.addressees.is_some();
+        if !is_for_session {
+            inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);
+        }
+        let answer = if is_for_session { Err(NOT_HELD_CODE) } else { Ok(()) };
+        answers.extend(reply_to.map(|to| (to, answer)));
     }
     cluster.answer(&answers);
 }

@@ -1,8 +1,9 @@
-//! Durable message queue for embedding in a program. Speaks no network protocol and opens no socket.
+//! Durable message queue for embedding in a program. Opens no socket, unless it joins a cluster.
 //!
 #![doc = include_str!("../README.md")]
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod broadcast;
 mod budget;
 mod builder;
 mod calls;
@@ -39,6 +40,7 @@ mod routes;
 mod subscription;
 pub mod system;
 mod table;
+mod table_changes;
 mod table_name;
 #[cfg(feature = "cluster")]
 pub mod tls;
@@ -51,6 +53,7 @@ pub use primer_core::queue::{GroupOptions, Mode, Order};
 #[doc(inline)]
 pub use self::journal::Options as StoreOptions;
 pub use self::{
+    broadcast::{Broadcast, BroadcastHandler},
     builder::Builder,
     common_values::CommonValues,
     definition::{Definition, Full, GroupDefinition, Keeping, KeyOf},
@@ -62,6 +65,6 @@ pub use self::{
         Queue, Receipt, Settled,
     },
     subscription::Subscription,
-    table::Table,
+    table::{Table, TableChange, TableWatcher},
     transaction::Transaction,
 };

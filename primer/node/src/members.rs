@@ -3,6 +3,7 @@
 //! ```text
 //! shared table "$cluster-members"     identifier in hexadecimal: name
 //! shared table "$cluster-addresses"   identifier in hexadecimal: addresses, one in each line
+//! shared table "$cluster-programs"    identifier in hexadecimal of each member without a broker: nothing
 //! ```
 //! Each node writes its own entries. Whoever sees a node leave deletes its entries.
 
@@ -17,6 +18,7 @@ use crate::{
 
 const NAMES: &str = "$cluster-members";
 const ADDRESSES: &str = "$cluster-addresses";
+const PROGRAMS: &str = "$cluster-programs";
 
 /// Keeps the stored members and those of the running cluster equal.
 #[derive(Debug, Default)]
@@ -33,6 +35,9 @@ impl Members {
         };
         let names = node.shared_table(NAMES);
         let addresses = node.shared_table(ADDRESSES);
+        let programs = node.shared_table(PROGRAMS);
+        // First, so that no node remembers a program as a broker.
+        keep(&programs, own.id, own.member.is_program.then_some(""));
         keep(&names, own.id, Some(&own.member.name));
         keep(&addresses, own.id, Some(&own.member.addresses.join("\n")));
 
@@ -40,6 +45,7 @@ impl Members {
         for gone in before.difference(&self.known) {
             keep(&names, *gone, None);
             keep(&addresses, *gone, None);
+            keep(&programs, *gone, None);
         }
 
         let was_deleted = |peer: &&Peer| !peer.has_introduced_itself() && names.get(&peer.id.to_string()).is_none();
@@ -55,14 +61,15 @@ impl Members {
             let lines = String::from_utf8_lossy(&addresses.get(&key).unwrap_or_default()).into_owned();
             let name = String::from_utf8_lossy(&name).into_owned();
             let addresses = lines.lines().map(str::to_owned).collect();
-            cluster.remember(id, Member { name, addresses, ..Member::default() });
+            let is_program = programs.get(&key).is_some();
+            cluster.remember(id, Member { name, addresses, is_program, ..Member::default() });
             self.known.insert(id); // the cluster may forget the member before the next turn
         }
     }
 
     /// Forgets the members of a cluster that the node has left.
     pub(crate) fn forget_all(node: &Node) {
-        for name in [NAMES, ADDRESSES] {
+        for name in [NAMES, ADDRESSES, PROGRAMS] {
             node.table(name).clear_locally();
         }
     }

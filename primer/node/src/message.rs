@@ -13,6 +13,7 @@ use serde::Serialize;
 use crate::{
     clock::millis,
     definition::Definition,
+    delayed::delayed_note,
     ingress::Arriving,
     log_port::Origin,
     queue::{Sent, Wishes, item},
@@ -39,6 +40,8 @@ pub struct Message {
     publisher: Option<Arc<str>>,
     user: Option<Arc<str>>,
     pub(crate) sent: Sent,
+    /// Time until a broker publishes the message; `None` unless it is [`for_broker`](Self::for_broker).
+    pub(crate) broker_delay_ms: Option<u64>,
 }
 
 /// Error of an invalid message. Nothing was pushed or published.
@@ -280,8 +283,34 @@ impl Message {
         }
     }
 
+    /// Returns the message as a broker publishes it for a program. The options for the queues that are bound to its
+    /// topic become headers, as in the publish of an MQTT client.
+    pub(crate) fn for_broker(&self, topic: &str, delay_s: u32) -> Self {
+        let text =
+            |bytes: &Vec<u8>| String::from_utf8(bytes.clone()).unwrap_or_else(|_| bytes.escape_ascii().to_string());
+        let options = [
+            (item::PRIORITY, self.priority.map(|priority| priority.to_string())),
+            (item::DELAY_MS, self.delay.map(|delay| millis(delay).to_string())),
+            (item::KEY, self.key.as_ref().map(text)),
+            (item::ID, self.id.as_ref().map(text)),
+        ];
+        let mut message = Self { broker_delay_ms: Some(u64::from(delay_s) * 1000), ..self.clone() }.topic(topic);
+        for (name, value) in options {
+            if let Some(value) = value {
+                message = message.header(name, &value);
+            }
+        }
+        message
+    }
+
     /// Returns the options with which a queue takes the message.
     pub(crate) fn wishes(&self, built: &Stored, definition: &Definition) -> Wishes {
+        if let Some(delay_ms) = self.broker_delay_ms {
+            let mut wishes = Wishes { delay_ms, ..Wishes::default() };
+            wishes.extra.key = Some(delayed_note(self.sent.qos, self.sent.retain, 0).into());
+            wishes.extra.sent = self.sent;
+            return wishes;
+        }
         let mut wishes = Wishes::of(built, self.publisher.as_ref(), definition);
         wishes.priority = self.priority.unwrap_or(wishes.priority);
         wishes.delay_ms = self.delay.map_or(wishes.delay_ms, millis);

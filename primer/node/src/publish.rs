@@ -2,18 +2,22 @@
 //!
 //! A message goes to the queues that its topic names or that are bound to the topic, to the subscriptions of the
 //! program, and to the subscribers of the [`Face`]. `primer-broker` does the same for the publishes of MQTT clients.
+//!
+//! A program without a face knows no sessions, retained messages or bridges. If its cluster has a broker, the message
+//! therefore goes to the queue of the delayed messages, from which one broker publishes it (docs/decisions/0071).
 
-use std::{sync::Arc, task::Waker};
+use std::{borrow::Cow, sync::Arc, task::Waker};
 
 use primer_core::{
-    address::{Address, LOG, queue_topic},
+    address::{Address, LOG, Target, queue_topic},
     commit::Refused,
     message::Message as Stored,
 };
+use primer_mesh::membership::ObservedMember;
 
 use crate::{
     calls,
-    cluster::{Arrived, Confirmation, Forwarded, Reach, Receivers},
+    cluster::{Arrived, Cluster, Confirmation, Forwarded, Reach, Receivers},
     drops::Reason,
     ingress::{Admission, Product},
     log_port::PreparedRecord,
@@ -97,6 +101,10 @@ impl Node {
     /// bound to the topic. A message to `$queue/NAME` goes to this queue. Returns when the queues have accepted the
     /// message under their definitions. The result is true if the message had a destination.
     ///
+    /// In a cluster with brokers, a program without a broker of its own stores the message with its copies, and returns
+    /// true. A broker then publishes it, in order, as soon as one answers. If a destination refuses the message then,
+    /// the broker counts a drop. [`Queue::push`] returns the refusal of a full queue in any case.
+    ///
     /// # Errors
     /// Fails if the message is invalid or if a destination refuses it.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
@@ -116,6 +124,7 @@ impl Node {
 
     /// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
     pub(crate) fn publish_now(&self, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
+        let message = &*self.outgoing(message);
         let built = message.build(self.inner.clock.now_ms(), "")?;
         let Some(ingress) = self.ingress_of(built.topic()) else { return self.route(message, None, &built, waits) };
         let admission = ingress.admit(&message.arriving(&built));
@@ -197,6 +206,20 @@ impl Node {
         Ok(reached)
     }
 
+    /// Returns a message to a topic in the form in which this node publishes it.
+    pub(crate) fn outgoing<'m>(&self, message: &'m Message) -> Cow<'m, Message> {
+        // A member without a name has just connected, and has not said yet what it is.
+        let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
+        let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
+        let needs_broker = self.inner.face().is_none() && self.cluster().is_some_and(has_broker);
+        match needs_broker.then(|| Target::parse(message.topic_or_empty(), u32::MAX)) {
+            Some(Ok(Target { topic, address: Address::Topic, delay_s })) => {
+                Cow::Owned(message.for_broker(topic, delay_s.unwrap_or(0)))
+            }
+            _ => Cow::Borrowed(message),
+        }
+    }
+
     /// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
     ///
     /// # Errors
@@ -207,6 +230,9 @@ impl Node {
         message: &Message,
         built: &Stored,
     ) -> Result<Destinations, PublishError> {
+        if message.broker_delay_ms.is_some() {
+            return Ok(Destinations { queues: vec![self.delayed_queue()?], records: Vec::new(), is_shown: false });
+        }
         if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
             return Ok(Destinations { queues: vec![self.queue(name)?], records: Vec::new(), is_shown: false });
         }

@@ -7,9 +7,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
 };
 
+use futures_core::Stream;
 use parking_lot::Mutex;
 
 use crate::{
@@ -17,6 +20,7 @@ use crate::{
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::Node,
+    table_changes::Unread,
     table_name::{TABLE_STAMP, read_table_name, table_name},
 };
 
@@ -62,6 +66,23 @@ struct Content {
     stamps: BTreeMap<Box<str>, Stamp>,
     /// Number of changes that other nodes have made.
     foreign_changes: u64,
+    watchers: Vec<Weak<Mutex<Unread>>>,
+}
+
+/// [`Stream`] of the changes of a table, made by [`Table::watch`]. The stream does not end.
+#[derive(Debug)]
+pub struct TableWatcher {
+    shared: Arc<Shared>,
+    unread: Arc<Mutex<Unread>>,
+}
+
+/// Key of a table that has changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableChange {
+    /// The key.
+    pub key: String,
+    /// Its present value; `None` if the entry was removed.
+    pub value: Option<Vec<u8>>,
 }
 
 /// Tables of a node by name.
@@ -177,6 +198,12 @@ impl Content {
             }
             None => self.entries.remove(key),
         };
+        if before.as_deref() != value {
+            self.watchers.retain(|watcher| watcher.strong_count() > 0);
+            for unread in self.watchers.iter().filter_map(Weak::upgrade) {
+                unread.lock().note(key, before.is_some(), value.is_some());
+            }
+        }
         self.bytes -= before.map_or(0, |before| key.len() + before.len());
     }
 
@@ -208,6 +235,29 @@ impl Table {
         all.map(|(key, value)| (key.to_string(), value.to_vec())).collect()
     }
 
+    /// Returns the present entries whose keys begin with `prefix`, and then their changes, by this node or by others.
+    /// A watcher that is slower than the changes gets the last value of each key.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = primer::Node::builder().start().await?;
+    /// let settings = node.shared_table("settings");
+    /// let mut limits = settings.watch("limit/");
+    /// settings.set("limit/boiler", Some(b"80"))?;
+    /// assert_eq!(limits.next().await.key, "limit/boiler");
+    /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn watch(&self, prefix: &str) -> TableWatcher {
+        let mut content = self.shared.content.lock();
+        let mut unread = Unread::of_prefix(prefix);
+        content.entries.keys().for_each(|key| unread.note(key, false, true));
+        let unread = Arc::new(Mutex::new(unread));
+        content.watchers.retain(|watcher| watcher.strong_count() > 0);
+        content.watchers.push(Arc::downgrade(&unread));
+        TableWatcher { shared: Arc::clone(&self.shared), unread }
+    }
+
     /// Sets the value of a key, or removes the entry if `value` is `None`.
     ///
     /// # Errors
@@ -230,6 +280,28 @@ impl Table {
         self.change(key, present).into_iter().for_each(|change| draft.change(change));
         let commit = self.node.inner.journal().map(|journal| journal.store().submit(draft));
         Ok(PutReceipt { node: self.node.clone(), commit })
+    }
+}
+
+impl TableWatcher {
+    /// Returns the next change. Safe to cancel.
+    pub async fn next(&mut self) -> TableChange {
+        std::future::poll_fn(|cx| self.poll_change(cx)).await
+    }
+
+    pub(crate) fn poll_change(&self, cx: &Context<'_>) -> Poll<TableChange> {
+        let content = self.shared.content.lock();
+        let Some(key) = self.unread.lock().take(cx.waker()) else { return Poll::Pending };
+        let value = content.entries.get(&key).map(|value| value.to_vec());
+        Poll::Ready(TableChange { key: key.into(), value })
+    }
+}
+
+impl Stream for TableWatcher {
+    type Item = TableChange;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<TableChange>> {
+        self.poll_change(cx).map(Some)
     }
 }
 

@@ -12,7 +12,7 @@
 //! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
 //! if a node dies meanwhile.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
 
@@ -407,6 +407,7 @@ impl Step {
     ) -> Result<(), PublishError> {
         let inner = &node.inner;
         let Product { queue, message } = product;
+        let message = &*if queue.is_none() { node.outgoing(message) } else { Cow::Borrowed(message) };
         let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
         let built = message.build(inner.clock.now_ms(), &default_topic)?;
         let Destinations { queues, records, is_shown } = node.destinations(queue.as_deref(), message, &built)?;

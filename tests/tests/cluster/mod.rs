@@ -20,6 +20,7 @@ mod moves;
 mod operating;
 mod partitions;
 mod policies;
+mod programs;
 mod queue_faults;
 mod queues;
 mod retained;

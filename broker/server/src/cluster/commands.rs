@@ -223,6 +223,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
             "state": state,
             "is_draining": peer.member.is_draining && !peer.member.is_witness,
             "is_witness": peer.member.is_witness,
+            "is_program": peer.member.is_program,
             "is_full": peer.member.is_full,
             "is_unwritable": peer.member.is_unwritable,
             "is_unsteady": link.is_some_and(|link| link.is_unsteady),

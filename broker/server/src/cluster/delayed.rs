@@ -1,4 +1,5 @@
 //! Publication of the delayed messages of a cluster, which wait in the queue `$delayed`. One node publishes them.
+//! Programs without a broker put their publishes into the same queue, without a delay.
 
 use std::{sync::Arc, time::Duration};
 

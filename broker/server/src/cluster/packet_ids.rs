@@ -11,7 +11,7 @@ use crate::hub::Hub;
 
 /// Brings the range of the local node up to date.
 pub(super) fn update(hub: &Hub, cluster: &Cluster) {
-    let peers = cluster.peers();
+    let peers = cluster.brokers();
     if cluster.has_ended() {
         return; // the local node has forgotten the others, which are still members
     }

@@ -97,6 +97,9 @@ pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
     if node == cluster.node() {
         return leaving::objection(hub).await.map(Objection::text);
     }
+    if cluster.brokers().iter().all(|broker| broker.id != node) {
+        return Some("that node is a program, which hands its queues over in `Node::shutdown`");
+    }
     match cluster.ask(node, &MayStop).await {
         Some(Readiness(objection)) => objection.map(Objection::text),
         None => Some("the node does not answer, or has another version: ask the node itself"),

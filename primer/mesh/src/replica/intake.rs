@@ -16,7 +16,10 @@ use super::{Dot, Replica, Supply, View};
 use crate::id::NodeId;
 
 /// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
-pub const NOT_HELD: Refused = Refused::ByNode(0x11);
+pub const NOT_HELD_CODE: u8 = 0x11;
+
+/// The same answer as a refusal.
+pub const NOT_HELD: Refused = Refused::ByNode(NOT_HELD_CODE);
 
 /// Treatment of a message while too few nodes can take a copy. A later variant is stricter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

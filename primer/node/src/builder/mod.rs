@@ -1,6 +1,11 @@
 //! Start of a node: the [`Builder`], and the opening of the data directory.
 
+#[cfg(feature = "cluster")]
+mod cluster;
+
 use std::{
+    io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -33,6 +38,17 @@ pub enum StartError {
     /// The thread that opened the store ended early.
     #[error("the data directory was not opened: {0}")]
     Opening(String),
+    /// The line for the cluster is invalid.
+    #[error("cannot join the cluster: {0}")]
+    Line(String),
+    /// The node cannot listen for other nodes.
+    #[error("cannot listen for other nodes on {address}: give the builder another address with `cluster_bind`")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The cause.
+        source: io::Error,
+    },
 }
 
 #[derive(Debug)]
@@ -57,6 +73,8 @@ pub struct Builder {
     store: journal::Options,
     memory_bytes_max: Option<usize>,
     queues: Vec<(String, Definition)>,
+    #[cfg(feature = "cluster")]
+    cluster: cluster::ClusterSettings,
 }
 
 impl Builder {
@@ -91,6 +109,9 @@ impl Builder {
 
     /// Defines the queues whose names match a pattern, such as `jobs`, `plant/+/alarms` or `plant/#`. The most specific
     /// matching pattern applies. A pattern without wildcards creates its queue when the node starts.
+    ///
+    /// In a cluster, the pattern holds at this node alone, like the configuration of a broker. Only a queue that is
+    /// bound to topics is defined at all nodes. [`Node::create_queue`] does that for any queue.
     #[must_use]
     pub fn queue(mut self, pattern: impl Into<String>, definition: Definition) -> Self {
         self.queues.push((pattern.into(), definition));
@@ -100,7 +121,7 @@ impl Builder {
     /// Starts the node on the current tokio runtime.
     ///
     /// # Errors
-    /// Fails if a definition is invalid or the data directory does not open.
+    /// Fails if a definition is invalid, the data directory does not open, or the node cannot join its cluster.
     ///
     /// # Panics
     /// Panics when called outside of a tokio runtime.
@@ -116,6 +137,11 @@ impl Builder {
             opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
         }
         node.run()?;
+        #[cfg(feature = "cluster")]
+        if let Err(error) = self.cluster.join(&node).await {
+            node.shutdown(std::time::Duration::ZERO).await;
+            return Err(error);
+        }
         Ok(node)
     }
 }

@@ -89,6 +89,8 @@ pub struct Member {
     pub level: u32,
     /// True if the node only votes, and stores no messages.
     pub is_witness: bool,
+    /// True for a program that embeds a node without a broker. It has queues, logs and tables, and no sessions.
+    pub is_program: bool,
     /// True once a client has proven a user name at the node. Its client identifiers may then have owners.
     pub has_users: bool,
     /// Part of the node in logs; `None` for an older version.

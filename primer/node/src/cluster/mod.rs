@@ -356,6 +356,12 @@ impl Cluster {
         self.0.state.lock().peers(self.0.now_ms())
     }
 
+    /// Returns the nodes of the cluster without the programs, which have no sessions and no bridges.
+    #[must_use]
+    pub fn brokers(&self) -> Vec<Peer> {
+        self.peers().into_iter().filter(|peer| !peer.member.is_program).collect()
+    }
+
     /// Returns the present view of the cluster.
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {

@@ -68,6 +68,7 @@ fn observed(peer: Peer) -> ObservedMember {
         is_steady,
         is_slow,
         is_witness: member.is_witness,
+        is_program: member.is_program,
         has_queues: member.level >= 1,
         has_users: member.has_users,
         logs: member.logs,

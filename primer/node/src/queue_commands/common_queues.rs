@@ -17,11 +17,15 @@ pub(crate) const TABLE: &str = "queues";
 impl Queue {
     /// Tells the other nodes about a new definition.
     pub(crate) fn share_definition(&self) {
-        let node = self.node();
-        let value = serde_json::to_vec(&*self.definition()).ok();
-        if node.common_value(TABLE, self.name()) != value {
-            node.share(TABLE, self.name(), value.as_deref());
-        }
+        share(self.node(), self.name(), &self.definition());
+    }
+}
+
+/// Gives a queue this definition at all nodes.
+pub(crate) fn share(node: &Node, name: &str, definition: &Definition) {
+    let value = serde_json::to_vec(definition).ok();
+    if node.common_value(TABLE, name) != value {
+        node.share(TABLE, name, value.as_deref());
     }
 }
 

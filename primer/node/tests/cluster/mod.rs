@@ -153,3 +153,34 @@ async fn a_node_that_stops_is_noticed_and_a_new_one_is_found() {
         node.shutdown(Duration::ZERO).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_sees_the_changes_of_other_nodes() {
+    let nodes = start(&Listeners::default(), 1..=2).await;
+    let [here, there] = [0, 1].map(|at| nodes[at].0.shared_table("settings"));
+    let mut watcher = here.watch("limit/");
+    there.set("other", Some(b"1")).unwrap();
+    for value in [Some(&b"80"[..]), Some(b"90"), None] {
+        there.set("limit/boiler", value).unwrap();
+        let change = timeout(PATIENCE, watcher.next()).await.unwrap();
+        assert_eq!((&*change.key, change.value.as_deref()), ("limit/boiler", value));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broadcast_of_each_node_reaches_a_node_that_joins_later() {
+    let listeners = Listeners::default();
+    let ignore = |_: NodeId, _: &str, _: Option<&[u8]>| ();
+    let nodes = start(&listeners, 1..=2).await;
+    for ((node, _), count) in nodes.iter().zip([3, 4]) {
+        node.broadcast("visitors", ignore).send("today", Some(&[count])).unwrap();
+    }
+    let late = start(&listeners, 3..=3).await;
+    let counts = Arc::new(Mutex::new(BTreeMap::new()));
+    let merged = Arc::clone(&counts);
+    let _broadcast = late[0].0.broadcast("visitors", move |from: NodeId, key: &str, count: Option<&[u8]>| {
+        merged.lock().insert((from.0, key.to_owned()), count.unwrap()[0]);
+    });
+    let expected = BTreeMap::from([((1, "today".to_owned()), 3), ((2, "today".to_owned()), 4)]);
+    until("both counts are merged", || *counts.lock() == expected).await;
+}

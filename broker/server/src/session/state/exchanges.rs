@@ -73,7 +73,7 @@ impl SessionState {
         let Some(replica) = &mut self.replica else { return false };
         let before = replica.exchanges.left_behind();
         let membership = hub.replication.membership();
-        if membership.lacks_members() && membership.is_healing(hub.plane.clock.now_ms()) {
+        if membership.lacks_brokers() && membership.is_healing(hub.plane.clock.now_ms()) {
             replica.exchanges.doubt_former_home();
         }
         match (replica.exchanges.learn(replica.note.served_ms, new), &mut self.durable) {

@@ -1,0 +1,102 @@
+//! Cluster of programs: three processes share a queue of jobs and a log of results. One is killed while it works, and
+//! the other two finish all jobs.
+//!
+//! Without arguments, the program is the first member, and starts the two workers as processes of its own.
+
+use std::{
+    collections::BTreeSet,
+    net::TcpListener,
+    path::Path,
+    process::{Child, Command},
+    time::Duration,
+};
+
+use anyhow::Context;
+use primer::{LogDefinition, Node, Start, tls::Secret};
+
+const JOBS: usize = 100;
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match &arguments[..] {
+        [directory, address] => work(join(directory.as_ref(), address, &std::env::var("PRIMER_JOIN")?).await?).await,
+        _ => lead().await,
+    }
+}
+
+/// Starts a member of the cluster. All members get the same line: the secret and their addresses.
+async fn join(directory: &Path, address: &str, line: &str) -> anyhow::Result<Node> {
+    Ok(Node::builder().data_dir(directory).cluster_bind(address.parse()?).join(line).start().await?)
+}
+
+/// Takes jobs from the queue, and appends each result to the log.
+async fn work(node: Node) -> anyhow::Result<()> {
+    let results = node.create_log("results", LogDefinition::default()).await?;
+    let mut jobs = node.queue("jobs")?.consume(1)?;
+    while let Some(job) = jobs.next().await {
+        tokio::time::sleep(Duration::from_millis(20)).await; // the work
+        // A job that is dropped without an acknowledgement is delivered again.
+        if results.append(job.payload().to_vec()).await.is_ok() {
+            job.ack().ok();
+        }
+    }
+    Ok(())
+}
+
+/// Pushes the jobs, reads the results, and kills a worker on the way.
+async fn lead() -> anyhow::Result<()> {
+    let directory = std::env::temp_dir().join(format!("primer-cluster-{}", std::process::id()));
+    let addresses = [free_address()?, free_address()?, free_address()?];
+    let line = format!("{}@{}", Secret::generate()?.reveal(), addresses.join(","));
+    let mut doomed = Some(Worker::spawn(&directory.join("1"), &addresses[1], &line)?);
+    let survivor = Worker::spawn(&directory.join("2"), &addresses[2], &line)?;
+    let node = join(&directory.join("0"), &addresses[0], &line).await?;
+
+    let results = node.create_log("results", LogDefinition::default()).await?;
+    let jobs = node.queue("jobs")?;
+    for job in 0..JOBS {
+        jobs.push(format!("job {job}")).await?; // two processes have the job now
+    }
+
+    // A job is done at least once: the killed worker may have appended a result without acknowledging its job.
+    let mut done = BTreeSet::new();
+    let mut reader = results.follow(Start::Earliest).await?;
+    while done.len() < JOBS {
+        let result = reader.next().await.context("the node has stopped")??;
+        done.insert(result.payload().to_vec());
+        if let Some(worker) = doomed.take_if(|_| done.len() == JOBS / 2) {
+            drop(worker);
+            println!("killed a worker after {} jobs", done.len());
+        }
+    }
+    println!("all {JOBS} jobs are done");
+
+    drop(survivor);
+    node.shutdown(Duration::ZERO).await;
+    Ok(std::fs::remove_dir_all(directory)?)
+}
+
+/// Process of a worker. Dropping it kills the process, as `kill -9` does.
+struct Worker(Child);
+
+impl Worker {
+    fn spawn(directory: &Path, address: &str, line: &str) -> anyhow::Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        // Other users of the machine can read the arguments of a process, but not its environment.
+        command.arg(directory).arg(address).env("PRIMER_JOIN", line);
+        Ok(Self(command.spawn()?))
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+fn free_address() -> anyhow::Result<String> {
+    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+}

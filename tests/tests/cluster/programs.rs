@@ -1,0 +1,133 @@
+//! Programs that embed the crate `primer` alone, in one cluster with `primer serve`.
+
+use std::time::Duration;
+
+use primer::{Definition, LogDefinition, Message, Node, Start, cluster::ClusterOptions};
+use primer_harness::{Broker, Client, ScratchDir, port::free_port};
+use tokio::runtime::Runtime;
+
+use crate::cluster::fixture::{
+    Cluster, DATA, SECRET, eventually, expect_numbers, json, publish_numbers, resume, subscribe_and_leave,
+};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Member of a cluster inside of the test.
+struct Program {
+    node: Node,
+    runtime: Runtime,
+    directory: ScratchDir,
+    line: String,
+}
+
+impl Program {
+    /// Joins with the line that a broker prints.
+    fn join(broker: &Broker) -> Self {
+        let line = json(broker, &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
+        Self::start(ScratchDir::new("program"), line)
+    }
+
+    fn start(directory: ScratchDir, line: String) -> Self {
+        let runtime = Runtime::new().expect("a runtime");
+        let builder = Node::builder()
+            .data_dir(directory.path())
+            .cluster_bind(([127, 0, 0, 1], free_port()).into())
+            .cluster_options(ClusterOptions { name: "program".to_owned(), ..ClusterOptions::default() })
+            .queue("readings", Definition { bind: vec!["sensors/#".to_owned()], ..Definition::default() })
+            .join(&line);
+        let node = runtime.block_on(builder.start()).expect("the node starts");
+        Self { node, runtime, directory, line }
+    }
+
+    fn restart(self) -> Self {
+        self.wait(self.node.shutdown(Duration::ZERO));
+        let Self { node, runtime, directory, line } = self;
+        drop((node, runtime));
+        Self::start(directory, line)
+    }
+
+    #[track_caller]
+    fn wait<T>(&self, work: impl IntoFuture<Output = T>) -> T {
+        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await }).expect("it ends in time")
+    }
+
+    fn publish_numbers(&self, topic: &str, numbers: std::ops::Range<u32>) {
+        for number in numbers {
+            self.wait(self.node.publish(Message::new(number.to_string()).topic(topic))).expect("it is stored");
+        }
+    }
+}
+
+#[test]
+fn a_program_and_a_broker_share_queues_logs_and_topics() {
+    let cluster = Cluster::start_with(1, DATA);
+    let broker = &cluster.nodes[0];
+    let program = Program::join(broker);
+    let status = json(broker, &["cluster", "status"]);
+    assert_eq!((&status["nodes"][1]["name"], &status["nodes"][1]["is_program"]), (&"program".into(), &true.into()));
+
+    let readings = program.node.queue("readings").expect("a queue");
+    let log = program.wait(program.node.create_log("history", LogDefinition::default())).expect("a log");
+    let mut display = program.node.subscribe("sensors/#", 10).expect("a filter");
+    program.wait(display.known_everywhere());
+    let mut device = Client::v5(broker.addr(), "boiler");
+    assert_eq!(device.publish("sensors/boiler", "81", 1), 0);
+    assert_eq!(device.publish("$log/history", "hot", 1), 0);
+
+    let mut consumer = readings.consume(1).expect("a consumer");
+    assert_eq!(program.wait(consumer.next()).expect("a reading").text(), Some("81"));
+    assert_eq!(program.wait(display.next()).expect("a message").text(), Some("81"));
+    let mut reader = program.wait(log.follow(Start::Earliest)).expect("a reader");
+    assert_eq!(program.wait(reader.next()).expect("a record").expect("it is read").payload(), b"hot");
+
+    program.wait(program.node.publish(Message::new("82").topic("$delayed/1/sensors/own"))).expect("it is stored");
+    assert_eq!(program.wait(display.next()).expect("a message").topic(), "sensors/own");
+
+    device.subscribe("$queue/commands", 1);
+    program.wait(program.node.queue("commands").expect("a queue").push("cool down")).expect("it is stored");
+    assert_eq!(device.recv().text(), "cool down");
+}
+
+#[test]
+fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
+    let mut cluster = Cluster::start_with(1, DATA);
+    subscribe_and_leave(&cluster.nodes[0], "valve", "orders");
+    let mut program = Program::join(&cluster.nodes[0]);
+    program.publish_numbers("orders", 0..20);
+    expect_numbers(&mut resume(&cluster.nodes[0], "valve"), 0..20);
+    eventually("the broker has finished them", || program.node.infos().iter().all(|queue| queue.messages == 0));
+
+    // The program remembers over its restart that the cluster has a broker.
+    subscribe_and_leave(&cluster.nodes[0], "pump", "later");
+    cluster.nodes[0].kill9();
+    program = program.restart();
+    program.wait(program.node.publish(Message::new("open").topic("door").retain(true))).expect("it is stored");
+    program.publish_numbers("later", 0..20);
+    cluster.nodes[0].start_again();
+    expect_numbers(&mut resume(&cluster.nodes[0], "pump"), 0..20);
+    let mut panel = cluster.client(0, "panel");
+    panel.subscribe("door", 1);
+    assert_eq!(panel.recv().text(), "open");
+}
+
+/// A program that counted as a holder would confirm copies that it does not keep.
+#[test]
+fn the_copies_of_sessions_are_at_brokers() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    let _program = Program::join(&cluster.nodes[0]);
+    let clients = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
+    publish_numbers(&cluster.nodes[0], "orders", 0..20);
+    cluster.nodes[0].kill9();
+    clients.iter().for_each(|id| expect_numbers(&mut resume(&cluster.nodes[1], id), 0..20));
+}
+
+#[test]
+fn a_wrong_line_and_a_taken_port_say_what_to_do() {
+    let runtime = Runtime::new().expect("a runtime");
+    let refusal = |builder: primer::Builder| runtime.block_on(builder.start()).expect_err("it fails").to_string();
+    assert!(refusal(Node::builder().join("short@gate")).contains("SECRET@HOST"));
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let builder = Node::builder().cluster_bind(taken.local_addr().expect("an address"));
+    assert!(refusal(builder.join(&format!("{SECRET}@gate"))).contains("cluster_bind"));
+}
