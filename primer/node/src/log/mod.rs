@@ -9,6 +9,7 @@ mod definition;
 mod delivery;
 mod driver;
 mod error;
+mod fetching;
 mod group;
 mod handle;
 mod info;
