@@ -151,6 +151,24 @@ impl Replica {
         is_refused
     }
 
+    /// Gives up the spare copy of a fetched message, which then takes its place in the order of its source. Returns the
+    /// position that the host removes before it [takes the message in](Self::take_in). Without room, the spare copy
+    /// stays where it is, and waits no longer.
+    pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
+        let Arrival { dot, supply, .. } = arrival;
+        // Outside of a catch-up, such a message is one that the node holds in place of a silent holder.
+        let is_fetched = supply == Supply::Repaired && self.is_catching_up();
+        let is_twin = is_fetched && self.order.take_spare(dot);
+        if !is_twin || !has_room {
+            return None;
+        }
+        let (position, _) = self.held.find(&dot.into()).next()?;
+        self.held.remove(position);
+        self.seen.remove(dot);
+        self.order.remove(dot);
+        Some(position)
+    }
+
     /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
     /// `end` is the position behind the host's queue.
     pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> Intake {

@@ -191,7 +191,7 @@ impl Replica {
         if supply == Supply::Spare {
             // The node needs no earlier message. The offer makes the holders tell it when the message is done.
             self.offer(now_ms + OFFER_PAUSE_MS_MIN);
-            return Some(self.order.place_fetched(end));
+            return Some(self.order.place_spare(dot, end));
         }
         let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
         let arrived = if supply.is_new() { self.note_arrival(dot) } else { 0 };
@@ -208,6 +208,10 @@ impl Replica {
             if is_backlog {
                 self.gaps.add_elsewhere(&gap);
             }
+        }
+        // The node has become a holder. A later catch-up would put the older spare copies behind this message.
+        if supply.is_new() && self.order.has_spares() && self.catch_up.is_none() {
+            self.catch_up();
         }
         let Some(catch_up) = &mut self.catch_up else { return Some(end) };
         if !supply.is_new() {
@@ -307,7 +311,7 @@ impl Replica {
             _ => {}
         }
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.handle(from, report, &self.seen);
+            catch_up.handle(from, report, &self.order.without_spares(&self.seen));
         }
         removed
     }
@@ -501,7 +505,7 @@ impl Replica {
         self.rounds = self.rounds.wrapping_add(1);
         // On a thin link an answer takes long, and a message that is known to exist is worth the wait.
         let is_patient = self.gaps.is_any_elsewhere(&catch_up.gaps().without(&self.seen));
-        match catch_up.step(now_ms, view, &self.seen, self.rounds, is_patient) {
+        match catch_up.step(now_ms, view, &self.order.without_spares(&self.seen), self.rounds, is_patient) {
             Step::Wait => {}
             Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
             Step::Fetch(node, held) => {

@@ -5,7 +5,8 @@
 //! messages that may go, the lowest position goes first.
 //!
 //! Dots say nothing about a publisher that has changed its node. For its sake, a catch-up *parks* new messages: they
-//! get positions behind a reserve for the fetched ones, and wait until the catch-up has ended.
+//! get positions behind a reserve for the fetched ones, and wait until the catch-up has ended. Spare copies wait as
+//! well: only a holder knows their places among the messages of other nodes, so they are fetched with those.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -22,6 +23,8 @@ pub(super) struct SendOrder {
     held_back: BTreeMap<Dot, u64>,
     /// Free positions before the parked messages.
     reserve: Option<Range<u64>>,
+    /// Unsent [spare copies](super::Supply::Spare) that no catch-up has dealt with.
+    spares: DotSet,
     /// True if the last search has found only messages that have to wait.
     is_blocked: bool,
     /// True if something has changed since the last search.
@@ -40,9 +43,33 @@ impl SendOrder {
     }
 
     /// Lets the parked messages go.
-    pub(super) const fn end_parking(&mut self) {
+    pub(super) fn end_parking(&mut self) {
         self.reserve = None;
+        self.spares = DotSet::default();
         self.has_changed = true;
+    }
+
+    /// Returns the position for a spare copy.
+    pub(super) fn place_spare(&mut self, dot: Dot, end: u64) -> u64 {
+        self.spares.insert(dot);
+        self.place_fetched(end)
+    }
+
+    /// Ends the wait of a spare copy for its fetched twin. Returns false if the message is no such copy.
+    pub(super) fn take_spare(&mut self, dot: Dot) -> bool {
+        let is_spare = self.spares.contains(dot);
+        self.spares.remove(dot);
+        self.has_changed |= is_spare;
+        is_spare
+    }
+
+    pub(super) fn has_spares(&self) -> bool {
+        !self.spares.is_empty()
+    }
+
+    /// Returns the messages among `seen` that a catch-up need not fetch.
+    pub(super) fn without_spares(&self, seen: &DotSet) -> DotSet {
+        seen.without(&self.spares)
     }
 
     /// Records that a gap may have to be judged anew.
@@ -67,6 +94,7 @@ impl SendOrder {
     pub(super) fn remove(&mut self, dot: Dot) -> bool {
         let was_unsent = self.unsent.contains(dot);
         self.unsent.remove(dot);
+        self.spares.remove(dot);
         self.held_back.remove(&dot);
         self.is_blocked &= !self.held_back.is_empty();
         self.has_changed = true;
@@ -90,20 +118,22 @@ impl SendOrder {
     ///
     /// `first_from` returns the first unsent message of the queue from a position on. A message without a dot is for
     /// this node alone, and never waits. `follows_gap` says whether an earlier message of the actor is missing.
+    /// Spare copies wait while the replica `is_catching_up`.
     pub(super) fn next(
         &mut self,
+        is_catching_up: bool,
         first_from: impl Fn(u64) -> Option<(u64, Option<Dot>)>,
         mut follows_gap: impl FnMut(Dot) -> bool,
     ) -> Option<u64> {
         self.is_blocked = false;
         self.has_changed = false;
-        let free =
-            self.oldest_held_back().filter(|(dot, position)| self.has_turn(*dot, *position) && !follows_gap(*dot));
+        let mut must_wait = |dot| is_catching_up && self.spares.contains(dot) || follows_gap(dot);
+        let free = self.oldest_held_back().filter(|(dot, position)| self.has_turn(*dot, *position) && !must_wait(*dot));
         if let Some(position) = free.map(|(_, position)| position).min() {
             return Some(position);
         }
         while let Some((position, dot)) = first_from(self.cursor) {
-            let Some(waiting) = dot.filter(|dot| !self.has_turn(*dot, position) || follows_gap(*dot)) else {
+            let Some(waiting) = dot.filter(|dot| !self.has_turn(*dot, position) || must_wait(*dot)) else {
                 return Some(position);
             };
             self.held_back.insert(waiting, position);

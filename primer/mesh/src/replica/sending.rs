@@ -11,7 +11,7 @@ impl Replica {
     /// replica [holds messages back](Self::held_back), and polls if the replica [may unblock](Self::may_unblock).
     pub fn next_to_send(&mut self, now_ms: u64, first_from: impl Fn(u64) -> Option<u64>) -> Option<u64> {
         let with_dot = |from| first_from(from).map(|position| (position, self.held.get(position)));
-        let next = self.order.next(with_dot, |dot| {
+        let next = self.order.next(self.catch_up.is_some(), with_dot, |dot| {
             let missing = self.gaps.before(dot, &self.seen);
             let mut unsearched = self.gaps.searchable(&missing);
             if let Some(catch_up) = &self.catch_up {

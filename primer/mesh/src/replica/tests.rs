@@ -164,6 +164,42 @@ fn fetched_messages_go_before_the_new_ones_of_other_actors() {
     assert_eq!(deliver(&mut replica, 0), [1]);
 }
 
+/// Regression: a publisher went from `OTHER` to this node and back, and its client got the spare copy first.
+#[test]
+fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
+    let (mut replica, view) = home(0);
+    let spare = replica.next_dot();
+    hold(&mut replica, 0, spare, Supply::Spare);
+    replica.catch_up();
+    assert_eq!(deliver(&mut replica, 0), []);
+
+    let at_holder = [of_other(1), of_other(2), spare, of_other(3)];
+    let (_, question) =
+        replica.poll(0, &view).into_iter().find(|(_, report)| report.purpose != Purpose::Offer).unwrap();
+    let Purpose::Ask(round) = question.purpose else { panic!("{question:?}") };
+    let mut answer = Report::empty(Purpose::Answer(round));
+    at_holder.into_iter().for_each(|dot| answer.held.insert(dot));
+    replica.handle_report(&view, OTHER, &answer);
+    let fetch = Report { purpose: Purpose::Fetch, ..answer };
+    assert!(replica.poll(0, &view).contains(&(OTHER, fetch)));
+
+    for dot in at_holder {
+        let arrival = intake::Arrival { dot, supply: Supply::Repaired, is_first: false };
+        assert_eq!(replica.replace_spare(arrival, true), (dot == spare).then_some(0));
+        hold(&mut replica, 0, dot, Supply::Repaired);
+    }
+    assert_eq!(deliver(&mut replica, 0), [1, 2, 1, 3]);
+}
+
+#[test]
+fn a_node_that_becomes_a_holder_parks_new_messages_behind_its_spare_copies() {
+    let (mut replica, _) = home(0);
+    let spare = replica.next_dot();
+    hold(&mut replica, 0, spare, Supply::Spare);
+    hold(&mut replica, 0, of_other(1), PUBLISHED);
+    assert!(replica.first_reserved().is_some(), "the fetched twin of the spare copy gets a place before");
+}
+
 #[test]
 fn a_message_waits_for_the_backlog_of_a_silent_node_while_the_view_awaits_it() {
     let (mut replica, whole) = behind_a_backlog();

@@ -167,6 +167,11 @@ impl SessionState {
             Storage::Memory(_) => Ok(()),
             Storage::Nowhere(why) => Err(why),
         });
+        if let Some(replica) = &mut self.replica
+            && let Some(replaced) = replica.messages.replace_spare(arrival, room.is_ok())
+        {
+            self.remove_all(&[replaced]);
+        }
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
