@@ -111,4 +111,25 @@ impl<V, C> Frame<V, C> {
     pub const fn is_live(&self) -> bool {
         matches!(self, Self::Live(..) | Self::Multicast(_))
     }
+
+    /// Returns true for any message, also a relayed one.
+    pub(crate) fn is_message(&self) -> bool {
+        match self {
+            Self::Relay { frame, .. } => frame.is_message(),
+            _ => self.is_live() || matches!(self, Self::Forward(_)),
+        }
+    }
+
+    /// Returns the row that has to arrive before this frame of `sender`.
+    pub(crate) fn row_before(&self, sender: Origin) -> Option<Mark> {
+        let (origin, number) = match self {
+            Self::Relay { from, frame, .. } => return frame.row_before(*from),
+            Self::Forward(Forward { audience, .. }) | Self::Live(audience, _) => (sender, audience.after_row),
+            Self::Multicast(Multicast { from, receivers, .. }) => {
+                (*from, receivers.iter().map(|(_, audience)| audience.after_row).max()?)
+            }
+            _ => return None,
+        };
+        (number > 0).then_some(Mark { origin, number })
+    }
 }

@@ -135,6 +135,9 @@ pub const EXCHANGE_MS: u64 = 10_000;
 /// 85 within three hops.
 pub const FANOUT: usize = 4;
 
+/// Bytes that a connection may bring while one of its messages waits for a row. Its messages then overtake the row.
+pub const BYTES_BEFORE_ROW_MAX: usize = 4 << 20;
+
 /// Time for which a node waits for an announced row before it asks the announcer, in milliseconds.
 pub const GRAFT_MS: u64 = TURN_MS;
 

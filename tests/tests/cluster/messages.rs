@@ -62,21 +62,45 @@ fn messages_of_a_publisher_stay_in_order() {
     }
 }
 
-#[test]
-fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
+/// Starts node 0 in a zone of its own, and two nodes in another one.
+fn van_and_depot() -> Cluster {
     let mut cluster = Cluster::start_with(3, DATA);
     cluster.nodes[0].add_args(&["--zone", "van"]);
     cluster.nodes[0].restart();
-    let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
     let hears_all =
         |node| json(node, &["cluster", "status"]).to_string().matches(r#""state":"connected""#).count() == 2;
     eventually("the van is back", || cluster.nodes.iter().all(hears_all));
+    cluster
+}
+
+#[test]
+fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
+    let cluster = van_and_depot();
+    let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
     for subscriber in &mut subscribers {
         subscriber.subscribe("position", 0);
     }
     let mut publisher = cluster.client(0, "publisher");
     for number in 0..500 {
         publisher.publish("position", number.to_string(), 0);
+    }
+    for subscriber in &mut subscribers {
+        let got = subscriber.recv_publishes(500);
+        assert!(got.iter().map(Publish::text).eq((0..500).map(|number| number.to_string())));
+    }
+}
+
+/// The messages wait for rows that come on another connection, and so on another thread.
+#[test]
+fn retained_messages_reach_all_nodes_of_another_zone_in_order() {
+    let cluster = van_and_depot();
+    let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
+    for subscriber in &mut subscribers {
+        subscriber.subscribe("parcel/+", 1);
+    }
+    let mut publisher = cluster.client(0, "publisher");
+    for number in 0..500 {
+        publisher.publish_retained(&format!("parcel/{number}"), number.to_string(), 0);
     }
     for subscriber in &mut subscribers {
         let got = subscriber.recv_publishes(500);

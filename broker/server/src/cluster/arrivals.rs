@@ -12,7 +12,7 @@ use primer::{
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::sessions::copies;
+use super::{retained, sessions::copies};
 use crate::{
     hub::Hub,
     publish::{
@@ -176,7 +176,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         places.iter().for_each(|place| taken.groups[*place] = result);
     });
     if is_retained {
-        hub.replication.after_retained(&hub.plane.node, now_ms, recipients, topic, payload);
+        retained::after_arrival(hub, now_ms, recipients, topic, payload);
     }
     for (index, number) in elsewhere {
         taken[index].elsewhere.extend(batch.confirmation(number));

@@ -245,7 +245,8 @@ impl Replication {
         payload: &[u8],
     ) {
         let Some(cluster) = node.cluster().filter(|cluster| self.is_on() && !cluster.has_ended()) else { return };
-        let Some((retained, _)) = cluster.retained(topic) else { return };
+        // A topic without a row counts as empty. In a merge, its first row may still come, and may be its deletion.
+        let retained = cluster.retained(topic).and_then(|(value, _)| value);
         if retained.as_ref().map_or(&[][..], |one| one.message.payload()) != payload {
             self.note_stale(now_ms, recipients, topic, Some(payload));
         }

@@ -166,6 +166,16 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     batch.store(hub, Burst::one(&publication));
 }
 
+/// Records that subscribers have got a retained message of another node. No session may be locked.
+pub(super) fn after_arrival(hub: &Hub, now_ms: u64, recipients: &[Recipient], topic: &str, payload: &[u8]) {
+    hub.replication.after_retained(&hub.plane.node, now_ms, recipients, topic, payload);
+    // The row can come on another connection. Its thread may be about to store it, and to take the message for lost.
+    let stored = hub.plane.retained.get(topic);
+    if stored.as_ref().map_or(&[][..], |kept| kept.message.payload()) != payload {
+        hub.replication.note_stale(now_ms, recipients, topic, Some(payload));
+    }
+}
+
 /// Returns true for a deletion of which subscribers are not told: an operator's, or an expiry.
 fn is_quiet(now_ms: u64, before: Option<&RetainedMessage>, new: &Message, stamp: Stamp) -> bool {
     // The node of the publisher notices an expiry a moment before the others.

@@ -1,5 +1,7 @@
 //! Handling of connections and of received frames.
 
+use std::collections::VecDeque;
+
 use super::{Connection, ConnectionId, Event, HOST, MEMBER, Mesh, Output, Path, Peer, Value, read_key};
 use crate::{
     feed::{Difference, Known, Merged, Row, RowValue},
@@ -15,7 +17,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a new connection. `seed` is the index of the configured address for [`Output::DialSeed`]. `is_dialled`
     /// is true if this node has opened the connection.
     pub fn handle_opened(&mut self, now_ms: u64, connection: ConnectionId, is_dialled: bool, seed: Option<usize>) {
-        self.connections.insert(connection, Connection { origin: None, seed, opened_ms: now_ms });
+        self.connections.insert(
+            connection,
+            Connection { origin: None, seed, opened_ms: now_ms, waiting: VecDeque::new(), waiting_bytes: 0 },
+        );
         if is_dialled {
             let hello = self.hello(now_ms, false);
             self.outputs.push(Output::Send(connection, hello));
@@ -34,8 +39,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// heartbeats wait behind a large message. Many bytes also mean that the peer hears this node, because TCP stops
     /// sending without acknowledgements.
     pub fn handle_bytes(&mut self, now_ms: u64, connection: ConnectionId, bytes: usize) {
-        let node = self.connections.get(&connection).and_then(|connection| connection.origin).map(|origin| origin.node);
-        let peer = node.and_then(|node| self.peers.get_mut(&node));
+        let Some(open) = self.connections.get_mut(&connection) else { return };
+        open.waiting_bytes = if open.waiting.is_empty() { 0 } else { open.waiting_bytes + bytes };
+        let peer = open.origin.and_then(|origin| self.peers.get_mut(&origin.node));
         if let Some(peer) = peer.filter(|peer| peer.life.receiving == Some(Path::Direct(connection))) {
             peer.hear(now_ms);
             peer.life.recent_bytes += bytes;
@@ -92,7 +98,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 self.on_hello(now_ms, path, origin, known, is_answer, times);
             }
         } else if let Some(origin) = open.origin {
-            self.on_frame(now_ms, path, origin, frame);
+            let may_wait = frame.is_message() && (!open.waiting.is_empty() || frame.row_before(origin).is_some());
+            if may_wait {
+                open.waiting.push_back(frame);
+            } else {
+                self.on_frame(now_ms, path, origin, frame);
+            }
+            self.resume(now_ms, connection);
         }
     }
 
@@ -202,10 +214,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         };
         let unanswered: Vec<_> = peer.outgoing.unanswered().collect();
-        unanswered.into_iter().for_each(|forward| self.send(node, Frame::Forward(forward)));
+        for mut forward in unanswered {
+            forward.audience.after_row = 0; // the row may be among those of a long merge by now
+            self.send(node, Frame::Forward(forward));
+        }
     }
 
-    fn on_frame(&mut self, now_ms: u64, path: Path, origin: Origin, frame: Frame<Value<V>, C>) {
+    pub(super) fn on_frame(&mut self, now_ms: u64, path: Path, origin: Origin, frame: Frame<Value<V>, C>) {
         let node = origin.node;
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.life.term == origin.term) else {
             return;
@@ -303,7 +318,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         match peer.life.incoming.receive(&forward) {
             Arrival::New => {
                 let Forward { number, audience, content, .. } = forward;
-                self.tell(Event::Arrived { from, number: Some(number), audience, content });
+                self.tell_arrival(from, Some(number), audience, content);
             }
             Arrival::Answered(reply) => {
                 let number = forward.number;
@@ -349,6 +364,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         } else {
             self.confirm(writer);
         }
+        self.ask_to_resume();
     }
 
     /// Tells the host of a changed row, if the row is one of the host's.

@@ -108,7 +108,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.plumtree.set_member(node, zone.as_deref(), self.is_steady(node));
     }
 
-    fn is_in_own_tree(&self, node: NodeId) -> bool {
+    pub(super) fn is_in_own_tree(&self, node: NodeId) -> bool {
         self.plumtree.contains(self.origin.node) && self.plumtree.contains(node)
     }
 

@@ -18,7 +18,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Sends a message to some nodes. Drops it for those to which there is no way.
     pub(super) fn send_live(&mut self, receivers: BTreeMap<NodeId, Audience>, content: &C) {
         let mut by_entry: BTreeMap<NodeId, Vec<(NodeId, Audience)>> = BTreeMap::new();
-        for (to, audience) in receivers {
+        for (to, mut audience) in receivers {
+            audience.after_row = self.row_before_message(to);
             if !self.is_in_other_zone(to) {
                 self.send_directly(to, audience, content.clone());
             } else if let Some(entry) = self.entry_for(to) {
@@ -38,9 +39,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a frame for which [`Frame::is_live`] is true.
     pub(super) fn on_live(&mut self, sender: Origin, frame: Frame<Value<V>, C>) {
         match frame {
-            Frame::Live(audience, content) => {
-                self.tell(Event::Arrived { from: sender, number: None, audience, content });
-            }
+            Frame::Live(audience, content) => self.tell_arrival(sender, None, audience, content),
             Frame::Multicast(multicast) => self.on_multicast(sender.node, multicast),
             _ => {}
         }
@@ -50,7 +49,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for (to, audience) in receivers {
             let content = content.clone();
             if to == self.origin.node && self.is_in_order(from, sender, number) {
-                self.tell(Event::Arrived { from, number: None, audience, content });
+                self.tell_arrival(from, None, audience, content);
             } else if sender == from.node && self.takes_multicast(to) {
                 let receivers = vec![(to, audience)];
                 self.send(to, Frame::Multicast(Multicast { from, number, receivers, content }));

@@ -178,7 +178,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.close_all(|one| one.origin.is_some_and(|origin| origin.node == node));
     }
 
-    fn close_all(&mut self, is_old: impl Fn(&Connection) -> bool) {
+    fn close_all(&mut self, is_old: impl Fn(&Connection<V, C>) -> bool) {
         let closed = self.connections.extract_if(.., |_, one| is_old(one)).map(|(id, _)| Output::Close(id));
         self.outputs.extend(closed);
     }

@@ -16,10 +16,14 @@ mod interests;
 mod live;
 mod members;
 mod peer;
+mod row_order;
 mod saving;
 mod turn;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use primer_core::shares::PartyId;
 
@@ -107,6 +111,9 @@ pub enum Output<V, C> {
     Send(ConnectionId, Frame<Value<V>, C>),
     /// Close a connection.
     Close(ConnectionId),
+    /// Call [`Mesh::resume`] from the task that reads the connection. Messages then reach the host in their order,
+    /// also if other connections have other threads.
+    Resume(ConnectionId),
     /// Tell the host.
     Event(Event<V, C>),
 }
@@ -218,7 +225,7 @@ pub struct Mesh<V, C> {
     /// Messages for share groups that have come back to this node.
     own: Outgoing<C>,
     /// Open connections, each with the time of its opening and its node, once known.
-    connections: BTreeMap<ConnectionId, Connection>,
+    connections: BTreeMap<ConnectionId, Connection<V, C>>,
     /// Nodes at the configured addresses, once known.
     seeds: Vec<Option<NodeId>>,
     started_ms: u64,
@@ -243,11 +250,15 @@ pub struct Mesh<V, C> {
 }
 
 #[derive(Debug)]
-struct Connection {
+struct Connection<V, C> {
     /// Node at the other end, once known.
     origin: Option<Origin>,
     seed: Option<usize>,
     opened_ms: u64,
+    /// Messages that wait for a row, or behind such a message.
+    waiting: VecDeque<Frame<Value<V>, C>>,
+    /// Bytes that have arrived since no message was waiting.
+    waiting_bytes: usize,
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
@@ -495,7 +506,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Sends a numbered message to a node, which can be this one.
-    fn forward(&mut self, to: NodeId, parcel: Parcel<C>) -> Option<Sent> {
+    fn forward(&mut self, to: NodeId, mut parcel: Parcel<C>) -> Option<Sent> {
+        parcel.audience.after_row = self.row_before_message(to);
         let is_awaited = self.is_steady(to);
         let forward = self.outgoing_mut(to)?.push(parcel);
         let number = forward.as_ref().map(|forward| forward.number);

@@ -91,13 +91,15 @@ pub struct Audience {
     pub is_final: bool,
     /// Receivers that the sender has chosen by name, in the encoding of the host.
     pub addressees: Option<Arc<[u8]>>,
+    /// Number of the sender's row that has to arrive before the message; 0 for none. Only the mesh uses it.
+    pub after_row: u64,
 }
 
 impl Audience {
     /// Returns the audience of a message without share groups.
     #[must_use]
     pub const fn subscribers() -> Self {
-        Self { has_subscribers: true, groups: Vec::new(), is_final: false, addressees: None }
+        Self { has_subscribers: true, groups: Vec::new(), is_final: false, addressees: None, after_row: 0 }
     }
 
     /// Returns true for one share group alone. A refusal of the message is then the refusal of that group.

@@ -197,12 +197,20 @@ fn message_head(audience: &Audience) -> MessageHead {
     let is_for_groups_only = !audience.has_subscribers;
     let is_final = audience.is_final;
     let addressees = audience.addressees.as_deref().map(Vec::from);
-    MessageHead { is_for_groups_only, groups, is_final, addressees, ..MessageHead::default() }
+    let after_row = audience.after_row;
+    MessageHead { is_for_groups_only, groups, is_final, addressees, after_row, ..MessageHead::default() }
 }
 
-fn audience_of(MessageHead { is_for_groups_only, groups, is_final, addressees, .. }: MessageHead) -> Audience {
+fn audience_of(head: MessageHead) -> Audience {
+    let MessageHead { is_for_groups_only, groups, is_final, addressees, after_row, .. } = head;
     let groups = groups.into_iter().map(Arc::from).collect();
-    Audience { has_subscribers: !is_for_groups_only, groups, is_final, addressees: addressees.map(Arc::from) }
+    Audience {
+        has_subscribers: !is_for_groups_only,
+        groups,
+        is_final,
+        addressees: addressees.map(Arc::from),
+        after_row,
+    }
 }
 
 fn multicast_head<C>(Multicast { from, number, receivers, .. }: &Multicast<C>) -> MulticastHead {

@@ -180,6 +180,8 @@ pub(super) struct MessageHead {
     pub(super) is_final: bool,
     #[prost(bytes = "vec", optional, tag = "7")]
     pub(super) addressees: Option<Vec<u8>>,
+    #[prost(uint64, tag = "8")]
+    pub(super) after_row: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

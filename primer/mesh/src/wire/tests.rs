@@ -106,9 +106,9 @@ fn replies() -> impl Strategy<Value = Reply> {
 
 fn audiences() -> impl Strategy<Value = Audience> {
     let groups = prop::collection::vec("[$]share/[a-c]/[a-c+]", 0..3);
-    (any::<bool>(), groups, any::<bool>()).prop_map(|(has_subscribers, groups, is_final)| {
+    (any::<bool>(), groups, any::<(bool, u64)>()).prop_map(|(has_subscribers, groups, (is_final, after_row))| {
         let groups = groups.into_iter().map(Arc::from).collect();
-        Audience { has_subscribers, groups, is_final, addressees: is_final.then(|| [1, 2, 3].into()) }
+        Audience { has_subscribers, groups, is_final, addressees: is_final.then(|| [1, 2, 3].into()), after_row }
     })
 }
 

@@ -347,14 +347,21 @@ impl World {
     }
 
     pub(crate) fn carry_out(&mut self, node: usize) {
+        let mut resumed = Vec::new();
         for output in self.nodes[node].mesh.take_outputs() {
             match output {
                 Output::Dial(to) => self.dial(node, index_of(to), None),
                 Output::DialSeed(seed) => self.dial(node, self.nodes[node].seeds[seed], Some(seed)),
                 Output::Send(end, frame) => self.send(node, end.0, frame),
                 Output::Close(end) => self.close(end.0),
+                Output::Resume(end) => resumed.push(end),
                 Output::Event(event) => self.on_event(node, &event),
             }
+        }
+        for end in resumed {
+            let now_ms = self.now_ms;
+            self.nodes[node].mesh.resume(now_ms, end);
+            self.carry_out(node);
         }
     }
 

@@ -63,7 +63,7 @@ impl LinkTask {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes the next bytes of the link, and wakes the users who have waited for that.
+    /// Takes the next bytes of the link, and wakes the users who have waited for that. Resumes waiting messages.
     fn take_output(&mut self, cx: &Context<'_>) -> io::Result<()> {
         let mut guard = self.cluster.state.lock();
         let state = &mut *guard;
@@ -74,10 +74,14 @@ impl LinkTask {
         if self.output.is_empty() {
             link.waker = Some(cx.waker().clone());
         }
+        let must_resume = std::mem::take(&mut link.must_resume);
         let mut wakers = Vec::new();
         state.outflow.update(&state.mesh, &mut wakers);
         drop(guard);
         wakers.into_iter().for_each(Waker::wake);
+        if must_resume {
+            self.cluster.act_now(|state, now_ms| state.mesh.resume(now_ms, self.id));
+        }
         Ok(())
     }
 

@@ -54,6 +54,8 @@ pub(super) struct Link {
     deferred_bytes: usize,
     deferred_shares: Shares,
     pub(super) waker: Option<Waker>,
+    /// True if the task has to resume the messages that have waited for a row.
+    pub(super) must_resume: bool,
 }
 
 #[derive(Debug)]

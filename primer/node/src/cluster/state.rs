@@ -265,6 +265,12 @@ impl State {
                     let closed = self.outflow.links.remove(&connection);
                     wakers.extend(closed.and_then(|link| link.waker));
                 }
+                Output::Resume(connection) => {
+                    if let Some(link) = self.outflow.links.get_mut(&connection) {
+                        link.must_resume = true;
+                        wakers.extend(link.waker.take());
+                    }
+                }
                 Output::Dial(node) => todo.dials.push(Target::Node(node)),
                 Output::DialSeed(seed) => todo.dials.push(Target::Seed(seed)),
                 Output::Event(event) => self.on_event(event, &mut todo, wakers),

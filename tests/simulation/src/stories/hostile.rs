@@ -153,9 +153,6 @@ fn access(memory_bytes_max: usize) -> Access {
 /// Restarts all nodes with access rules, and with sockets that take as many unsent bytes as those of the real program.
 fn restart_with(world: &mut World, access: &Access) {
     world.network.lock().buffer_bytes = 128 << 10;
-    // With two zones, a flood can fill the disk of a queue's home in time for the delayed messages. The home then hands
-    // over before their acknowledgements have crossed the full links, and they are published again.
-    world.zones = 1;
     for at in world.all() {
         world.kill(at);
         world.machines[at].access = Some(access.clone());

@@ -16,6 +16,9 @@ use crate::{
 /// Reason code of a publish without subscribers.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
+/// Seed whose nodes are dealt over two zones.
+const TWO_ZONES: u64 = 3;
+
 const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
 
 fn clean(id: &str) -> Connect {
@@ -54,6 +57,50 @@ fn merge_slowly(world: &mut World) {
     world.heal();
     world.slow_down();
     world.run(45 * SECOND);
+}
+
+/// Regression: in another zone, a message came before its row. The first value of each topic was then sent twice. If
+/// the row was late, subscribers got the old value again after the new one.
+#[test]
+fn a_retained_message_does_not_overtake_its_row() {
+    // One of the two nodes of the far zone gets its rows through the other.
+    for at in [1, 3] {
+        let world = &mut World::start(TWO_ZONES, &[FEATURE_LEVEL; 4]);
+        let mut subscriber = world.connect(at, clean(""), &[("valve/+", 1)]);
+        for valve in 0..10 {
+            retain(world, 0, &format!("valve/{valve}"), "open", 1);
+        }
+        assert_eq!(payloads(world, &mut subscriber), ["open"; 10]);
+
+        let mut operator = world.connect(0, clean(""), &[]);
+        // A picture keeps the row of the valve waiting on the link between the zones.
+        world.slow_down();
+        retain(world, 0, "picture", &"x".repeat(50_000), 1);
+        let closed = wire::publish(Version::V5, "valve/0", b"closed").retain();
+        operator.send(&closed.qos(1, 1).build());
+        world.run(10 * SECOND);
+        assert_eq!(payloads(world, &mut subscriber), ["closed"]);
+    }
+}
+
+/// Regression: the subscriber's node did not know the command yet, and took its deletion for a needless one.
+#[test]
+fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
+    for (at, qos) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
+        let world = &mut World::start(TWO_ZONES, &[FEATURE_LEVEL; 4]);
+        let mut device = world.connect(at, persistent("device"), &[("command", qos)]);
+        let mut operator = world.connect(0, clean(""), &[]);
+        world.run(65 * SECOND); // in its first minute, a node records each deletion
+        world.slow_down();
+        retain(world, 0, "picture", &"x".repeat(50_000), 1);
+        let command = wire::publish(Version::V5, "command", b"open").retain();
+        operator.send(&if qos == 0 { command } else { command.qos(qos, 1) }.build());
+        world.until("the command", |_| device.next());
+        device.send(&wire::publish(Version::V5, "command", b"").retain().build());
+        world.run(10 * SECOND);
+        let mut next_device = world.connect(0, clean(""), &[("command", 1)]);
+        assert_eq!(payloads(world, &mut next_device), [""; 0], "node{at}, QoS {qos}");
+    }
 }
 
 /// Regression: the store said `closed`, and subscribers got the losing `open` last. At QoS 0 they never got `closed`.

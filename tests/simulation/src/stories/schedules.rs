@@ -248,3 +248,10 @@ fn a_follower_reports_the_exchanges_of_a_home_that_has_died_in_a_cut() {
 fn a_refused_will_does_not_overtake_its_row() {
     replay_seed(200_383);
 }
+
+/// A value reached a node that had slept, before any row of its topic. The only row that followed was the deletion.
+#[test]
+fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
+    let faults = [(Fault::Sleep, 4, 900..1084), (Fault::Sleep, 4, 1058..2343), (Fault::Kill, 3, 2329..2384)];
+    replay(207_983, 6, &[Workload::Retained], &faults);
+}

@@ -28,6 +28,7 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
+    cluster::retained,
     hub::Hub,
     publish::batch::{Batch, Burst, Publication},
     schema::{self, Ids},
@@ -219,7 +220,7 @@ fn hold_all(
     }
     if is_unqueued_value {
         let Publication { topic, payload, .. } = publication;
-        hub.replication.after_retained(&hub.plane.node, batch.now_ms, &[Recipient::Unqueued], topic, payload);
+        retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], topic, payload);
     }
     batch.store(hub, burst);
     holding
