@@ -51,7 +51,7 @@ use std::{
 use primer::{
     Start,
     cluster::{Stamp, replica::Dot},
-    log::Bookmark,
+    log::{Anchor, Bookmark},
 };
 use primer_core::{address::SHARE, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
@@ -216,29 +216,41 @@ pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {
 }
 
 /// Returns the value of a subscription, followed by its position in a log: u64 log or 0, u8 kind (0 earliest, 1 offset,
-/// 2 time, 3 last of each topic), u64 number.
+/// 2 time, 3 last of each topic), u64 number. An anchor lies between the two, where older versions do not look: u64
+/// offset, u64 time.
 #[must_use]
 pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Box<[u8]> {
-    let Some(Bookmark { log, start }) = bookmark else { return subscription(options, id) };
+    let Some(Bookmark { log, start, anchor }) = bookmark else { return subscription(options, id) };
     let (kind, number) = match start {
         Start::Offset(offset) => (1, offset),
         Start::Time(unix_ms) => (2, unix_ms),
         Start::Last => (3, 0),
         _ => (0, 0),
     };
-    [&*subscription(options, id), &log.unwrap_or(0).to_le_bytes(), &[kind], &number.to_le_bytes()].concat().into()
+    let mut value = subscription(options, id).into_vec();
+    if let Some(Anchor { offset, unix_ms }) = anchor {
+        value.extend(offset.to_le_bytes());
+        value.extend(unix_ms.to_le_bytes());
+    }
+    [&*value, &log.unwrap_or(0).to_le_bytes(), &[kind], &number.to_le_bytes()].concat().into()
 }
 
 /// Reads the position in the value of a subscription to a log.
 #[must_use]
 pub fn read_bookmark(value: &[u8]) -> Option<Bookmark> {
-    let mut reader = ValueReader(value.last_chunk::<17>()?);
+    let (front, position) = value.split_last_chunk::<17>()?;
+    let anchor = front.last_chunk::<16>().and_then(|bytes| {
+        let mut reader = ValueReader(bytes);
+        Some(Anchor { offset: reader.u64()?, unix_ms: reader.u64()? })
+    });
+    let mut reader = ValueReader(position);
     let log = reader.u64()?;
     let kind = reader.u8()?;
     let number = reader.u64()?;
     Some(Bookmark {
         log: (log != 0).then_some(log),
         start: *[Start::Earliest, Start::Offset(number), Start::Time(number), Start::Last].get(usize::from(kind))?,
+        anchor,
     })
 }
 

@@ -373,7 +373,7 @@ fn subscription(one: &Subscription, filter: &str) -> Result<Box<[u8]>, Wrong> {
         LogPosition::Offset(offset) => Start::Offset(offset),
         LogPosition::TimeUnixMs(unix_ms) => Start::Time(unix_ms),
     });
-    Ok(schema::log_subscription(options, *id, start.map(|start| Bookmark { log: None, start })))
+    Ok(schema::log_subscription(options, *id, start.map(Bookmark::at)))
 }
 
 fn will(one: &Will<'_>, topic: &str) -> Result<Box<[u8]>, Wrong> {

@@ -57,7 +57,7 @@ pub(crate) enum Fed {
 
 #[derive(Debug)]
 enum Source {
-    Reader(Reading),
+    Reader(Box<Reading>),
     Group(LogConsumer),
 }
 
@@ -111,11 +111,11 @@ impl LogFeed {
         // Each move is a write to the disk, which a few records of other topics are not worth.
         let is_slight = match (self.bookmark.start, next.start) {
             (Start::Offset(old), Start::Offset(new)) => {
-                reading.sent.is_none_or(|sent| sent < old) && new.abs_diff(old) < PASSED_OVER_MAX
+                reading.sent.is_none_or(|sent| sent < old) && (old..old.saturating_add(PASSED_OVER_MAX)).contains(&new)
             }
             _ => false,
         };
-        if next == self.bookmark || is_slight && next.log == self.bookmark.log {
+        if next.log == self.bookmark.log && (next.start == self.bookmark.start || is_slight) {
             return false;
         }
         self.bookmark = next;
@@ -147,7 +147,7 @@ impl LogFeed {
         self.close();
         match error {
             Some(LogError::Unknown(_)) => {
-                self.bookmark = Bookmark { log: None, start: Start::Earliest };
+                self.bookmark = Bookmark::at(Start::Earliest);
                 cx.waker().wake_by_ref();
                 self.open(node, options).map(|()| None)
             }
@@ -172,7 +172,8 @@ impl LogFeed {
     fn source_in(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
         let Some(group) = &self.group else {
             let reader = log.resume_after(Bookmark { start, ..self.bookmark }, self.seen.clone());
-            return Ok(Source::Reader(Reading { reader, unacknowledged: Arc::default(), skipped: None, sent: None }));
+            let reading = Reading { reader, unacknowledged: Arc::default(), skipped: None, sent: None };
+            return Ok(Source::Reader(Box::new(reading)));
         };
         // An offset means nothing in a later log with the same name.
         let is_another_log = self.bookmark.log.is_some() && log.bookmark(start).log != self.bookmark.log;

@@ -15,7 +15,7 @@ use primer_mesh::wall_clock::WallTime;
 use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS};
 use crate::{clock::OFF_MS_MAX, node::Node};
 
-const TABLE: &str = "$logs";
+pub(super) const TABLE: &str = "$logs";
 const KEY: &str = "time";
 const VERSION: u8 = 1;
 
@@ -48,8 +48,6 @@ pub(super) struct ClockReading {
     unix_ms: u64,
     steady_ms: u64,
     leap: Option<Leap>,
-    /// Time since the start of the node.
-    pub(super) uptime_ms: u64,
 }
 
 impl Aging {
@@ -75,7 +73,7 @@ impl Aging {
             // If the entry is lost, the next process finds the same leap again.
             let _ = node.table(TABLE).set(KEY, Some(&self.history.to_bytes()));
         }
-        Some(ClockReading { uptime_ms: clock.now_ms(), ..reading })
+        Some(reading)
     }
 
     fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
@@ -96,7 +94,7 @@ impl Aging {
             // Small steps must not add up to a leap.
             self.history.offset_ms = offset_ms;
         }
-        ClockReading { unix_ms, steady_ms, leap: self.history.leap, uptime_ms: 0 }
+        ClockReading { unix_ms, steady_ms, leap: self.history.leap }
     }
 }
 

@@ -11,12 +11,13 @@ use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
+    bookmark::Bookmark,
     definition::LogDefinition,
     error::LogError,
     handle::Log,
     limits::{BEAT, RETRY, SEARCH},
     provisional::{self, SeenRecords},
-    reader::{Bookmark, Reader},
+    reader::Reader,
     record::Record,
 };
 use crate::{
@@ -236,7 +237,7 @@ async fn read(log: &Log, mut fields: Fields, room: usize) -> Outcome {
             Some(SeenRecords::from_token(token).ok_or("`provisional` is earliest, latest, or as in the last page")?)
         }
     };
-    let at = |offset| Bookmark { log: None, start: Start::Offset(offset) };
+    let at = |offset| Bookmark::at(Start::Offset(offset));
     if is_last && log.filter.is_some() {
         return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
     }

@@ -9,17 +9,8 @@ use primer_core::{
 use primer_mesh::log::wire::Append;
 
 use super::{
-    appender::Appending,
-    error::LogError,
-    group::LogGroup,
-    info::LogInfo,
-    last::Topics,
-    limits::LAST_PAGE_BYTES,
-    logs::Logs,
-    provisional::SeenRecords,
-    reader::{Bookmark, Reader},
-    record::Record,
-    upkeep,
+    appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, last::Topics,
+    limits::LAST_PAGE_BYTES, logs::Logs, provisional::SeenRecords, reader::Reader, record::Record, upkeep,
 };
 use crate::{definition::DefinitionError, journal::Patience, message::Message, node::Node};
 
@@ -151,7 +142,7 @@ impl Log {
     /// Fails if no replica answers.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
         let end = self.offset_up_to_end(end).await?;
-        Ok(Reader::new(self, Bookmark { log: None, start }, None, Some(end)))
+        Ok(Reader::new(self, Bookmark::at(start), None, Some(end)))
     }
 
     /// Returns the offset for `position`, or the present end of the log if that is earlier. A provisional handle at a
@@ -171,7 +162,7 @@ impl Log {
     /// Fails if the log has been deleted.
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
         self.node.log(&self.name)?;
-        let reader = self.resume(Bookmark { log: None, start });
+        let reader = self.resume(Bookmark::at(start));
         // A stopped node never answers.
         let _ = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
         Ok(reader)
@@ -226,7 +217,8 @@ impl Log {
             .map(|log| log.state.lock())
             .filter(|state| state.is_member && start == Start::Latest)
             .map(|state| state.committed.offset);
-        Bookmark { log: log.map(|log| log.id), start: end.map_or_else(|| self.logs().fix(start), Start::Offset) }
+        let start = end.map_or_else(|| self.logs().fix(start), Start::Offset);
+        Bookmark { log: log.map(|log| log.id), start, anchor: None }
     }
 
     /// Returns a consumer group, which need not exist yet.

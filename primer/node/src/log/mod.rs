@@ -2,6 +2,8 @@
 
 mod aging;
 mod appender;
+mod arrivals;
+mod bookmark;
 mod commands;
 mod copies;
 mod dealing;
@@ -39,6 +41,7 @@ pub use crate::log_port::Origin;
 
 pub use self::{
     appender::{Appender, Appending},
+    bookmark::{Anchor, Bookmark},
     definition::{LogDefinition, Replication, WhenBlocked},
     delivery::LogDelivery,
     error::LogError,
@@ -46,7 +49,7 @@ pub use self::{
     handle::Log,
     info::{LogGroupInfo, LogInfo, ReplicaInfo},
     provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords},
-    reader::{Bookmark, Reader},
+    reader::Reader,
     record::Record,
     stored::FoundBatches,
 };

@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use super::{
+    bookmark::{Anchor, Bookmark},
     error::LogError,
     handle::Log,
     last::Topics,
@@ -31,15 +32,6 @@ use crate::{
     cluster::Confirmation,
 };
 
-/// Position of a reader, which can be stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bookmark {
-    /// Identifier of the log, once known. A later log with the same name is read from its beginning.
-    pub log: Option<u64>,
-    /// Next record.
-    pub start: Start,
-}
-
 /// Stream of the records of a log, in their order.
 #[derive(Debug)]
 pub struct Reader {
@@ -49,6 +41,8 @@ pub struct Reader {
     position: Option<u64>,
     /// Provisional records that have been returned or passed over.
     seen: Option<SeenRecords>,
+    /// Last record of the pages that have come.
+    anchor: Option<Anchor>,
     opening: Arc<Opening>,
     _task: OwnedTask,
 }
@@ -62,6 +56,8 @@ struct Records {
     end: Option<u64>,
     /// Provisional records that the reader has had after the page; `None` for a page of the log.
     seen: Option<SeenRecords>,
+    /// Last record of a page of the log, also if the filter has left it out.
+    anchor: Option<Anchor>,
     charge: Option<(Arc<Budget>, Charge)>,
 }
 
@@ -89,6 +85,8 @@ struct Reading {
     /// True if the reader goes on with the outbox while the log is out of reach.
     is_provisional: bool,
     seen: Option<SeenRecords>,
+    /// Anchor of the bookmark, until it is checked.
+    anchor: Option<Anchor>,
 }
 
 impl Reader {
@@ -116,7 +114,8 @@ impl Reader {
             let result = async {
                 let (log, offset, since_unix_ms) = opened?;
                 let seen = so_far.or(seen_before);
-                let reading = Reading { logs: own, log, filter, pages: sender.clone(), is_provisional, seen };
+                let anchor = shared.first.get().and_then(|first| first.anchor);
+                let reading = Reading { logs: own, log, filter, pages: sender.clone(), is_provisional, seen, anchor };
                 let offset = match offset {
                     Some(offset) => offset,
                     None => reading.read_last(&shared).await?,
@@ -128,7 +127,7 @@ impl Reader {
                 let _ = sender.send(Err(error)).await;
             }
         });
-        Self { pages, page: Records::default(), position: None, seen, opening, _task: OwnedTask(task) }
+        Self { pages, page: Records::default(), position: None, seen, anchor: None, opening, _task: OwnedTask(task) }
     }
 
     /// Returns the next record; `None` at the end, and when the node stops. After [`LogError::Skipped`] the reader
@@ -145,6 +144,7 @@ impl Reader {
             self.page = Records::default();
             let Some(page) = ready!(self.pages.poll_recv(cx)) else { return Poll::Ready(None) };
             self.page = page?;
+            self.anchor = self.page.anchor.or(self.anchor);
         }
         let next = self.page.left.next();
         if self.page.end.is_some() {
@@ -177,7 +177,7 @@ impl Reader {
         // The offset of a topic's last record may be days old, and a reader would get all records since.
         let is_behind_last = |offset: &u64| self.opening.behind_last.get().is_none_or(|behind| offset >= behind);
         let start = offset.or(self.position).filter(is_behind_last).map_or(first.start, Start::Offset);
-        Some(Bookmark { start, ..first })
+        Some(Bookmark { start, anchor: self.anchor.or(first.anchor), ..first })
     }
 
     /// Returns a confirmation that is complete once the reader misses no later record.
@@ -214,9 +214,11 @@ impl Logs {
         loop {
             let attempt = async {
                 let log = self.find(name).await?;
-                let start = if bookmark.log.is_some_and(|id| id != log.id) { Start::Earliest } else { bookmark.start };
+                let is_another_log = bookmark.log.is_some_and(|id| id != log.id);
+                let Bookmark { start, anchor, .. } =
+                    if is_another_log { Bookmark::at(Start::Earliest) } else { bookmark };
                 if start == Start::Last {
-                    opening.first.get_or_init(|| Bookmark { log: Some(log.id), start });
+                    opening.first.get_or_init(|| Bookmark { log: Some(log.id), start, anchor });
                     return Ok((log, None, 0));
                 }
                 let offset = self.resolve(&log, start).await?;
@@ -224,7 +226,7 @@ impl Logs {
                     (Start::Time(_) | Start::Ago(_), Start::Time(unix_ms)) => (fixed, unix_ms),
                     _ => (Start::Offset(offset), 0),
                 };
-                opening.first.get_or_init(|| Bookmark { log: Some(log.id), start: first });
+                opening.first.get_or_init(|| Bookmark { log: Some(log.id), start: first, anchor });
                 Ok((log, Some(offset), since_unix_ms))
             };
             match attempt.await {
@@ -293,6 +295,12 @@ impl Reading {
                 }
                 continue;
             }
+            if let Some(anchor) = self.anchor
+                && let Some(checked) = anchor.check(&self.logs, &self.log, offset).await
+            {
+                offset = checked;
+                self.anchor = None;
+            }
             let fetched = match end {
                 Some(end) => self.fetch_below(offset, end).await.map(Some),
                 None => self.logs.fetch(&self.log, offset).await,
@@ -304,13 +312,7 @@ impl Reading {
                 }
                 Ok(Some(page)) => {
                     offset = page.end().min(last);
-                    let rows = page.rows().filter(|(offset, unix_ms, encoded)| {
-                        *offset < last
-                            && *unix_ms >= since_unix_ms
-                            && record::is_wanted(self.filter.as_deref(), encoded)
-                            && !self.has_seen(*offset, encoded)
-                    });
-                    room.send(Ok(self.charged(rows.filter_map(Record::decode).collect(), Some(offset))));
+                    room.send(Ok(self.records_of(page, offset, since_unix_ms)));
                 }
                 Ok(None) => {}
                 Err(skipped @ LogError::Skipped { next, .. }) => {
@@ -334,6 +336,21 @@ impl Reading {
             && pages.send(Ok(records)).await.is_ok()
         {}
         Ok(())
+    }
+
+    /// Returns the records of a page that the reader wants, up to before `end`.
+    fn records_of(&self, page: Page, end: u64, since_unix_ms: u64) -> Records {
+        // An anchor that could not be checked yet stays in the bookmark.
+        let anchor = self.anchor.or(Anchor::of(&page));
+        let rows = page.rows().filter(|(offset, unix_ms, encoded)| {
+            *offset < end
+                && *unix_ms >= since_unix_ms
+                && record::is_wanted(self.filter.as_deref(), encoded)
+                && !self.has_seen(*offset, encoded)
+        });
+        let mut records = self.charged(rows.filter_map(Record::decode).collect(), Some(end));
+        records.anchor = anchor;
+        records
     }
 
     /// Returns records for a read with an end. A provisional one skips those that have been out of reach for long.
@@ -401,7 +418,7 @@ impl Reading {
             charge.keep(&self.logs.budget, bytes, 0);
             (Arc::clone(&self.logs.budget), charge)
         });
-        Records { left: records.into_iter(), end, seen: None, charge }
+        Records { left: records.into_iter(), end, seen: None, anchor: None, charge }
     }
 }
 

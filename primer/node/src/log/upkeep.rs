@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::{
     aging::{Aging, ClockReading},
+    arrivals::{Arrivals, Ends},
     definition::LogDefinition,
     error::LogError,
     limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
@@ -41,19 +42,34 @@ struct Chores {
     labelled: Option<Arc<LogDefinition>>,
 }
 
+/// Bounds for the removal of one log's records by their age.
+#[derive(Debug, Clone, Copy)]
+struct Expiry {
+    /// Time of day by which the records age.
+    unix_ms: u64,
+    age_ms: u64,
+    /// Offset from which records have not been at this node for that age, whatever their dates say.
+    old_end: u64,
+}
+
 pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
-    let Some(mut aging) = logs.node().map(|node| Aging::new(&node)) else { return };
+    let Some((mut aging, mut arrivals)) = logs.node().map(|node| (Aging::new(&node), Arrivals::new(&node))) else {
+        return;
+    };
     while let Some(node) = logs.node() {
         let all = logs.all();
         let reading = if all.is_empty() { None } else { aging.read_clocks(&node) };
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&node)) / 32 / all.len().max(1) as u64;
+        let steady_ms = node.inner.clock.stamp().steady_ms;
         for log in &all {
-            chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), reading).await;
+            let expiry = expiry(log, reading, &mut arrivals, steady_ms);
+            chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
+        arrivals.store(&node, steady_ms, |id| chores.contains_key(&id));
         make_room(&node, all.clone()).await;
         let is_full = is_full(&node);
         for log in &all {
@@ -69,6 +85,15 @@ pub(super) async fn run(logs: Arc<Logs>) {
         // A change and the end of the pause both lead to the next round.
         let _ = timeout(BEAT, logs.has_records_to_move.notified()).await;
     }
+}
+
+/// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
+fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrivals, steady_ms: u64) -> Option<Expiry> {
+    let state = log.state.lock();
+    let age_ms = millis(state.definition.age_max?);
+    let ends = Ends { restored: state.restored_end, present: state.committed.offset };
+    let old_end = arrivals.old_end(steady_ms, log.id, ends, age_ms);
+    Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
 }
 
 /// Returns the disk limit, or the share of the memory that stands for it.
@@ -149,7 +174,7 @@ pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64
 }
 
 impl Chores {
-    async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64, reading: Option<ClockReading>) {
+    async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64, expiry: Option<Expiry>) {
         if log.state.lock().must_reconcile {
             if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
                 let logs = node.logs();
@@ -162,7 +187,7 @@ impl Chores {
         let done = self
             .move_records(node, log, move_bytes)
             .await
-            .and(self.retain(log, reading).await)
+            .and(self.retain(log, expiry).await)
             .and(self.label(log).await)
             .and(self.scrub(node, log).await);
         if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
@@ -213,10 +238,10 @@ impl Chores {
     ///
     /// The head comes first. Another replica steps in a little later, because a head with a small disk may not have the
     /// records that exceed the age or the size of the log.
-    async fn retain(&mut self, log: &Arc<SharedLog>, reading: Option<ClockReading>) -> io::Result<()> {
-        let (status, definition, is_head, restored_end) = {
+    async fn retain(&mut self, log: &Arc<SharedLog>, expiry: Option<Expiry>) -> io::Result<()> {
+        let (status, definition, is_head) = {
             let state = log.state.lock();
-            (state.status(), Arc::clone(&state.definition), state.is_head, state.restored_end)
+            (state.status(), Arc::clone(&state.definition), state.is_head)
         };
         let mut first = status.first;
         let patience = if is_head { 0 } else { FOLLOWER_STEPS };
@@ -231,18 +256,13 @@ impl Chores {
                 .iter()
                 .fold(first, |first, gap| if (gap.first..gap.end).contains(&first) { gap.end } else { first });
         }
-        if let Some(age_ms) = definition.age_max.map(millis)
-            && let Some(reading) = reading
-            && let unix_ms = reading.unix_ms_for(age_ms)
+        if let Some(Expiry { unix_ms, age_ms, old_end }) = expiry
+            && first < old_end
             && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms, 1)
         {
             // A hole behind old records may have young ones.
             let hole = status.next_missing(status.next_held(first).unwrap_or(first));
-            // A clock that was late has dated records too early. Those of this process are not older than the process.
-            let young = if reading.uptime_ms < age_ms { restored_end } else { status.end };
-            if first < young {
-                first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole).min(young));
-            }
+            first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole).min(old_end));
         }
         if exceeds(log.state.lock().file_bytes, definition.bytes_max, 0) {
             first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.bytes_max))).await?);

@@ -345,6 +345,36 @@ fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
     }
 }
 
+/// Regression: the reader kept its offset from the history that had lost, and never got the records below it.
+#[test]
+fn a_reader_that_is_away_while_two_histories_merge_gets_both() {
+    for returns_at in [0, 1] {
+        let world = &mut two_nodes_with_a_log();
+        let first = voter(world);
+        append(world, first, 1..=10);
+        let image = world.machines[first].disk.snapshot();
+        append(world, first, 11..=20);
+        world.all().for_each(|at| world.cut_power(at));
+        world.machines[first].load_image(image);
+        world.boot(first);
+        world.run(5 * SECOND);
+        append(world, first, 21..=70);
+        let mut reader = subscribe(world, first, "reader", "$log/history/from/earliest");
+        let mut got = numbers_of(&take_all(world, &mut reader, 3));
+        drop(reader);
+
+        world.boot(1 - first);
+        world.run(15 * SECOND);
+        let mut reader = world.connect(returns_at, persistent("reader"), &[]);
+        got.extend(numbers_of(&take_all(world, &mut reader, 5)));
+        assert!((1..=70).all(|number| got.contains(&number)), "node{returns_at}: {got:?}");
+
+        drop(reader);
+        let mut reader = world.connect(returns_at, persistent("reader"), &[]);
+        assert_eq!(numbers_of(&take_all(world, &mut reader, 5)), [0; 0], "the reader goes back only once");
+    }
+}
+
 /// Regression: the records of the old image were dropped if the real log had trimmed their offsets.
 #[test]
 fn records_of_an_old_image_are_kept_although_the_log_has_trimmed_their_offsets() {
@@ -405,7 +435,8 @@ fn a_log_that_was_created_on_an_old_image_is_kept() {
     assert_eq!(numbers(world, first), [1, 2, 3]);
 }
 
-/// Regression: the box booted in 1970, and its new records were too old once the clock was set.
+/// Regression: the box booted in 1970, and its new records were too old once the clock was set. Later they
+/// were kept only until the next start.
 #[test]
 fn the_correction_of_a_late_clock_ages_no_new_record() {
     let world = &mut World::start_with(0, &[FEATURE_LEVEL], [Workload::Log].into(), Observers::default());
@@ -416,8 +447,12 @@ fn the_correction_of_a_late_clock_ages_no_new_record() {
     world.run(5 * SECOND);
     append(world, 0, 1..=10);
     world.machines[0].clock.set_ahead(0);
-    world.run(10 * SECOND);
-    assert_eq!(numbers(world, 0), Vec::from_iter(1..=10));
+    for restarts in 0..3 {
+        world.run(10 * SECOND);
+        assert_eq!(numbers(world, 0), Vec::from_iter(1..=10), "after {restarts} restarts");
+        world.cut_power(0);
+        world.boot(0);
+    }
 }
 
 /// Regression: a lone node deleted all records of a log when its clock showed the next month for a moment.

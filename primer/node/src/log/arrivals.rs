@@ -1,0 +1,115 @@
+//! When the records of logs have come to this node, by its steady time (docs/decisions/0064).
+//!
+//! A late clock dates records too early, and they look old once it is set right. A record therefore stays until it has
+//! also been at this node for the maximum age of its log. Some *marks* for each log tell that roughly.
+//!
+//! ```text
+//! table "$logs", key "arrivals"   for each mark: u64 log, u64 offset, u64 steady time
+//! ```
+
+use std::collections::BTreeMap;
+
+use primer_mesh::log::wire::LogId;
+
+use super::{
+    aging::TABLE,
+    limits::{MOVE_MS, RETENTION_STEPS},
+};
+use crate::node::Node;
+
+const KEY: &str = "arrivals";
+
+/// Moment by which all records before an offset had come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Mark {
+    offset: u64,
+    steady_ms: u64,
+}
+
+/// Marks of all logs, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals {
+    marks: BTreeMap<LogId, Vec<Mark>>,
+    /// Steady time at which the marks have to be stored; `None` if the store has them.
+    store_at_ms: Option<u64>,
+}
+
+/// Offsets of one log at this node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ends {
+    /// Offset behind the records that the start of this process has found.
+    pub(super) restored: u64,
+    /// Offset behind all records.
+    pub(super) present: u64,
+}
+
+impl Arrivals {
+    /// Reads the stored marks.
+    pub(super) fn new(node: &Node) -> Self {
+        Self::from_bytes(&node.inner.tables.value(TABLE, KEY).unwrap_or_default())
+    }
+
+    /// Notes the end of a log. Returns the offset below which records may be removed for their dates. Records from
+    /// before the first mark are among them, because nothing else is known of them.
+    pub(super) fn old_end(&mut self, steady_ms: u64, log: LogId, ends: Ends, age_ms: u64) -> u64 {
+        let marks = self.marks.entry(log).or_insert_with(|| {
+            self.store_at_ms = Some(steady_ms);
+            vec![Mark { offset: ends.restored, steady_ms }]
+        });
+        let is_outdated =
+            |last: &Mark| last.offset != ends.present && steady_ms >= last.steady_ms + age_ms / RETENTION_STEPS;
+        if let Some(last) = marks.last().copied().filter(is_outdated) {
+            marks.push(Mark { offset: ends.present, steady_ms });
+            // If a crash takes this mark, its records only stay longer. The wait counts from the mark before, so that
+            // a box that never runs for long stores marks too.
+            self.store_at_ms.get_or_insert(last.steady_ms + MOVE_MS);
+        }
+        let newest_old = marks.iter().rposition(|mark| steady_ms >= mark.steady_ms.saturating_add(age_ms));
+        marks.drain(..newest_old.unwrap_or(0));
+        marks.first().map_or(0, |mark| mark.offset)
+    }
+
+    /// Stores the marks of the logs that still exist, if it is time to.
+    pub(super) fn store(&mut self, node: &Node, steady_ms: u64, exists: impl Fn(LogId) -> bool) {
+        if self.store_at_ms.take_if(|at_ms| *at_ms <= steady_ms).is_some() {
+            self.marks.retain(|log, _| exists(*log));
+            // Without the entry, the next process trusts the dates.
+            let _ = node.table(TABLE).set(KEY, Some(&self.to_bytes()));
+        }
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let all = self.marks.iter().flat_map(|(log, marks)| marks.iter().map(move |mark| (*log, mark)));
+        all.flat_map(|(log, mark)| [log, mark.offset, mark.steady_ms]).flat_map(u64::to_le_bytes).collect()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Self {
+        let mut arrivals = Self::default();
+        let (numbers, _) = bytes.as_chunks();
+        for entry in numbers.as_chunks::<3>().0 {
+            let [log, offset, steady_ms] = entry.map(u64::from_le_bytes);
+            arrivals.marks.entry(log).or_default().push(Mark { offset, steady_ms });
+        }
+        arrivals
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AGE_MS: u64 = 1_600;
+
+    #[test]
+    fn records_are_old_once_they_have_been_here_for_the_maximum_age() {
+        let mut arrivals = Arrivals::default();
+        // The start has found ten records, and one more comes in each millisecond.
+        for now_ms in 0..3 * AGE_MS {
+            let old_end = arrivals.old_end(now_ms, 1, Ends { restored: 10, present: 10 + now_ms }, AGE_MS);
+            let exact_end = 10 + now_ms.saturating_sub(AGE_MS);
+            assert!(old_end <= exact_end && exact_end < old_end + AGE_MS / RETENTION_STEPS, "at {now_ms} ms");
+        }
+        assert_eq!(arrivals.marks[&1].len() as u64, RETENTION_STEPS + 1);
+        assert_eq!(Arrivals::from_bytes(&arrivals.to_bytes()).marks, arrivals.marks);
+    }
+}
