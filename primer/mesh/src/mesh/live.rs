@@ -63,8 +63,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     ///
     /// On one way the numbers need not ascend, because the host lets the messages of a busy user wait for the others.
     fn is_in_order(&mut self, from: Origin, sender: NodeId, number: u64) -> bool {
-        let Some(peer) = self.peers.get_mut(&from.node).filter(|peer| peer.life.term == from.term) else { return true };
-        let life = &mut peer.life;
+        let Some(life) = self.peers.get_mut(&from.node).map(|peer| &mut peer.life) else { return true };
+        if life.term != from.term {
+            // An entry can still have messages of an earlier process, while those of the present one arrive.
+            let is_overtaken = from.term < life.term && life.multicast_sender.is_some();
+            return !is_overtaken;
+        }
         let is_in_order = life.multicast_sender == Some(sender) || number > life.last_multicast;
         if is_in_order {
             life.multicast_sender = Some(sender);

@@ -359,7 +359,7 @@ impl World {
             }
         }
         for end in resumed {
-            let now_ms = self.now_ms;
+            let now_ms = self.now_of(node);
             self.nodes[node].mesh.resume(now_ms, end);
             self.carry_out(node);
         }
