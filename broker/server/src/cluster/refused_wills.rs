@@ -10,7 +10,7 @@ use crate::{
     hub::Hub,
     publish::{batch::Batch, recovery, uncommitted::Due},
     schema,
-    session::will::Will,
+    session::will::{StoredWill, Will},
 };
 
 /// Will of a client of the sender.
@@ -92,13 +92,26 @@ async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, request: RefusedWill)
         let _ = known.wait().await;
     }
     if cluster.ask(to, &request).await.is_none() {
-        hub.waiting_wills.add_unstored(request.client_id, request.will);
+        keep(&hub, request);
     }
 }
 
 /// Takes over a will, which the housekeeper then publishes.
-pub(super) fn handle(hub: &Hub, RefusedWill { client_id, will }: RefusedWill) -> Taken {
-    hub.waiting_wills.add_unstored(client_id, will);
+pub(super) fn handle(hub: &Hub, request: RefusedWill) -> Taken {
+    keep(hub, request);
     hub.timers_changed.notify_one();
     Taken
+}
+
+/// Lets a will wait that no row has any more, unless a valid will of its client waits.
+///
+/// After a take-over, the same will can wait at both nodes. The sender has taken it out of the row, which has made the
+/// local one outdated.
+fn keep(hub: &Hub, RefusedWill { client_id, will }: RefusedWill) {
+    let _order = Rows::lock(hub);
+    let due = match hub.waiting_wills.remove(&client_id) {
+        Some(local) if local.will.is_some() && !local.is_outdated(hub) => local,
+        local => Due::new(client_id, Some(will), local.map_or(StoredWill::Nothing, |local| local.store)),
+    };
+    hub.waiting_wills.add(due);
 }

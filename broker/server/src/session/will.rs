@@ -71,12 +71,12 @@ impl WaitingWills {
         ended
     }
 
-    /// Adds a will that the store does not have, unless a will of its client waits.
-    pub(crate) fn add_unstored(&self, client_id: Arc<str>, will: Box<Will>) {
-        let is_known = self.0.lock().by_client.contains_key(&client_id);
-        if !is_known {
-            self.add(Due::new(client_id, Some(will), StoredWill::Nothing));
-        }
+    /// Removes the will of a client.
+    pub(crate) fn remove(&self, client_id: &str) -> Option<Due> {
+        let mut waiting = self.0.lock();
+        let due = waiting.by_client.remove(client_id)?;
+        waiting.bytes -= cost(&due);
+        Some(due)
     }
 
     /// Returns true if the will in the row with this stamp waits.

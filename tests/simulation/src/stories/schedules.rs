@@ -255,3 +255,9 @@ fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
     let faults = [(Fault::Sleep, 4, 900..1084), (Fault::Sleep, 4, 1058..2343), (Fault::Kill, 3, 2329..2384)];
     replay(207_983, 6, &[Workload::Retained], &faults);
 }
+
+/// Both disks had refused the will, so it waited at its node and at the successor. Each left it to the other.
+#[test]
+fn a_will_that_waits_at_two_nodes_is_published_by_one() {
+    replay_seed(213_143);
+}
