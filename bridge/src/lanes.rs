@@ -7,8 +7,8 @@ use std::{
 };
 
 use primer::{
-    Browse, ConsumeOptions, Consumer, Definition, Delivery, Full, Group, Keeping, KeyOf, Node, Queue,
-    error::QueueError, face::name::DEAD,
+    ConsumeOptions, Consumer, Definition, Delivery, Full, Group, Keeping, KeyOf, Node, Queue, error::QueueError,
+    face::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
 use primer_core::limits::PRIORITY_DEFAULT;
@@ -41,8 +41,7 @@ pub(crate) struct LaneSpec {
 impl LaneSpec {
     /// Returns the publishing time of the oldest message, in milliseconds since 1970.
     pub(crate) async fn oldest_unix_ms(&self) -> Option<u64> {
-        let page = self.queue.browse(&Browse { messages_max: 1, ..Browse::default() }).await;
-        page.messages.first().map(|oldest| oldest.envelope.time_unix_ms())
+        self.queue.oldest().await.map(|oldest| oldest.time_unix_ms())
     }
 }
 

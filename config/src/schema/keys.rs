@@ -416,8 +416,13 @@ const CLUSTER: &[Key] = &[
         "Site of the node. Copies go to another site if there is one.",
     )
     .flag("zone", "ZONE"),
-    Key::new("copies", Integer(1, 7), Value("2"), "Number of nodes that have a message before its acknowledgement.")
-        .flag("copies", "N"),
+    Key::new(
+        "copies",
+        Integer(1, 7),
+        Value("2"),
+        "Number of nodes that hold a session or a queue, and have a message before its acknowledgement.",
+    )
+    .flag("copies", "N"),
     Key::new(
         "short",
         Choice(&["accept", "wait", "reject"]),

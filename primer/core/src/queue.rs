@@ -23,6 +23,7 @@ mod group;
 mod line;
 mod lookup;
 pub mod name;
+mod occupancy;
 mod peek;
 mod replicated;
 mod sticky;
@@ -42,6 +43,7 @@ pub use self::{
     dedupe::id_of_user,
     end_lease::{Receipt, Stale},
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
+    occupancy::{Occupancy, Usage},
     peek::{Peeked, Standing},
     verdict::{Attempts, Verdict},
     window::{Credit, LeaseId, Loan, Others, Window},
@@ -268,6 +270,8 @@ pub struct Queue<T> {
     dedupe: Option<Box<Dedupe>>,
     is_paused: bool,
     role: Role,
+    /// Occupancy of the replica that deals, with the local pushes since, while this replica lacks messages.
+    occupancy_at_home: Option<Occupancy>,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
     /// True if the removal of a message has freed a key of a group since the last pass of [`Queue::deal`].
@@ -300,6 +304,7 @@ impl<T: Content> Queue<T> {
             dedupe: None,
             is_paused: false,
             role: Role::Home,
+            occupancy_at_home: None,
             holds: 0,
             has_freed: false,
             counts: Counts {
@@ -349,10 +354,11 @@ impl<T: Content> Queue<T> {
             || self.is_trimmed_elsewhere(cost)
             || self.make_room(now_ms, cost)
             || self.has_reserve_for(item.party(), cost);
-        if !fits {
+        if !fits || self.is_full_at_home(item.party(), cost) {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
+        self.occupancy_at_home.iter_mut().for_each(|at_home| at_home.add(cost));
         Ok(Pushed::New(
             self.push_accepted(now_ms, priority, due_ms, id.map(|id| (id, self.terms.dedupe_window_ms)), item),
             Accepted::new(),
@@ -388,10 +394,11 @@ impl<T: Content> Queue<T> {
     /// party. Removes expired messages first, as a push does.
     #[must_use]
     pub fn would_refuse(&mut self, now_ms: u64, party: PartyId, cost: usize) -> bool {
-        self.terms.overflow == Overflow::Reject
+        let is_full_here = self.terms.overflow == Overflow::Reject
             && !self.has_room(cost)
             && !self.make_room(now_ms, cost)
-            && !self.has_reserve_for(party, cost)
+            && !self.has_reserve_for(party, cost);
+        is_full_here || self.is_full_at_home(party, cost)
     }
 
     /// Returns the events since the last call.

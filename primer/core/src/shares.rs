@@ -24,6 +24,18 @@ impl PartyId {
     pub fn of_user(user: Option<&str>) -> Self {
         user.map_or(Self::NOBODY, Self::named)
     }
+
+    /// Returns the party as a number, for another node.
+    #[must_use]
+    pub const fn to_bits(self) -> u32 {
+        self.0
+    }
+
+    /// Returns the party with a number from [`to_bits`](Self::to_bits).
+    #[must_use]
+    pub const fn from_bits(bits: u32) -> Self {
+        Self(bits)
+    }
 }
 
 /// Amounts that the parties hold, in messages or in bytes.

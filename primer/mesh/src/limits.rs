@@ -204,6 +204,17 @@ pub const REFUSAL_MS: u64 = 1_000;
 /// Time for which a home waits for the leases of its consumers before it hands a queue over, in milliseconds.
 pub const HAND_OVER_MS: u64 = 1_000;
 
+/// Time for which a home waits for its leases if its disk is nearly full, and still takes writes, in milliseconds.
+pub const FULL_HAND_OVER_MS: u64 = 5_000;
+
+/// Time for which a node keeps the copies of a queue after it has ceased to be a holder, in milliseconds. It needs them
+/// again if the cause was a node that has come and gone.
+pub const SURPLUS_PATIENCE_MS: u64 = 10_000;
+
+/// Shortest pause between two updates that only tell the progress of a queue to a node that is no holder, in
+/// milliseconds.
+pub const NEWS_PAUSE_MS: u64 = 100;
+
 /// Maximum number of former actors, and of removed groups, that the replica of a queue remembers.
 pub const FORMER_MAX: usize = 256;
 

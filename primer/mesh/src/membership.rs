@@ -45,10 +45,10 @@ pub struct ObservedMember {
     pub is_slow: bool,
     /// True if the node only votes, and has no clients.
     pub is_witness: bool,
-    /// True for a program without a broker, which takes no part in sessions.
-    pub is_program: bool,
     /// True if the version of the node replicates queues.
     pub has_queues: bool,
+    /// True if the version of the node expects every node to hold every message of a queue.
+    pub expects_all_copies: bool,
     /// True if sessions at the node may belong to users.
     pub has_users: bool,
     /// Part of the node in logs; `None` until its life is durable, and for an older version.
@@ -59,7 +59,7 @@ impl ObservedMember {
     /// Returns true for a broker to which clients can connect.
     #[must_use]
     pub const fn has_clients(&self) -> bool {
-        !self.is_witness && !self.is_program
+        !self.is_witness && !self.candidate.is_program
     }
 }
 
@@ -144,14 +144,16 @@ impl Membership {
             self.healing_until_ms = now_ms + HEALING_MS;
         }
 
-        let silent = members.iter().filter(|member| !member.is_steady && !member.is_program);
+        let silent = members.iter().filter(|member| !member.is_steady && !member.candidate.is_program);
         let silent = silent.map(|member| member.candidate.node);
         let awaited = silent.filter(|node| self.is_awaited(now_ms, *node)).collect();
-        let sessions = select(&self.sessions, members, awaited, |member| {
-            member.candidate.node == own || member.is_steady && !member.is_program
+        let sessions = select(&self.sessions, members, awaited, self.sessions.copies, |member| {
+            member.candidate.node == own || member.is_steady && !member.candidate.is_program
         });
         let stores_queues = |member: &ObservedMember| member.is_steady && member.has_queues && !member.is_witness;
-        let queues = select(&self.queues, members, Vec::new(), |member| {
+        let has_older = members.iter().any(|member| stores_queues(member) && member.expects_all_copies);
+        let copies = if has_older { usize::MAX } else { 1 };
+        let queues = select(&self.queues, members, Vec::new(), copies, |member| {
             member.candidate.node == own || stores_queues(local) && stores_queues(member)
         });
         let has_changed = sessions.is_some() || queues.is_some();
@@ -309,9 +311,10 @@ fn select(
     present: &View,
     members: &[ObservedMember],
     awaited: Vec<NodeId>,
+    copies: usize,
     counts: impl Fn(&ObservedMember) -> bool,
 ) -> Option<View> {
     let nodes = || members.iter().filter(|member| counts(member)).map(|member| &member.candidate);
-    let is_equal = nodes().eq(&present.nodes) && awaited == present.awaited;
-    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), awaited, copies: present.copies })
+    let is_equal = nodes().eq(&present.nodes) && awaited == present.awaited && copies == present.copies;
+    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), awaited, copies })
 }

@@ -15,6 +15,24 @@ use crate::{
     cluster::{CopySync, Redundancy, Short},
 };
 
+/// Nodes of a cluster that hold a queue. In JSON and TOML, a number or `"all"`.
+///
+/// ```
+/// use primer::{Copies, Definition};
+/// let definition: Definition = serde_json::from_str(r#"{"copies": "all"}"#).unwrap();
+/// assert_eq!(definition.copies, Some(Copies::All));
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", expecting = "a number of nodes, or \"all\"")]
+pub enum Copies {
+    /// Every node, so that each side of a cut has the whole queue. An acknowledgement waits for as many nodes as the
+    /// cluster's default says.
+    All,
+    /// So many nodes, at least 1. A message is at as many nodes before its acknowledgement.
+    #[serde(untagged)]
+    Nodes(usize),
+}
+
 /// Policy for new messages when a queue is at its high watermark.
 ///
 /// ```
@@ -199,9 +217,9 @@ pub struct Definition {
     /// True if each node of a cluster has a separate queue with this name, without copies. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
-    /// Number of nodes that have a message before its acknowledgement, at least 1. Default: as the cluster.
+    /// Nodes that hold the queue. Default: as the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub copies: Option<usize>,
+    pub copies: Option<Copies>,
     /// Treatment of a message with fewer copies. Default: as the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub short: Option<Short>,
@@ -306,10 +324,10 @@ impl Definition {
                 );
             }
         }
-        if self.copies == Some(0) {
+        if self.copies == Some(Copies::Nodes(0)) {
             return wrong("copies", "the number includes the publisher's node, and is at least 1");
         }
-        if self.local && self.copies.is_some_and(|copies| copies > 1) {
+        if self.local && self.copies.is_some_and(|copies| copies != Copies::Nodes(1)) {
             return wrong("copies", "a local queue has no copies: leave out `copies` or `local`");
         }
         for filter in &self.bind {
@@ -330,7 +348,7 @@ impl Definition {
 
     pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {
         Redundancy {
-            copies: self.copies.unwrap_or(of_cluster.copies),
+            copies: if let Some(Copies::Nodes(copies)) = self.copies { copies } else { of_cluster.copies },
             short: self.short.unwrap_or(of_cluster.short),
             copy_sync: self.copy_sync.unwrap_or(of_cluster.copy_sync),
         }

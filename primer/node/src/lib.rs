@@ -56,7 +56,7 @@ pub use self::{
     broadcast::{Broadcast, BroadcastHandler},
     builder::Builder,
     common_values::CommonValues,
-    definition::{Definition, Full, GroupDefinition, Keeping, KeyOf},
+    definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,
     node::Node,

@@ -235,7 +235,7 @@ async fn pause_purge_delete() {
     assert!(worker.try_next().is_none());
     jobs.resume();
     let held = next(&mut worker).await;
-    assert_eq!(jobs.purge(), 2, "what a consumer has stays");
+    assert_eq!(jobs.purge().await, 2, "what a consumer has stays");
     held.ack().unwrap();
     push(&jobs, ["d"]).await;
     assert_eq!(node.delete_queue("jobs").unwrap(), 1);

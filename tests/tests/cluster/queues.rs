@@ -1,6 +1,6 @@
 //! Queues, which are one queue at all nodes.
 
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
 use crate::cluster::fixture::{
     Cluster, DATA, await_messages, eventually, expect_numbers, home_of, json, pair, primer, publish_numbers,
@@ -45,6 +45,24 @@ fn commands_at_one_node_count_for_all() {
     json(other, &["queue", "rm", "jobs"]);
     publish_numbers(other, "$queue/jobs", 12..14);
     expect_numbers(&mut client, 12..14);
+}
+
+#[test]
+fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
+    let cluster = Cluster::start_with(4, DATA);
+    json(&cluster.nodes[0], &["queue", "create", "jobs"]);
+    json(&cluster.nodes[0], &["queue", "create", "news", "--copies", "all"]);
+    let home = &cluster.nodes[home_of(&cluster.nodes[0], "jobs")];
+    for (queue, copies) in [("jobs", 2), ("news", 4)] {
+        publish_numbers(home, &format!("$queue/{queue}"), 0..10);
+        let has_messages = |node: &&Broker| queue_info(node, queue)["messages_here"] == 10;
+        eventually("the copies are made", || cluster.nodes.iter().filter(has_messages).count() == copies);
+    }
+    let page = json(home, &["queue", "browse", "jobs"]);
+    for node in &cluster.nodes {
+        assert_eq!(queue_info(node, "jobs")["messages"], 10);
+        assert_eq!(json(node, &["queue", "browse", "jobs"]), page);
+    }
 }
 
 #[test]

@@ -90,9 +90,9 @@ pub(super) struct Define {
     /// In a cluster, keep a separate queue at each node, without copies (default false).
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     local: Option<bool>,
-    /// Number of nodes that have a message before its acknowledgement (default: as the cluster).
-    #[arg(long, value_name = "N")]
-    copies: Option<usize>,
+    /// Number of nodes that hold the queue, or `all` (default: as the cluster).
+    #[arg(long, value_name = "N", value_parser = copies)]
+    copies: Option<Value>,
     /// Policy while too few nodes answer for the copies (default: as the cluster).
     #[arg(long, value_name = "POLICY", value_parser = ["accept", "wait", "reject"])]
     short: Option<String>,
@@ -102,6 +102,13 @@ pub(super) struct Define {
     /// Definition as JSON, such as '{"messages_max": 1000}'. The other options take precedence.
     #[arg(long, value_name = "JSON")]
     definition: Option<String>,
+}
+
+fn copies(text: &str) -> Result<Value, &'static str> {
+    match text {
+        "all" => Ok(text.into()),
+        _ => text.parse::<usize>().map(Value::from).map_err(|_| "expected a number of nodes, or `all`"),
+    }
 }
 
 impl Define {
@@ -140,7 +147,7 @@ impl Define {
             ("by_key", self.by_key.map(|yes| json!(yes))),
             ("key", self.key_of),
             ("local", self.local.map(Value::from)),
-            ("copies", self.copies.map(Value::from)),
+            ("copies", self.copies),
             ("short", self.short.map(Value::from)),
             ("copy_sync", self.copy_sync.map(Value::from)),
             ("sync", sync.map(|sync| json!(sync))),

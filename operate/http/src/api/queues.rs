@@ -53,7 +53,10 @@ struct Queue {
     counts: BTreeMap<String, u64>,
     /// Node that deals the messages, and alone knows the leases.
     home: Option<String>,
+    /// Nodes that hold all messages.
     copies_at: Option<Vec<String>>,
+    /// Messages that take room at the node that answers.
+    messages_here: Option<u64>,
     definition: BTreeMap<String, Value>,
 }
 

@@ -154,6 +154,16 @@ impl Dedupe {
         ranks
     }
 
+    /// Forgets the identifiers of the messages at ascending positions.
+    pub(super) fn forget_messages(&mut self, positions: &[u64]) {
+        for (_, id) in &self.order {
+            if self.known.get(id).is_some_and(|known| positions.binary_search(&known.position).is_ok()) {
+                self.known.remove(id);
+                self.forgotten.push(id.clone());
+            }
+        }
+    }
+
     fn forget_first(&mut self) {
         if let Some((until_ms, id)) = self.order.pop_front() {
             self.forget(until_ms, id);

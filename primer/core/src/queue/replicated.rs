@@ -1,6 +1,9 @@
 //! A queue as one of several replicas: another node may deal, and may end messages.
 
-use super::{ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Overflow, Position, Queue, Role};
+use super::{
+    ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Occupancy, Overflow, Position, Queue, Role, Terms,
+};
+use crate::shares::PartyId;
 
 impl Role {
     pub(super) const fn deals(self, mode: Mode) -> bool {
@@ -12,7 +15,11 @@ impl<T: Content> Queue<T> {
     /// Sets the role. Unless the queue is a follower, applies the overflow policy to messages above the watermarks.
     pub fn set_role(&mut self, now_ms: u64, role: Role) {
         self.role = role;
-        if role != Role::Follower && (self.len > self.terms.messages_max || self.bytes > self.terms.bytes_max) {
+        if role == Role::Follower {
+            return;
+        }
+        self.occupancy_at_home = None;
+        if self.len > self.terms.messages_max || self.bytes > self.terms.bytes_max {
             self.make_room(now_ms, 0);
         }
     }
@@ -25,6 +32,27 @@ impl<T: Content> Queue<T> {
 
     pub(super) fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
         self.role == Role::Follower && self.terms.overflow != Overflow::Reject && cost <= self.terms.bytes_max
+    }
+
+    /// Sets the occupancy of the replica that deals; `None` if this replica has all messages. A queue that rejects new
+    /// messages at its high watermark then counts those of the other replica.
+    pub const fn set_occupancy_at_home(&mut self, occupancy: Option<Occupancy>) {
+        self.occupancy_at_home = occupancy;
+    }
+
+    pub(super) fn is_full_at_home(&self, party: PartyId, cost: usize) -> bool {
+        let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
+        overflow == Overflow::Reject
+            && self.occupancy_at_home.is_some_and(|at_home| !at_home.admits(messages_max, bytes_max, party, cost))
+    }
+
+    /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers
+    /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
+    pub fn give_away(&mut self, positions: &[u64]) {
+        let counts = self.counts;
+        positions.iter().for_each(|position| self.end(*position, Fate::Removed));
+        self.counts = counts;
+        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(positions));
     }
 
     /// Ends a message that was handled at another node: for one group, or for all groups. Leases stay until their end.

@@ -1,12 +1,8 @@
 //! Removal of messages without a consumer's verdict: expired, trimmed, evicted and purged messages.
 //! Leased messages stay.
 
-use super::{Content, Death, Entry, Event, Fate, Overflow, Position, Queue, Terms, line::Line};
-use crate::{
-    backlog::Left,
-    limits::EXPIRY_SEEN_PER_MS,
-    shares::{PartyId, Shares},
-};
+use super::{Content, Death, Entry, Event, Fate, Occupancy, Overflow, Position, Queue, Terms, Usage, line::Line};
+use crate::{backlog::Left, limits::EXPIRY_SEEN_PER_MS, shares::PartyId};
 
 impl<T: Content> Queue<T> {
     pub(super) const fn has_room(&self, cost: usize) -> bool {
@@ -17,12 +13,16 @@ impl<T: Content> Queue<T> {
     /// excess then does not count, so that a user alone can fill the queue, and still cannot keep the others out.
     pub(super) fn has_reserve_for(&self, party: PartyId, cost: usize) -> bool {
         let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
-        let excess_of_another = |shares: &Shares, total| {
-            shares.greedy(total).filter(|(greedy, _)| *greedy != party).map_or(0, |(_, excess)| excess)
-        };
-        let len = self.len - excess_of_another(&self.len_shares, messages_max);
-        let bytes = self.bytes - excess_of_another(&self.byte_shares, bytes_max);
-        overflow == Overflow::Reject && len < messages_max && bytes + cost <= bytes_max
+        overflow == Overflow::Reject && self.occupancy().admits(messages_max, bytes_max, party, cost)
+    }
+
+    /// Returns what counts against the watermarks.
+    #[must_use]
+    pub fn occupancy(&self) -> Occupancy {
+        Occupancy {
+            messages: Usage::of(self.len, &self.len_shares, self.terms.messages_max),
+            bytes: Usage::of(self.bytes, &self.byte_shares, self.terms.bytes_max),
+        }
     }
 
     /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.

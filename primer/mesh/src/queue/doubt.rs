@@ -67,6 +67,13 @@ impl Doubt {
         self.cut = None;
     }
 
+    /// Records that a message which the other side has had all along has arrived only now, just before `end`.
+    pub(super) const fn handle_late_copy(&mut self, end: u64) {
+        if let Some(cut) = &mut self.cut {
+            cut.end = end;
+        }
+    }
+
     /// Returns true from a cut to the end of its merge.
     pub(super) const fn is_open(&self) -> bool {
         self.cut.is_some()

@@ -2,7 +2,7 @@
 
 use super::{
     Changes, QueueReplica,
-    round::{Round, Unconfirmed},
+    round::{Mark, Round, Unconfirmed},
     summary::Summary,
     wire::Update,
 };
@@ -28,13 +28,22 @@ impl<W> QueueReplica<W> {
     pub fn handle(&mut self, now_ms: u64, from: NodeId, actor: u64, update: &Update) -> Changes {
         // Messages of a former round still count. On a slow link, a large message can take longer than any round lasts.
         let follows = self.unbroken.remove(&from) == Some((actor, update.round, update.number.wrapping_sub(1)));
-        let Some(takes_copies) = self.continue_round(now_ms, from, actor, update).or(follows.then_some(true)) else {
-            return Changes::default();
-        };
+        let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.actor != actor);
+        let in_round = self.continue_round(now_ms, from, actor, update);
+        let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return Changes::default() };
+        if in_round.is_none() && is_sender_gone {
+            // The sender may have reached no other node with this, and the present rounds would not pass it on.
+            self.begin_all_rounds(now_ms);
+        }
         if takes_copies {
             self.unbroken.insert(from, (actor, update.round, update.number));
         }
+        self.release_former();
         let changes = Changes { takes_copies, ..self.merge(&update.summary) };
+        let is_of_present_queue = update.summary.deleted_ms == self.summary.deleted_ms;
+        if self.summary.home.holder() == Some(from) && is_of_present_queue {
+            self.outline.clone_from(&update.outline);
+        }
         if self.has_hole(&update.seen) {
             self.intact_node = Some(from);
         }
@@ -100,11 +109,8 @@ impl<W> QueueReplica<W> {
 
     /// Returns the next update for a node, if there is any. Calls `look` with each message that the node lacks.
     pub fn poll(&mut self, now_ms: u64, to: NodeId, mut look: impl FnMut(u64, Dot) -> Lookup) -> Option<Update> {
+        self.fit_round(now_ms, to);
         let round = self.rounds.get_mut(&to)?;
-        if round.refuses_until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
-            self.last_round = self.last_round.saturating_add(1);
-            *round = Round::begin(now_ms, self.last_round, round.actor);
-        }
         if round.is_stalled(now_ms) && !round.owes_answer {
             return None;
         }
@@ -129,11 +135,12 @@ impl<W> QueueReplica<W> {
             is_last = stop.is_none();
         }
         round.cursor.wait = self.last_wait;
-        let is_awaited = before.wait < self.last_wait
-            || self
-                .publishers
-                .back()
-                .is_some_and(|(mark, _)| before.position < mark.position.min(round.cursor.position));
+        let is_awaited = if round.is_to_holder {
+            let has_progress = |mark: Mark| before.position < mark.position.min(round.cursor.position);
+            before.wait < self.last_wait || self.publishers.back().is_some_and(|(mark, _)| has_progress(*mark))
+        } else {
+            self.barriers.back().is_some_and(|(mark, _)| before.wait < mark.wait)
+        };
         let catches_up = is_last && !round.is_caught_up && !round.unconfirmed.iter().any(|sent| sent.is_last);
         let wants_answer = bytes > 0 || round.sent == 0 || is_awaited || catches_up;
         if wants_answer {
@@ -143,16 +150,31 @@ impl<W> QueueReplica<W> {
             round.unconfirmed.push_back(Unconfirmed { number: round.sent + 1, mark: round.cursor, bytes, is_last });
         }
         let is_backlog = before.position < round.horizon;
-        self.next_update(to, wants_answer, is_backlog)
+        let is_due = wants_answer || round.owes_answer || round.tells_all || round.is_news_due(now_ms, to);
+        is_due.then(|| self.next_update(now_ms, to, wants_answer, is_backlog))?
     }
 
-    fn next_update(&mut self, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
+    /// Begins a new round after a pause for lack of room, and with a node that has become a holder.
+    fn fit_round(&mut self, now_ms: u64, to: NodeId) {
+        let is_to_holder = self.is_holder(to);
+        let Some(round) = self.rounds.get(&to) else { return };
+        let has_become_holder = is_to_holder && !round.is_to_holder && round.sent > 0;
+        if has_become_holder || round.refuses_until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
+            self.begin_round(now_ms, to);
+        }
+        if let Some(round) = self.rounds.get_mut(&to) {
+            round.owes_answer |= std::mem::replace(&mut round.is_to_holder, is_to_holder) != is_to_holder;
+        }
+    }
+
+    fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
+        let outline = self.outline_for(to);
         let round = self.rounds.get_mut(&to)?;
         let untold = std::mem::take(&mut round.untold);
         let tells_all = std::mem::take(&mut round.tells_all);
-        if !(std::mem::take(&mut round.owes_answer) || wants_answer || tells_all || untold != Summary::default()) {
-            return None;
-        }
+        round.owes_answer = false;
+        round.has_new_figures = false;
+        round.sent_ms = now_ms;
         round.sent += 1;
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
         let Summary { home, keeper, deleted_ms, .. } = self.summary;
@@ -163,10 +185,60 @@ impl<W> QueueReplica<W> {
             confirmed: round.received,
             wants_answer,
             is_backlog,
-            has_backlog: round.received == 0 || round.cursor.position < round.horizon,
+            has_backlog: round.has_backlog(),
+            is_chosen: self.placement.is_chosen(self.placement.own),
+            is_to_holder: round.is_to_holder,
+            wants_stored: self.placement.asks_to_store(to) && !round.is_caught_up,
+            outline,
             is_refusing: round.refuses_until_ms.is_some(),
             summary: if tells_all { self.summary.clone() } else { Summary { home, keeper, deleted_ms, ..untold } },
             seen: if round.sent == 1 { self.seen.clone() } else { DotSet::default() },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::{Candidate, View};
+
+    type Replica = QueueReplica<()>;
+
+    /// Shows these nodes to the replica of the node `own`, whose actor is the same number.
+    fn look(replica: &mut Replica, own: u64, nodes: &[u64]) {
+        let nodes = nodes.iter().map(|node| Candidate { node: NodeId(*node), ..Candidate::default() }).collect();
+        replica.place(0, &View { own: NodeId(own), nodes, ..View::default() }, "jobs", 3);
+    }
+
+    /// Lets two replicas talk until they are silent. Returns the messages that the first one has sent.
+    fn talk(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<Dot> {
+        let mut sent = Vec::new();
+        for [from, to] in [[first, second], [second, first]].repeat(5) {
+            let update = replicas[from].poll(0, NodeId(to as u64), |_, dot| {
+                sent.push(dot);
+                Lookup::Sent(1)
+            });
+            let actor = replicas[from].next_dot().actor;
+            update.iter().for_each(|update| drop(replicas[to].handle(0, NodeId(from as u64), actor, update)));
+        }
+        sent
+    }
+
+    /// Regression: the last message of a dead node had waited on its way, and came after the survivors had compared
+    /// their queues. It never reached the home (seeds 217311 and 222169 of the simulator of brokers).
+    #[test]
+    fn a_late_message_of_a_dead_node_is_passed_on() {
+        let mut replicas = [1, 2, 3].map(Replica::new);
+        (0..).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1, 2]));
+        talk(&mut replicas, [0, 1]);
+        let dot = replicas[0].next_dot();
+        replicas[0].insert(0, dot);
+        let late = replicas[0].poll(0, NodeId(1), |_, _| Lookup::Sent(1)).unwrap();
+
+        (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| look(replica, own, &[1, 2]));
+        assert_eq!(talk(&mut replicas, [1, 2]), []);
+        assert!(replicas[1].handle(0, NodeId(0), dot.actor, &late).takes_copies);
+        replicas[1].insert(0, dot);
+        assert_eq!(talk(&mut replicas, [1, 2]), [dot]);
     }
 }

@@ -1,12 +1,12 @@
-//! Choice of the node that deals. A home stays until it is lost, drains, runs out of room, or finds its own
-//! messages out of order.
+//! Choice of the node that deals. A home stays until it is lost, drains, runs out of room, finds its own messages out
+//! of order, or is not among the chosen holders.
 
 use primer_core::queue::Role;
 
 use super::{QueueReplica, summary::Tenure};
 use crate::{
     id::NodeId,
-    limits::{HAND_OVER_MS, LOST_MS, QUIET_MS},
+    limits::{FULL_HAND_OVER_MS, HAND_OVER_MS, LOST_MS, QUIET_MS},
     replica::View,
 };
 
@@ -37,12 +37,15 @@ impl<W> QueueReplica<W> {
         let intact = self.intact_node.and_then(|node| view.get(node));
         let intact = intact.filter(|next| own.is_some() && !next.is_draining && !next.is_full);
         self.intact_node = intact.map(|next| next.node);
-        let better = better.or(intact);
+        let better = better.or(intact).or_else(|| own.and(self.chosen_home(view, has_leases)));
         self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
         // The home has left the view after `QUIET_MS` of silence, so the queue is vacant after `LOST_MS` in all.
         let is_vacant = home.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
+        // A home that is only short of room still works, and has no reason to cut the jobs of its consumers short.
+        let can_wait = own.is_some_and(|own| own.is_full && !own.is_unwritable && !own.is_draining);
+        let patience_ms = if can_wait { FULL_HAND_OVER_MS } else { HAND_OVER_MS };
         let next = match self.resigned_ms {
-            Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + HAND_OVER_MS).map(|one| one.node),
+            Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
             None if is_vacant && self.is_agreed(now_ms) => {
                 Some(view.own).filter(|own| successor.is_none_or(|one| one.node == *own))
             }

@@ -1,12 +1,15 @@
 //! Replicas of a queue with consumer groups (docs/decisions/0042).
 //!
 //! Every node has a replica, and accepts messages. The host keeps the messages, and passes only their positions, which
-//! differ between nodes. `exchange` brings the replicas into step, `home` chooses the node that deals, and `waits`
-//! decides when a publisher gets its answer.
+//! differ between nodes. `placement` chooses the nodes that hold all messages, and `outline` tells the others about
+//! them. `exchange` brings the replicas into step, `home` chooses the node that deals, and `waits` decides when a
+//! publisher gets its answer.
 
 mod doubt;
 mod exchange;
 mod home;
+mod outline;
+mod placement;
 mod round;
 mod summary;
 mod waits;
@@ -16,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::{
     doubt::{Doubt, Situation},
+    placement::Placement,
     round::{Mark, Round},
+    wire::{Figures, Outline},
 };
 use crate::{
     id::NodeId,
@@ -56,6 +61,11 @@ pub struct QueueReplica<W> {
     end: u64,
     /// Held and done messages, and messages about to be done.
     seen: DotSet,
+    placement: Placement,
+    /// Outline in the last update of a home.
+    outline: Option<Outline>,
+    /// Figures of the host's queue, for the outlines of the local node.
+    figures: Option<Figures>,
     /// Rounds with the nodes of the view.
     rounds: BTreeMap<NodeId, Round>,
     /// Actor, round and number of each node's last update, if no message of the round is missing here.
@@ -79,7 +89,8 @@ pub struct QueueReplica<W> {
 }
 
 impl<W> QueueReplica<W> {
-    /// Creates a replica without messages. The `actor` is not 0, rises with the time, and is never used again.
+    /// Creates a replica without messages. The `actor` comes from [`new_actor`](crate::replica::new_actor), is not 0,
+    /// and is never used again.
     #[must_use]
     pub fn new(actor: u64) -> Self {
         Self {
@@ -89,6 +100,9 @@ impl<W> QueueReplica<W> {
             positions: BTreeMap::new(),
             end: 0,
             seen: DotSet::default(),
+            placement: Placement::default(),
+            outline: None,
+            figures: None,
             rounds: BTreeMap::new(),
             unbroken: BTreeMap::new(),
             refusal_ms: None,
@@ -104,8 +118,10 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Begins a new round with each node. The host calls the function whenever the view changes.
-    pub fn place(&mut self, now_ms: u64, view: &View) {
+    /// Chooses `copies` holders for the queue `name`, and begins a new round with each node. The host calls the
+    /// function whenever the view or `copies` changes.
+    pub fn place(&mut self, now_ms: u64, view: &View, name: &str, copies: usize) {
+        self.placement = self.placement.next(view, name, copies);
         self.last_round = self.last_round.saturating_add(1);
         self.refusal_ms = None;
         let actor = |node| self.rounds.get(&node).map_or(0, |round| round.actor);
@@ -145,6 +161,10 @@ impl<W> QueueReplica<W> {
         self.end = position + 1;
         if dot == self.next_dot() {
             self.last = dot;
+        }
+        self.placement.handle_insert(dot);
+        if self.doubt.is_open() && self.outline.as_ref().is_some_and(|outline| outline.dots.contains(dot)) {
+            self.doubt.handle_late_copy(self.end);
         }
     }
 
@@ -214,11 +234,12 @@ impl<W> QueueReplica<W> {
         self.tell_all();
     }
 
-    /// Returns a summary that removes all known messages and groups. Messages that the local node has not seen stay.
+    /// Returns a summary that removes all known messages and groups. Messages that are unknown here stay.
     #[must_use]
     pub fn tombstone(&self, unix_ms: u64) -> Summary {
         let deleted_ms = unix_ms.max(self.summary.deleted_ms.saturating_add(1));
         let mut summary = Summary { done: self.seen.clone(), deleted_ms, ..self.summary.clone() };
+        summary.done.add(&self.unseen());
         summary.groups.values_mut().for_each(GroupState::remove);
         summary.set_paused(unix_ms, false);
         summary
@@ -286,23 +307,22 @@ impl<W> QueueReplica<W> {
         self.summary.done.contains(dot) || group.is_some_and(|group| group.done.contains(dot))
     }
 
-    /// Returns the other nodes that have all older messages, and get new messages at once.
+    /// Returns the other holders that have all older messages of the local node, and get new messages at once.
     pub fn in_step(&self) -> impl Iterator<Item = NodeId> {
-        self.rounds.iter().filter(|(_, round)| round.is_caught_up).map(|(node, _)| *node)
+        self.rounds.iter().filter(|(node, round)| self.is_holder(**node) && round.is_caught_up).map(|(node, _)| *node)
     }
 
-    /// Returns true while older messages are missing, here or at another node.
+    /// Returns true while older messages are missing, here or at a holder.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.rounds.values().any(|round| !round.is_caught_up || round.awaits_backlog)
+        self.rounds.iter().any(|(node, round)| self.is_holder(*node) && !round.is_caught_up || round.awaits_backlog)
     }
 
     /// Returns true if nothing is to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let is_calm =
-            |round: &Round| round.unconfirmed.is_empty() && round.refuses_until_ms.is_none() && !round.tells_all;
-        self.rounds.values().all(is_calm)
+        self.rounds.values().all(Round::is_calm)
+            && !self.placement.is_shedding()
             && self.is_stored
             && self.absent.is_none()
             && !self.is_resigning()
@@ -314,6 +334,19 @@ impl<W> QueueReplica<W> {
     pub fn tell_all(&mut self) {
         self.is_stored = false;
         self.rounds.values_mut().for_each(|round| round.tells_all = true);
+    }
+
+    /// Replaces the round with a node, if that node is in the view.
+    fn begin_round(&mut self, now_ms: u64, node: NodeId) {
+        if let Some(round) = self.rounds.get_mut(&node) {
+            self.last_round = self.last_round.saturating_add(1);
+            *round = Round::begin(now_ms, self.last_round, round.actor);
+        }
+    }
+
+    fn begin_all_rounds(&mut self, now_ms: u64) {
+        let nodes: Vec<NodeId> = self.rounds.keys().copied().collect();
+        nodes.into_iter().for_each(|node| self.begin_round(now_ms, node));
     }
 
     fn find(&self, dots: &DotSet) -> Vec<u64> {

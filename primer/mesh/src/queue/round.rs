@@ -7,7 +7,8 @@ use super::{
     wire::Update,
 };
 use crate::{
-    limits::{BACKLOG_PATIENCE_MS, LOST_MS, UNSTEADY_PATIENCE_MS, WINDOW_BYTES_MAX},
+    id::NodeId,
+    limits::{BACKLOG_PATIENCE_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_PATIENCE_MS, WINDOW_BYTES_MAX},
     replica::DotSet,
 };
 
@@ -57,7 +58,17 @@ pub(super) struct Round {
     pub(super) untold: Summary,
     /// True if the next update has the whole summary.
     pub(super) tells_all: bool,
+    /// True if the figures of the queue have changed since the last update, and the peer needs them.
+    pub(super) has_new_figures: bool,
+    /// Time of the last update.
+    pub(super) sent_ms: u64,
     pub(super) owes_answer: bool,
+    /// True if the local node sends its messages to the peer.
+    pub(super) is_to_holder: bool,
+    /// True if the peer sends its messages to the local node.
+    pub(super) regards_as_holder: bool,
+    /// True if the peer has chosen itself as a holder.
+    has_chosen_itself: bool,
     pub(super) is_caught_up: bool,
     /// True if the peer has older messages that it has not sent yet.
     pub(super) awaits_backlog: bool,
@@ -76,6 +87,8 @@ impl Round {
     pub(super) fn receive(&mut self, now_ms: u64, update: &Update) {
         self.received = update.number;
         self.awaits_backlog = update.has_backlog;
+        self.regards_as_holder = update.is_to_holder;
+        self.has_chosen_itself = update.is_chosen;
         self.has.add(&update.seen);
         self.owes_answer |= update.wants_answer;
         self.is_refused |= update.is_refusing;
@@ -89,9 +102,38 @@ impl Round {
     }
 
     pub(super) fn takes_messages(&self) -> bool {
-        self.received > 0
+        self.is_to_holder
+            && self.received > 0
             && !self.is_refused
             && self.unconfirmed.iter().map(|sent| sent.bytes).sum::<usize>() < WINDOW_BYTES_MAX
+    }
+
+    /// Returns true if older messages for the peer may follow.
+    pub(super) const fn has_backlog(&self) -> bool {
+        self.received == 0 || self.is_to_holder && self.cursor.position < self.horizon
+    }
+
+    /// Returns true if the peer has all older messages, and means to keep them.
+    pub(super) const fn is_held_there(&self) -> bool {
+        self.is_caught_up && self.has_chosen_itself
+    }
+
+    /// Returns true if messages are done, or figures have changed, since the last update.
+    pub(super) fn has_news(&self) -> bool {
+        self.has_new_figures || self.untold != Summary::default()
+    }
+
+    /// Returns true if the news are worth an update of their own. A node that is no holder needs at once only the ends
+    /// of its own messages, which may save it a write.
+    pub(super) fn is_news_due(&self, now_ms: u64, peer: NodeId) -> bool {
+        let is_of_peer = |dots: &DotSet| dots.runs().any(|(first, _)| first.is_of(peer));
+        self.has_news()
+            && (self.is_to_holder || now_ms >= self.sent_ms + NEWS_PAUSE_MS || is_of_peer(&self.untold.done))
+    }
+
+    /// Returns true if nothing is to be sent or confirmed.
+    pub(super) fn is_calm(&self) -> bool {
+        self.unconfirmed.is_empty() && self.refuses_until_ms.is_none() && !self.tells_all && !self.has_news()
     }
 
     /// Returns true if the peer's node answers, and its replica does not.

@@ -26,8 +26,8 @@ impl<W> QueueReplica<W> {
         let awaits = |one: &Candidate, mark| {
             self.rounds.get(&one.node).is_some_and(|round| round.is_awaited(now_ms, mark, one.is_unsteady))
         };
-        let is_awaited = |mark| view.nodes.iter().any(|one| awaits(one, mark));
-        if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| !is_awaited(*mark)) {
+        let is_known = |mark| !view.nodes.iter().any(|one| awaits(one, mark));
+        if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| is_known(*mark)) {
             return Some((waiter, false));
         }
         let mark = self.publishers.front()?.0;
@@ -38,14 +38,16 @@ impl<W> QueueReplica<W> {
         let home = self.summary.home.holder().and_then(|node| view.get(node));
         let is_enough =
             holders.filter(|one| !one.is_draining).count() >= copies && home.is_none_or(|home| !awaits(home, mark));
-        let is_over = is_enough || !(is_awaited(mark) || is_short && is_patient);
+        let is_awaited = view.nodes.iter().any(|one| self.is_holder(one.node) && awaits(one, mark));
+        let is_over = is_enough || !(is_awaited || is_short && is_patient);
         self.publishers.pop_front_if(|_| is_over).map(|(_, waiter)| (waiter, is_short))
     }
 
     /// Returns the oldest waiting publisher, and the nodes that it waits for.
     pub fn oldest_wait(&self, now_ms: u64) -> Option<(&W, impl Iterator<Item = NodeId>)> {
         let (mark, waiter) = self.publishers.front()?;
-        let awaited = self.rounds.iter().filter(move |(_, round)| round.is_awaited(now_ms, *mark, false));
+        let holders = self.rounds.iter().filter(|(node, _)| self.is_holder(**node));
+        let awaited = holders.filter(move |(_, round)| round.is_awaited(now_ms, *mark, false));
         Some((waiter, awaited.map(|(node, _)| *node)))
     }
 

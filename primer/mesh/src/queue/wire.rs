@@ -1,6 +1,8 @@
 //! Data about queues as it travels between nodes, in the encoding of Protocol Buffers.
 
-use primer_core::queue;
+use std::collections::BTreeMap;
+
+use primer_core::{queue, shares::PartyId};
 pub use prost::Message;
 
 use super::summary::Summary;
@@ -82,6 +84,87 @@ pub struct Update {
     /// True if further such messages may follow.
     #[prost(bool, tag = "10")]
     pub has_backlog: bool,
+    /// True if the sender has chosen itself as a holder.
+    #[prost(bool, tag = "11")]
+    pub is_chosen: bool,
+    /// True if the sender takes the receiver for a holder.
+    #[prost(bool, tag = "12")]
+    pub is_to_holder: bool,
+    /// True if the receiver confirms the update only after all its messages are durable.
+    #[prost(bool, tag = "13")]
+    pub wants_stored: bool,
+    /// From the home, for a receiver that lacks messages.
+    #[prost(message, optional, tag = "14")]
+    pub outline: Option<Outline>,
+}
+
+/// Messages of the home, without their contents.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Outline {
+    /// All held messages, and some that are done.
+    #[prost(message, required, tag = "1")]
+    pub dots: DotSet,
+    /// Figures of these messages.
+    #[prost(message, required, tag = "2")]
+    pub figures: Figures,
+}
+
+/// Figures of a queue.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Figures {
+    /// Number of messages.
+    #[prost(message, required, tag = "1")]
+    pub messages: Usage,
+    /// Bytes of the messages.
+    #[prost(message, required, tag = "2")]
+    pub bytes: Usage,
+    /// Publishing time of the oldest message, in milliseconds since 1970; missing if unknown.
+    #[prost(uint64, optional, tag = "3")]
+    pub oldest_unix_ms: Option<u64>,
+    /// Figures of the groups, by name.
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub groups: BTreeMap<String, GroupFigures>,
+}
+
+/// A [`queue::Usage`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Usage {
+    /// Amount of all users.
+    #[prost(uint64, tag = "1")]
+    pub total: u64,
+    /// User with more than the share.
+    #[prost(uint32, tag = "2")]
+    pub greedy: u32,
+    /// Amount of that user beyond the share; 0 if there is no such user.
+    #[prost(uint64, tag = "3")]
+    pub excess: u64,
+}
+
+impl From<queue::Usage> for Usage {
+    fn from(queue::Usage { total, greedy, excess }: queue::Usage) -> Self {
+        Self { total: total as u64, greedy: greedy.to_bits(), excess: excess as u64 }
+    }
+}
+
+impl From<Usage> for queue::Usage {
+    fn from(Usage { total, greedy, excess }: Usage) -> Self {
+        let [total, excess] = [total, excess].map(|amount| usize::try_from(amount).unwrap_or(usize::MAX));
+        Self { total, greedy: PartyId::from_bits(greedy), excess }
+    }
+}
+
+/// Messages of a group, as in [`queue::GroupFigures`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct GroupFigures {
+    /// Messages that the group has not finished.
+    #[prost(uint64, tag = "1")]
+    pub pending: u64,
+    /// Messages that consumers hold.
+    #[prost(uint64, tag = "2")]
+    pub leased: u64,
+    /// Messages that wait for a time.
+    #[prost(uint64, tag = "3")]
+    pub waiting: u64,
 }
 
 /// Message of a queue.

@@ -13,7 +13,7 @@ const NODE_BITS: u64 = 0x3FF << 22;
 /// the node, and 22 of the `random` bits.
 ///
 /// The node's bits serve only the order of messages. In rare cases they fit a second node, or an actor of an older
-/// version, and a message then waits longer than necessary.
+/// version. A message then waits longer than necessary, or a queue keeps one copy more.
 #[must_use]
 pub const fn new_actor(cluster_ms: u64, node: NodeId, random: u64) -> u64 {
     let seconds = cluster_ms >> 10;
@@ -49,7 +49,8 @@ impl Dot {
     }
 
     /// Returns true if the message was published at `node`.
-    pub(super) const fn is_of(self, node: NodeId) -> bool {
+    #[must_use]
+    pub const fn is_of(self, node: NodeId) -> bool {
         self.actor & NODE_BITS == node_bits(node)
     }
 

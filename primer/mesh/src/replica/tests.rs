@@ -20,6 +20,7 @@ fn home(messages: u64) -> (Replica, View) {
         is_full: false,
         is_unwritable: false,
         is_unsteady: false,
+        is_program: false,
     };
     let view =
         View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], awaited: Vec::new(), copies: 2 };

@@ -1,4 +1,4 @@
-//! Choice of the nodes that hold the messages of a session.
+//! Choice of the nodes that hold the messages of a session or a queue.
 
 use crate::id::NodeId;
 
@@ -21,6 +21,9 @@ pub struct Candidate {
     pub is_unwritable: bool,
     /// True if the node has fallen silent twice of late.
     pub is_unsteady: bool,
+    /// True for a program without a broker, which takes no part in sessions. It may end at any time, so brokers are
+    /// preferred for queues.
+    pub is_program: bool,
 }
 
 /// Nodes that one node reaches at the moment. Views of two nodes may differ without harm.
@@ -32,7 +35,7 @@ pub struct View {
     pub nodes: Vec<Candidate>,
     /// Silent nodes whose older messages are still waited for.
     pub awaited: Vec<NodeId>,
-    /// Number of copies that each message should have, at least 1.
+    /// Number of copies that each message should have, at least 1. A queue can ask for more.
     pub copies: usize,
 }
 
@@ -56,16 +59,21 @@ impl View {
     /// sender's choice, and a receiver with another choice offers its messages to its own holders.
     #[must_use]
     pub fn holders(&self, name: &str, home: NodeId) -> Vec<NodeId> {
-        let mut chosen: Vec<&Candidate> = self.get(home).into_iter().collect();
-        while chosen.iter().filter(|one| !one.is_draining).count() < self.copies {
+        let chosen = self.choose(name, self.get(home), self.copies);
+        if chosen.is_empty() { vec![self.own] } else { chosen }
+    }
+
+    /// Returns `first`, and the best further nodes for a name, until `copies` of them are not draining.
+    pub(crate) fn choose(&self, name: &str, first: Option<&Candidate>, copies: usize) -> Vec<NodeId> {
+        let mut chosen: Vec<&Candidate> = first.into_iter().collect();
+        while chosen.iter().filter(|one| !one.is_draining).count() < copies {
             let free = self.nodes.iter().filter(|one| !one.is_draining && !chosen.contains(one));
             let is_new = |zone: &str| chosen.iter().all(|one| one.is_draining || one.zone != zone);
-            let Some(next) = free.max_by_key(|one| (!one.is_full, is_new(&one.zone), weight(name, one.node))) else {
-                break;
-            };
+            let rank = |one: &&Candidate| (!one.is_full, !one.is_program, is_new(&one.zone), weight(name, one.node));
+            let Some(next) = free.max_by_key(rank) else { break };
             chosen.push(next);
         }
-        if chosen.is_empty() { vec![self.own] } else { chosen.into_iter().map(|one| one.node).collect() }
+        chosen.into_iter().map(|one| one.node).collect()
     }
 
     /// Returns the holder that accepts or refuses a new message: the first one that can store the message.
@@ -113,14 +121,9 @@ mod tests {
 
     fn view(zones: &[&str]) -> View {
         let candidate = |(zone, node): (&&str, u64)| Candidate {
-            is_full: false,
-            is_unwritable: false,
-            is_unsteady: false,
             node: NodeId(node),
-            term: 0,
-            steady_since_ms: 0,
             zone: (*zone).to_owned(),
-            is_draining: false,
+            ..Candidate::default()
         };
         View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), awaited: Vec::new(), copies: 2 }
     }

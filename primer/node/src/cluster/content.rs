@@ -98,7 +98,8 @@ pub struct Member {
 }
 
 /// Features of this version: 0 replicates sessions, 1 also queues, 2 takes one message for several share groups, and 3
-/// passes on the rows and messages of other nodes. Two nodes use the features that both have.
+/// passes on the rows and messages of other nodes, and keeps a queue on `copies` nodes. Two nodes use the features that
+/// both have.
 pub const FEATURE_LEVEL: u32 = 3;
 
 /// Value that all nodes of a cluster have.

@@ -61,6 +61,7 @@ fn observed(peer: Peer) -> ObservedMember {
         is_full: member.is_full,
         is_unwritable: member.is_unwritable,
         is_unsteady: link.is_some_and(|link| link.is_unsteady),
+        is_program: member.is_program,
     };
     ObservedMember {
         name: member.name,
@@ -68,8 +69,8 @@ fn observed(peer: Peer) -> ObservedMember {
         is_steady,
         is_slow,
         is_witness: member.is_witness,
-        is_program: member.is_program,
         has_queues: member.level >= 1,
+        expects_all_copies: member.level < 3,
         has_users: member.has_users,
         logs: member.logs,
     }

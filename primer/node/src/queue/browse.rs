@@ -30,6 +30,16 @@ pub enum BrowseFrom {
     Before(Position),
 }
 
+impl BrowseFrom {
+    /// Returns the start of a page that goes on in the same direction, with the message at a position.
+    pub(crate) const fn resumed_at(self, position: Position) -> Self {
+        match self {
+            Self::Oldest | Self::Position(_) => Self::Position(position),
+            Self::Newest | Self::Before(_) => Self::Before(Position(position.0.saturating_add(1))),
+        }
+    }
+}
+
 /// Query for [`Queue::browse`]. All conditions have to hold. The default selects the 100 oldest messages.
 ///
 /// ```
@@ -97,8 +107,25 @@ const LOOKS_MAX: usize = 10_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Queue {
-    /// Returns a page of the messages in the queue. The queue does not change.
+    /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
+    /// those of the home, or of this node while the home does not answer.
     pub async fn browse(&self, browse: &Browse) -> Page {
+        match self.browse_at_home(browse).await {
+            Some(page) => page,
+            None => self.browse_here(browse).await,
+        }
+    }
+
+    /// Returns the oldest message. Only a node that does not hold all messages asks another one.
+    pub async fn oldest(&self) -> Option<Envelope> {
+        let first = Browse { messages_max: 1, ..Browse::default() };
+        let has_all = self.shared_queue.state.lock().figures_at_home().is_none();
+        let page = if has_all { self.browse_here(&first).await } else { self.browse(&first).await };
+        page.messages.into_iter().next().map(|seen| seen.envelope)
+    }
+
+    /// Returns a page of the messages at this node.
+    pub(super) async fn browse_here(&self, browse: &Browse) -> Page {
         let messages_max = browse.messages_max.clamp(1, PEEK_MAX);
         let mut page = Page::default();
         let (mut at, is_backward) = match browse.from {
@@ -139,11 +166,7 @@ impl Queue {
                 }
             }
         }
-        let go_on = |at: Position| match is_backward {
-            true => BrowseFrom::Before(Position(at.0.saturating_add(1))),
-            false => BrowseFrom::Position(at),
-        };
-        page.next = at.map(go_on);
+        page.next = at.map(|at| browse.from.resumed_at(at));
         page
     }
 

@@ -76,7 +76,11 @@ impl Group {
         let state = self.shared_queue.state.lock();
         let is_it = |(group, name, _): &(GroupId, &str, _)| *group == self.group && **name == *self.name;
         let (group, name, options) = state.machine.groups().find(is_it)?;
-        Some(GroupInfo { name: name.to_owned(), options, figures: state.machine.group_figures(group) })
+        Some(GroupInfo {
+            name: name.to_owned(),
+            options,
+            figures: state.group_figures(name, state.machine.group_figures(group)),
+        })
     }
 
     /// Adds a consumer, which receives messages as they arrive, at most `prefetch` at a time.

@@ -101,8 +101,10 @@ pub struct QueueInfo {
     pub name: Arc<str>,
     /// Settings of the queue.
     pub definition: Arc<Definition>,
-    /// Number of messages, including leased ones.
+    /// Number of messages, including leased ones. A node that is no holder learns of changes within 0.1 seconds.
     pub messages: usize,
+    /// Number of the messages that take room at this node.
+    pub messages_here: usize,
     /// Bytes of the messages, including those that are only on the disk.
     pub bytes: usize,
     /// True while deliveries are paused.
@@ -117,7 +119,9 @@ pub struct QueueInfo {
     pub groups: Vec<GroupInfo>,
     /// Node of the cluster that deals the messages; `None` without a cluster, and for a local queue.
     pub home: Option<NodeId>,
-    /// Other nodes whose copies are complete.
+    /// True if this node holds all messages. Any other node of a cluster keeps only those that were published at it.
+    pub is_holder: bool,
+    /// Other holders, as far as they have all messages of this node.
     pub followers: Vec<NodeId>,
 }
 
@@ -165,13 +169,9 @@ impl Queue {
     /// Fails if the definition is invalid, the queue was deleted, or a replicated queue with messages would become
     /// local.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
-        let has_copies = self
-            .shared_queue
-            .state
-            .lock()
-            .replicated
-            .as_ref()
-            .is_some_and(|one| one.replica.messages().next().is_some());
+        let state = self.shared_queue.state.lock();
+        let has_copies = state.replicated.is_some() && state.messages() > 0;
+        drop(state);
         if definition.local && has_copies {
             let why = DefinitionError {
                 field: "local",
@@ -191,19 +191,21 @@ impl Queue {
         let groups = state.machine.groups().map(|(group, name, options)| GroupInfo {
             name: name.to_owned(),
             options,
-            figures: state.machine.group_figures(group),
+            figures: state.group_figures(name, state.machine.group_figures(group)),
         });
         QueueInfo {
             name: Arc::clone(&self.shared_queue.name),
             definition: Arc::clone(&state.definition),
-            messages: state.machine.len(),
-            bytes: state.machine.bytes(),
+            messages: state.messages(),
+            messages_here: state.machine.len(),
+            bytes: state.bytes(),
             is_paused: state.machine.is_paused(),
             is_kept: state.kept.is_some(),
             counts: *state.machine.counts(),
-            oldest: state.machine.first_item().map(|item| item.0.published_at()),
+            oldest: state.oldest(),
             groups: groups.collect(),
             home: state.replicated.as_ref().and_then(|one| one.replica.summary().home.holder()),
+            is_holder: state.replicated.as_ref().is_none_or(|one| one.is_holder()),
             followers: state.replicated.iter().flat_map(|one| one.replica.in_step()).collect(),
         }
     }
@@ -262,7 +264,11 @@ impl Queue {
     }
 
     /// Removes all messages that no consumer holds and returns their number.
-    pub fn purge(&self) -> usize {
+    pub async fn purge(&self) -> usize {
+        self.purge_at_home().await.unwrap_or_else(|| self.purge_here())
+    }
+
+    fn purge_here(&self) -> usize {
         self.shared_queue.with(&self.node.inner, |state, _| state.machine.purge())
     }
 

@@ -52,7 +52,18 @@ impl Queue {
     /// Moves up to `messages_max` messages that no consumer holds, oldest first, to the queue `target`. With `None`,
     /// each dead letter returns to its original queue. Priority and key stay the same, and the count of deliveries
     /// starts again. In a cluster, the call ends when the moved messages have their copies in the other queue.
+    ///
+    /// The home moves the messages, because only it knows which ones consumers hold. A move to a
+    /// [local](crate::Definition::local) queue therefore fills the one at the home.
     pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Moved {
+        match self.move_at_home(target, messages_max).await {
+            Some(moved) => moved,
+            None => self.move_here(target, messages_max).await,
+        }
+    }
+
+    /// Moves messages that this node has.
+    pub(super) async fn move_here(&self, target: Option<&Self>, messages_max: usize) -> Moved {
         let mut moved = Moved::default();
         let end = self.shared_queue.state.lock().machine.next_position();
         let mut from = Some(BrowseFrom::Oldest);
@@ -61,7 +72,7 @@ impl Queue {
         while let Some(at) = from
             && left > 0
         {
-            let page = self.browse(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
+            let page = self.browse_here(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
             moved.unreadable += page.unreadable;
             from = page.next;
             let mut pending = Vec::new();

@@ -253,6 +253,7 @@ impl Registry {
             if !agrees(&shared_queue, state, &mut wakers) {
                 return None;
             }
+            let messages = state.messages();
             state.is_ended = true;
             state.replicated = None;
             let left = state.machine.drain();
@@ -267,7 +268,7 @@ impl Registry {
                     state.draft.change(Change::Drop(group));
                 }
             }
-            Some(left.len())
+            Some(messages)
         });
         if gone.is_some() {
             self.unbind(&shared_queue);
@@ -331,8 +332,8 @@ impl Registry {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
         // An absent node has yet to learn which messages are done.
         let is_awaited = state.replicated.is_some() && inner.lacks_members();
-        state.inboxes.is_empty()
-            && (!shared_queue.is_known() || (state.machine.is_unused() && !is_said() && !is_awaited))
+        let is_unused = state.machine.is_unused() && state.messages() == 0;
+        state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_said() && !is_awaited))
     }
 
     /// Waits until a deletion in progress has freed the name.

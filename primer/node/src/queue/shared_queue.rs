@@ -348,6 +348,9 @@ impl SharedQueue {
                 let from = if from_now { state.machine.next_position().0 } else { 0 };
                 state.keep_group(inner, group, name, options, from);
                 state.share_group(inner, group);
+                if from_now && let Some(replicated) = &mut state.replicated {
+                    replicated.replica.skip_unseen(name);
+                }
             }
             Some(group)
         })

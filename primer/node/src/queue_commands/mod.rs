@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use self::parse::Command;
 use crate::{
-    Browse, BrowseFrom, Node, Queue,
+    Browse, Node, Queue,
     commands::{Carrying, Commands, PAGE_MAX},
     error::QueueError,
     fields::Fields,
@@ -47,7 +47,7 @@ impl Commands for QueueCommands {
 async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, String> {
     let changed = match command {
         Command::ListQueues { after, limit } => return Ok(list(node, after.as_deref(), limit, room)),
-        Command::GetQueue { name } => return Ok(view::queue(node, &existing(node, &name)?.info(), true)),
+        Command::GetQueue { name } => return Ok(view::queue(node, &up_to_date(node, &name).await?.info(), true)),
         Command::Stats => return Ok(stats(node).await),
         Command::Browse { name, browse, payload_max } => {
             return look(node, &existing(node, &name)?, browse, payload_max, room).await;
@@ -61,11 +61,12 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
             view::queue(node, &queue.info(), true)
         }
         Command::DeleteQueue { name } => {
+            up_to_date(node, &name).await?;
             let messages = node.delete_queue(&name).map_err(|error| error.to_string())?;
 
             json!({"name": name, "messages": messages})
         }
-        Command::PurgeQueue { name } => json!({"name": name, "messages": existing(node, &name)?.purge()}),
+        Command::PurgeQueue { name } => json!({"name": name, "messages": existing(node, &name)?.purge().await}),
         Command::PauseQueue { name } => {
             existing(node, &name)?.pause();
             json!({"name": name, "is_paused": true})
@@ -100,6 +101,16 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
 
 fn existing(node: &Node, name: &str) -> Result<Queue, String> {
     node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).to_string())
+}
+
+/// Returns a queue that knows of all acknowledged messages, also at a node that does not hold them.
+async fn up_to_date(node: &Node, name: &str) -> Result<Queue, String> {
+    let queue = node.inner.registry.get(name).map(|queue| Queue::new(node.clone(), queue));
+    if let Some(known) = queue.filter(|queue| !queue.info().is_holder).and_then(|queue| queue.known_everywhere()) {
+        // The answer of the home brings its figures. Without one, the last figures have to do.
+        let _ = known.wait().await;
+    }
+    existing(node, name)
 }
 
 fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
@@ -158,7 +169,6 @@ async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, ro
     let clock = &node.inner.clock;
     let now_ms = node.inner.clock.now_ms();
     let due_unix_ms = |due_ms: u64| clock.unix_ms().saturating_add(due_ms.saturating_sub(now_ms));
-    let is_backward = matches!(browse.from, BrowseFrom::Newest | BrowseFrom::Before(_));
     let Page { messages, mut next, unreadable } = queue.browse(&browse).await;
     let mut shown = Vec::new();
     let mut bytes = 0;
@@ -166,12 +176,7 @@ async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, ro
         let one = view::message(seen, payload_max, due_unix_ms);
         bytes += len(&one);
         if bytes > room && !shown.is_empty() {
-            let position = seen.envelope.position();
-            next = Some(if is_backward {
-                BrowseFrom::Before(crate::info::Position(position.0.saturating_add(1)))
-            } else {
-                BrowseFrom::Position(position)
-            });
+            next = Some(browse.from.resumed_at(seen.envelope.position()));
             break;
         }
         shown.push(one);

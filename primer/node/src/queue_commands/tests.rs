@@ -6,6 +6,7 @@ use super::{
     parse::{changed, command},
     *,
 };
+use crate::BrowseFrom;
 use crate::{
     Definition, Full, KeyOf,
     commands::request::{COMMANDS_MAX, Request, read},

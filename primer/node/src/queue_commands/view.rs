@@ -1,5 +1,7 @@
 //! Queues and messages as JSON, for the answers to commands.
 
+use std::collections::BTreeSet;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::queue::name;
 use serde_json::{Map, Value, json};
@@ -32,7 +34,10 @@ pub(super) fn queue(node: &Node, info: &QueueInfo, with_definition: bool) -> Val
             peers.iter().find(|peer| peer.id == *id).map_or_else(|| id.to_string(), |peer| peer.member.name.clone())
         };
         shown["home"] = name(&home).into();
-        shown["copies_at"] = [cluster.node()].iter().chain(&info.followers).map(name).collect();
+        let own = info.is_holder.then(|| cluster.node());
+        let holders: BTreeSet<String> = own.iter().chain(&info.followers).map(name).collect();
+        shown["copies_at"] = holders.into_iter().collect();
+        shown["messages_here"] = info.messages_here.into();
     }
     if with_definition
         && let (Some(shown), Ok(definition)) = (shown.as_object_mut(), serde_json::to_value(&*info.definition))

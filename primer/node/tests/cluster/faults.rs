@@ -123,12 +123,20 @@ async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
     let disk = SimDisk::new();
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
     let (other, _) = super::start(&listeners, 2..=2).await.remove(0);
-    join(&node, &listeners, 1);
-    let [from, to] = ["from", "to"].map(|name| node.queue(name).unwrap());
-    from.push("a").await.unwrap();
+    let cluster = join(&node, &listeners, 1);
+    super::whole(&cluster, 2).await;
+    // The home carries out a move, so the queue has to be at the node with the disk.
+    let sources: Vec<_> = (0..16).map(|number| node.queue(&format!("from{number}")).unwrap()).collect();
+    for source in &sources {
+        source.push("a").await.unwrap();
+    }
+    let is_in_step = |source: &primer::Queue| source.info().home.is_some() && source.info().followers.len() == 1;
+    until("all queues are at both nodes", || sources.iter().all(is_in_step)).await;
+    let from = sources.iter().find(|source| source.info().home == Some(cluster.node())).unwrap();
+    let to = node.queue("to").unwrap();
     disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio }));
     from.move_to(Some(&to), 1).await;
     until("the refused message is gone", || to.info().messages == 0).await;
     from.known_everywhere().unwrap().wait().await.unwrap();
-    assert_eq!(other.queue("from").unwrap().info().messages, 1);
+    assert_eq!(other.queue(from.name()).unwrap().info().messages, 1);
 }

@@ -10,6 +10,7 @@ mod leaving;
 mod logs;
 mod merges;
 mod outages;
+mod placement;
 mod schedules;
 mod sickness;
 mod take_overs;

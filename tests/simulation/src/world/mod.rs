@@ -217,6 +217,14 @@ impl World {
         }
     }
 
+    /// Starts one more node, and returns its number.
+    pub(crate) fn add_machine(&mut self) -> usize {
+        let at = self.machines.len();
+        self.machines.push(Machine::new(self.seed, format!("node{at}"), cluster::FEATURE_LEVEL, &self.observers.time));
+        self.boot(at);
+        at
+    }
+
     /// Silences a machine and ends its process, perhaps within a commit. Writes that were not synced may be lost or
     /// torn.
     pub(crate) fn cut_power(&mut self, at: usize) {

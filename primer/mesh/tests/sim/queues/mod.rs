@@ -12,11 +12,16 @@ fn run(faults: Faults) {
     let seeds = seeds(10_000);
     let mut messages = 0;
     let mut injected = 0;
+    let mut given_away = 0;
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
         messages += world.acknowledged.len();
         injected += world.injected;
+        given_away += world.given_away;
     }
-    println!("queues, {faults:?}: seeds {seeds:?}, {injected} faults and repairs, {messages} acknowledged messages");
+    println!(
+        "queues, {faults:?}: seeds {seeds:?}, {injected} faults and repairs, {messages} acknowledged messages, \
+         {given_away} surplus copies dropped"
+    );
 }
 
 #[test]
@@ -40,7 +45,7 @@ fn every_mutant_is_caught() {
     let all: [(Faults, &[Mutant]); 3] = [
         (Faults::None, &[DealsWithoutAgreement, MergeOnlyAdds]),
         (Faults::OneLoss, &[AcknowledgesAlone, TakesLossForDone, HidesRefusal]),
-        (Faults::Many, &[KeepsActor, KeepsRounds, IgnoresToken, ForgetsToStoreToken]),
+        (Faults::Many, &[KeepsActor, KeepsRounds, IgnoresToken, ForgetsToStoreToken, ConfirmsBeforeStoring]),
     ];
     for (faults, mutant) in all.into_iter().flat_map(|(faults, mutants)| mutants.iter().map(move |one| (faults, *one)))
     {

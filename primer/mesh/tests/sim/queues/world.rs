@@ -7,12 +7,13 @@ use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
     queue::{Lookup, QueueReplica, Summary, wire::Update},
-    replica::{Candidate, Dot, View},
+    replica::{Candidate, Dot, View, new_actor},
 };
 
 use crate::{random::Random, seeds::ONLY};
 
 const GROUPS: [&str; 3] = ["a", "b", "once"];
+const COPIES: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Faults {
@@ -36,6 +37,7 @@ pub(super) enum Mutant {
     KeepsRounds,
     IgnoresToken,
     ForgetsToStoreToken,
+    ConfirmsBeforeStoring,
 }
 
 /// Message with its number in the run.
@@ -86,6 +88,8 @@ pub(super) struct World {
     waiting: BTreeSet<u64>,
     pub(super) acknowledged: BTreeSet<u64>,
     pub(super) injected: u64,
+    /// Number of surplus copies that nodes have dropped.
+    pub(super) given_away: usize,
 }
 
 impl World {
@@ -104,8 +108,9 @@ impl World {
             waiting: BTreeSet::new(),
             acknowledged: BTreeSet::new(),
             injected: 0,
+            given_away: 0,
         };
-        for at in 0..2 + world.random.index(3) {
+        for at in 0..2 + world.random.index(4) {
             let node = world.new_node();
             world.nodes.push(node);
             world.start(at);
@@ -132,22 +137,17 @@ impl World {
         self.last
     }
 
+    fn actor(&mut self, node: NodeId) -> u64 {
+        new_actor(self.number() << 10, node, 0)
+    }
+
     fn new_node(&mut self) -> Node {
         let node = NodeId(self.random.below(u64::MAX));
-        let own = Candidate {
-            node,
-            term: 0,
-            steady_since_ms: 0,
-            zone: String::new(),
-            is_draining: false,
-            is_full: false,
-            is_unwritable: false,
-            is_unsteady: false,
-        };
+        let own = Candidate { node, zone: self.random.below(2).to_string(), ..Candidate::default() };
         Node {
             own,
-            view: View { own: node, copies: 2, ..View::default() },
-            replica: QueueReplica::new(self.number()),
+            view: View { own: node, copies: 1, ..View::default() },
+            replica: QueueReplica::new(self.actor(node)),
             queue: BTreeMap::new(),
             disk: Default::default(),
             side: 0,
@@ -156,7 +156,8 @@ impl World {
 
     /// Starts a process from its disk. Packets for the last process may still arrive.
     fn start(&mut self, at: usize) {
-        let actor = if self.is(Mutant::KeepsActor) { self.nodes[at].replica.next_dot().actor } else { self.number() };
+        let new_actor = self.actor(self.nodes[at].own.node);
+        let actor = if self.is(Mutant::KeepsActor) { self.nodes[at].replica.next_dot().actor } else { new_actor };
         self.links.retain(|(from, _), _| *from != at);
         let node = &mut self.nodes[at];
         node.replica.take_waiters().for_each(|number| assert!(self.waiting.remove(&number)));
@@ -177,7 +178,7 @@ impl World {
         let node = &mut self.nodes[at];
         let before = std::mem::replace(&mut node.view.nodes, nodes);
         if before != node.view.nodes && !(keeps_rounds && before.len() > 1) {
-            node.replica.place(self.now_ms, &node.view);
+            node.replica.place(self.now_ms, &node.view, "q", COPIES);
         }
     }
 
@@ -261,13 +262,16 @@ impl World {
 
     fn turn(&mut self, at: usize) {
         let all: Vec<NodeId> = self.nodes.iter().map(|one| one.view.own).collect();
-        let copies = if self.is(Mutant::AcknowledgesAlone) { 1 } else { 2 };
+        let copies = if self.is(Mutant::AcknowledgesAlone) { 1 } else { COPIES };
         let stores = !self.is(Mutant::ForgetsToStoreToken);
         let node = &mut self.nodes[at];
         node.replica.elect(self.now_ms, &node.view, "q", false);
         if node.replica.pass_token(self.now_ms, &node.view, |keeper| !all.contains(&keeper)) && stores {
             node.store();
         }
+        let surplus = node.replica.take_surplus(self.now_ms, false);
+        self.give_away(at, &surplus);
+        let node = &mut self.nodes[at];
         while let Some((number, is_short)) =
             node.replica.take_settled(self.now_ms, &node.view, copies, self.seed.is_multiple_of(3))
         {
@@ -284,6 +288,22 @@ impl World {
                 .entry((at, to))
                 .or_default()
                 .extend(update.map(|update| ((node.view.own, node.replica.next_dot().actor), update, copies)));
+        }
+    }
+
+    /// Drops surplus copies, each of which has to be on the disks of enough other nodes.
+    fn give_away(&mut self, at: usize, surplus: &[u64]) {
+        for position in surplus {
+            let message = self.nodes[at].queue.remove(position).expect("the node has its surplus");
+            self.nodes[at].store();
+            self.given_away += 1;
+            let copies = self.nodes.iter().filter(|node| node.disk.0.values().any(|stored| *stored == message)).count();
+            let is_done = self.nodes.iter().any(|node| node.disk.1.done.contains(message.0));
+            assert!(
+                copies >= COPIES || is_done || self.has_lost,
+                "seed {}: {message:?} has {copies} copies",
+                self.seed
+            );
         }
     }
 
@@ -309,6 +329,9 @@ impl World {
             }
         }
         self.nodes[to].tidy();
+        if update.wants_stored && !self.is(Mutant::ConfirmsBeforeStoring) {
+            self.nodes[to].store();
+        }
         true
     }
 
@@ -335,10 +358,17 @@ impl World {
 
     fn check_replicas(&self) {
         let seed = self.seed;
-        let content =
-            |node: &Node| (node.queue.values().copied().collect::<BTreeSet<_>>(), node.replica.summary().clone());
+        let content = |node: &Node| node.queue.values().copied().collect::<BTreeSet<_>>();
+        let all: BTreeSet<Message> = self.nodes.iter().flat_map(content).collect();
+        let is_holder = |node: &&Node| node.replica.is_holder(node.own.node);
+        assert_eq!(self.nodes.iter().filter(is_holder).count(), COPIES, "seed {seed}: number of holders");
         for node in &self.nodes {
-            assert_eq!(content(node), content(&self.nodes[0]), "seed {seed}: replicas differ");
+            assert_eq!(node.replica.summary(), self.nodes[0].replica.summary(), "seed {seed}: summaries differ");
+            if is_holder(&node) {
+                assert_eq!(content(node), all, "seed {seed}: a holder lacks a message");
+            } else {
+                assert!(content(node).iter().all(|(dot, _)| dot.is_of(node.own.node)), "seed {seed}: surplus stays");
+            }
             assert!(!node.replica.is_behind(), "seed {seed}: behind");
         }
         let roles = self.nodes.iter().map(|node| node.replica.role(self.now_ms, node.view.own));

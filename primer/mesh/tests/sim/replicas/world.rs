@@ -244,6 +244,7 @@ impl World {
             is_full: false,
             is_unwritable: false,
             is_unsteady: false,
+            is_program: false,
             node: NodeId(*to as u64),
             term: if self.mutant == Some(Mutant::IgnoresRestarts) { 0 } else { self.nodes[*to].term },
             steady_since_ms: 0,

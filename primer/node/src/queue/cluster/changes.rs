@@ -14,7 +14,7 @@ use primer_mesh::{
         Changes, Summary,
         wire::{FinishedId, Message},
     },
-    replica::Dot,
+    replica::{Dot, new_actor},
 };
 
 use super::{
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     cluster::{Confirmation, Redundancy, Short},
-    definition::Keeping,
+    definition::{Copies, Keeping},
     inner::Inner,
     journal::Change,
     queue::{
@@ -48,12 +48,12 @@ impl SharedQueue {
         }
         let Some(view) = inner.queue_view() else { return };
         let found = state.found_replica.take().unwrap_or_default();
-        let actor = inner.clock.cluster_ms() << 22 | crate::system::random() >> 42 | 1;
+        let actor = new_actor(inner.clock.cluster_ms(), view.own, crate::system::random()) | 1;
         let (first_actor, stored) = found
             .entry
             .split_first_chunk()
             .map_or((actor - 1, &[][..]), |(first, rest)| (u64::from_le_bytes(*first), rest));
-        let mut replicated = Box::new(Replicated::new(actor, first_actor, view));
+        let mut replicated = Box::new(Replicated::new(Arc::clone(&self.name), actor, first_actor, Arc::clone(&view)));
         state.number_messages(&mut replicated, &found);
         let stored = Summary::decode(stored).unwrap_or_default();
         let is_paused = state.machine.is_paused();
@@ -68,8 +68,9 @@ impl SharedQueue {
         }
         let groups: Vec<GroupId> = state.machine.groups().map(|(group, ..)| group).collect();
         groups.into_iter().for_each(|group| state.share_group(inner, group));
-        if let Some(Replicated { replica, view, .. }) = state.replicated.as_deref_mut() {
-            replica.place(now_ms, view);
+        let holders = state.holders(inner);
+        if let Some(replicated) = &mut state.replicated {
+            replicated.place(now_ms, view, holders);
         }
     }
 
@@ -111,6 +112,11 @@ impl SharedQueue {
 impl QueueState {
     pub(super) fn redundancy(&self, inner: &Inner) -> Redundancy {
         self.definition.redundancy(inner.replicator.redundancy.get().copied().unwrap_or_default())
+    }
+
+    /// Returns the number of nodes that should hold all messages.
+    fn holders(&self, inner: &Inner) -> usize {
+        if self.definition.copies == Some(Copies::All) { usize::MAX } else { self.redundancy(inner).copies }
     }
 
     /// Returns the dot for a message of a local publisher; `None` without a replica.
@@ -240,16 +246,38 @@ impl QueueState {
 
     /// Takes over the present view, and notes a cut.
     pub(super) fn place(&mut self, inner: &Inner, now_ms: u64) {
+        let holders = self.holders(inner);
         if let Some(replicated) = &mut self.replicated
             && let Some(view) = inner.queue_view()
-            && !Arc::ptr_eq(&view, &replicated.view)
+            && (!Arc::ptr_eq(&view, &replicated.view) || holders != replicated.holders)
         {
-            replicated.replica.place(now_ms, &view);
-            replicated.view = view;
-            replicated.arranged = None;
+            replicated.place(now_ms, view, holders);
         }
         if let Some((replicated, cluster)) = self.replicated.as_mut().zip(inner.cluster()) {
             replicated.replica.note_cut(now_ms, cluster.membership().absent_dealers());
+        }
+    }
+
+    /// Returns true while consumers hold messages that the local node has dealt, or messages move to another queue.
+    pub(super) fn has_leases(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|replicated| !replicated.moving.is_empty())
+            || self.machine.groups().any(|(group, ..)| self.machine.group_figures(group).leased > 0)
+    }
+
+    /// Drops the copies of other nodes' messages, once the local node is no holder and the holders have stored them.
+    pub(super) fn drop_surplus(&mut self, now_ms: u64) {
+        let has_leases = self.has_leases();
+        let Some(replicated) = &mut self.replicated else { return };
+        let surplus = replicated.replica.take_surplus(now_ms, has_leases);
+        if !surplus.is_empty() {
+            tracing::debug!(
+                queue = &*replicated.name,
+                messages = surplus.len(),
+                "Dropped copies that other nodes hold"
+            );
+            // The duplicates of these messages must not end with them.
+            replicated.duplicates.retain(|original, _| surplus.binary_search(original).is_err());
+            self.machine.give_away(&surplus);
         }
     }
 

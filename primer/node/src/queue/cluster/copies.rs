@@ -90,7 +90,6 @@ impl SharedQueue {
         };
         let peer = peers.entry(to).or_default();
         let mut waiting = None;
-        part.finished_ids = std::mem::take(&mut peer.finished_ids);
         part.update = replica.poll(now_ms, to, |position, dot| {
             let copy = |item: &Item| QueueMessage {
                 window_ms: state.machine.window_left_ms(now_ms, item.unique_id().as_deref(), Position(position)),
@@ -111,6 +110,9 @@ impl SharedQueue {
             room = room.saturating_sub(bytes);
             Lookup::Sent(bytes)
         });
+        if part.update.is_some() {
+            part.finished_ids = std::mem::take(&mut peer.finished_ids);
+        }
         if waiting.is_none_or(|position| !peer.loaded.contains_key(&position)) && peer.load_at_ms != u64::MAX {
             (peer.loaded, peer.permit) = Default::default();
         }
@@ -174,8 +176,13 @@ impl SharedQueue {
         let changes = replicated.replica.handle(now_ms, from, part.actor, update);
         // A queue that the sender is about to delete must not come back.
         let is_current = update.summary.deleted_ms == replicated.replica.summary().deleted_ms;
+        let is_from_home = replicated.replica.summary().home.holder() == Some(from);
         state.apply(inner, &changes, wakers);
-        if part.exists && is_current && state.machine.groups().next().is_some() {
+        if is_from_home {
+            state.adopt_occupancy();
+        }
+        let is_in_use = state.machine.groups().next().is_some() || state.messages() > 0;
+        if part.exists && is_current && is_in_use {
             self.make_known(inner, state);
         }
         for FinishedId { id, window_ms } in part.finished_ids.iter().filter(|_| changes.takes_copies) {
@@ -209,6 +216,11 @@ impl SharedQueue {
             return Err(Refused::InvalidTopic);
         };
         if replicated.replica.has_seen(dot) || replicated.replica.position_of(dot).is_some() {
+            return Ok(false);
+        }
+        // A known duplicate is sent again in each round, also after the window of its identifier.
+        let has_outlived_window = copy.window_ms == 0 && item.id().is_some();
+        if has_outlived_window && replicated.duplicates.values().any(|duplicates| duplicates.contains(&dot)) {
             return Ok(false);
         }
         // Two nodes can accept messages with one identifier, and each keeps the one that it got first. The duplicate

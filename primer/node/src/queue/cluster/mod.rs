@@ -1,12 +1,16 @@
 //! Queues in a cluster (docs/decisions/0042): carries out [`primer_mesh::queue`].
 //!
 //! `changes` keeps a queue and its replica equal. `copies` and `proxies` build and apply the parts of packets, for
-//! messages and for consumers. `task` moves the packets and keeps the time.
+//! messages and for consumers. `task` moves the packets and keeps the time. `figures` and `queries` let a node speak
+//! for messages that it does not hold.
 
 mod changes;
 mod copies;
+mod figures;
 mod outbox;
 mod proxies;
+mod queries;
+mod query_wire;
 pub(crate) mod replicated;
 pub(crate) mod replicator;
 mod stopping;

@@ -52,7 +52,11 @@ pub(crate) struct FoundReplica {
 #[derive(Debug)]
 pub(crate) struct Replicated {
     pub(crate) replica: QueueReplica<Waiter>,
+    /// Name of the queue.
+    pub(super) name: Arc<str>,
     pub(super) view: Arc<View>,
+    /// Number of holders for which the replica is placed.
+    pub(super) holders: usize,
     /// Actor of the messages stored without a dot. The number of such a message is its position plus 1.
     pub(super) first_actor: u64,
     pub(super) peers: BTreeMap<NodeId, Peer>,
@@ -132,10 +136,12 @@ pub(super) struct Proxy {
 }
 
 impl Replicated {
-    pub(super) fn new(actor: u64, first_actor: u64, view: Arc<View>) -> Self {
+    pub(super) fn new(name: Arc<str>, actor: u64, first_actor: u64, view: Arc<View>) -> Self {
         Self {
             replica: QueueReplica::new(actor),
+            name,
             view,
+            holders: 0,
             first_actor,
             peers: BTreeMap::new(),
             withheld: BTreeSet::new(),
@@ -153,6 +159,19 @@ impl Replicated {
             unsynced: None,
             is_scheduled: false,
         }
+    }
+
+    /// Chooses the holders anew, from another view or in another number.
+    pub(super) fn place(&mut self, now_ms: u64, view: Arc<View>, holders: usize) {
+        self.replica.place(now_ms, &view, &self.name, holders);
+        self.view = view;
+        self.holders = holders;
+        self.arranged = None;
+    }
+
+    /// Returns true if the local node gets all messages.
+    pub(crate) fn is_holder(&self) -> bool {
+        self.replica.is_holder(self.view.own)
     }
 
     /// Records that a local consumer has come, has gone, or has another credit.

@@ -10,8 +10,9 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_mesh::queue::wire::Packet;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
+use super::query_wire::Reply;
 use crate::cluster::{Confirmation, Redundancy, Responder};
 
 /// Shared table with the last summary of each deleted queue.
@@ -41,6 +42,8 @@ pub(crate) struct Replicator {
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,
     pub(super) counters: Mutex<QueueCopies>,
+    /// Receivers of the replies to the local node's queries, by the number of the query.
+    pub(super) askers: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
 }
 
 /// Work for the task. Queues are given by their keys.

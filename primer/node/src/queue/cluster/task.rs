@@ -20,6 +20,7 @@ use primer_mesh::{
 
 use super::{
     outbox::Outbox,
+    queries,
     replicated::{Holds, Replicated, Unsynced, Waiter},
     replicator::{REMOVED, Replicator, Work},
 };
@@ -49,6 +50,7 @@ impl Node {
         let _ = self.inner.replicator.redundancy.set(redundancy);
         let replicator = Arc::clone(&self.inner.replicator);
         self.channels().serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
+        queries::serve(self);
         Task::new(cluster).tell_disk_state(&self.inner);
         self.inner.replicator.is_on.store(true, Ordering::Release);
     }
@@ -188,9 +190,8 @@ impl Task {
                     queue.replicate(inner, state, now_ms);
                     state.place(inner, now_ms);
                     queue.receive_copies(inner, state, now_ms, NodeId(from), &part, &mut wakers);
-                    if !part.copies.is_empty() && state.redundancy(inner).copy_sync == CopySync::Group {
-                        state.sync_first(inner, queue.key, Holds::Updates);
-                    }
+                    let commit = state.commit_to_confirm(inner, &part);
+                    state.sync_first(inner, queue.key, commit, Holds::Updates);
                     queue.receive_deals(inner, state, now_ms, NodeId(from), part, &mut wakers);
                 });
             }
@@ -211,11 +212,13 @@ impl Task {
             // A leaving node is alone in its view, and would elect itself.
             if !self.cluster.membership().is_leaving() {
                 is_waiting |= self.elect(inner, queue, &mut state, now_ms);
+                state.drop_surplus(now_ms);
             }
             state.answer_waiters(inner, now_ms);
         }
         let holds = state.holds(inner);
         queue.turn(inner, &mut state, now_ms, &mut wakers);
+        state.share_figures();
         let known = state
             .replicated
             .as_ref()
@@ -257,11 +260,12 @@ impl Task {
     /// Moves home and token. Returns true while groups wait for the token.
     fn elect(&self, inner: &Arc<Inner>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
         let name = &*queue.name;
+        let has_leases = state.has_leases();
         let Some(Replicated { replica, view, last_home, warn_at_ms, .. }) = state.replicated.as_deref_mut() else {
             return false;
         };
         let machine = &state.machine;
-        replica.elect(now_ms, view, name, machine.groups().any(|(group, ..)| machine.group_figures(group).leased > 0));
+        replica.elect(now_ms, view, name, has_leases);
         let home = replica.summary().home.holder();
         if std::mem::replace(last_home, home).is_some_and(|last| last != view.own) && home == Some(view.own) {
             inner.replicator.counters.lock().adopted += 1;
@@ -285,16 +289,27 @@ impl Task {
         }
         if has_moved {
             state.keep_summary(now_ms, true);
-            state.sync_first(inner, queue.key, Holds::Everything);
+            let commit = state.submit(inner);
+            state.sync_first(inner, queue.key, commit, Holds::Everything);
         }
         is_blocked
     }
 }
 
 impl QueueState {
-    /// Holds the next parts back until the changes so far are durable.
-    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey, holds: Holds) {
-        let (Some(commit), Some(replicated)) = (self.submit(inner), &mut self.replicated) else { return };
+    /// Returns the commit that has to be durable before a part is confirmed.
+    fn commit_to_confirm(&mut self, inner: &Inner, part: &Part) -> Option<CommitId> {
+        if part.update.as_ref().is_some_and(|update| update.wants_stored) {
+            // This commit also stands for the copies of earlier drafts.
+            return inner.journal().map(|journal| journal.store().submit(std::mem::take(&mut self.draft)));
+        }
+        let syncs_copies = !part.copies.is_empty() && self.redundancy(inner).copy_sync == CopySync::Group;
+        syncs_copies.then(|| self.submit(inner))?
+    }
+
+    /// Holds the next parts back until a commit is durable.
+    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey, commit: Option<CommitId>, holds: Holds) {
+        let (Some(commit), Some(replicated)) = (commit, &mut self.replicated) else { return };
         let unsynced = replicated.unsynced.get_or_insert(Unsynced { first: commit, last: commit, holds });
         unsynced.last = commit;
         unsynced.holds = unsynced.holds.max(holds);

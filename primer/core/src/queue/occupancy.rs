@@ -1,0 +1,47 @@
+//! Occupancy of a queue: the amounts that count against its watermarks.
+
+use crate::shares::{PartyId, Shares};
+
+/// Messages and bytes of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Occupancy {
+    /// Number of messages.
+    pub messages: Usage,
+    /// Bytes of the messages.
+    pub bytes: Usage,
+}
+
+/// Amount that counts against one watermark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage {
+    /// Amount of all users.
+    pub total: usize,
+    /// User with more than four fifths of the watermark.
+    pub greedy: PartyId,
+    /// Amount of that user beyond these four fifths; 0 if there is no such user.
+    pub excess: usize,
+}
+
+impl Usage {
+    pub(super) fn of(total: usize, shares: &Shares, watermark: usize) -> Self {
+        let (greedy, excess) = shares.greedy(watermark).unwrap_or_default();
+        Self { total, greedy, excess }
+    }
+
+    /// Returns the amount that counts against a party: all but the excess of another one.
+    fn against(self, party: PartyId) -> usize {
+        if party == self.greedy { self.total } else { self.total.saturating_sub(self.excess) }
+    }
+}
+
+impl Occupancy {
+    /// Returns true if a queue that rejects has room below these watermarks for a message of `cost` bytes.
+    pub(super) fn admits(&self, messages_max: usize, bytes_max: usize, party: PartyId, cost: usize) -> bool {
+        self.messages.against(party) < messages_max && self.bytes.against(party).saturating_add(cost) <= bytes_max
+    }
+
+    pub(super) const fn add(&mut self, cost: usize) {
+        self.messages.total = self.messages.total.saturating_add(1);
+        self.bytes.total = self.bytes.total.saturating_add(cost);
+    }
+}

@@ -1,0 +1,172 @@
+//! Nodes that hold the messages of a queue (docs/decisions/0072).
+//!
+//! Each node chooses `copies` nodes from its own view. These and the home are the *holders*, and get all messages. Any
+//! other node keeps only what was published at it, until that is done. Its copies of other nodes' messages are
+//! *surplus*, and go once the chosen nodes have stored them.
+//!
+//! A replica has either all older messages of an origin before a message, or no message of that origin. Any replica can
+//! therefore deal, or fill another one, without breaking the order of a publisher.
+
+use super::{QueueReplica, round::Round};
+use crate::{
+    id::NodeId,
+    limits::SURPLUS_PATIENCE_MS,
+    replica::{Candidate, Dot, View},
+};
+
+/// Choice of one node.
+#[derive(Debug, Default)]
+pub(super) struct Placement {
+    pub(super) own: NodeId,
+    /// Nodes that should hold the queue, the best first.
+    chosen: Vec<NodeId>,
+    /// Other nodes of an earlier choice. They get new messages until the chosen nodes have caught up, because
+    /// publishers would be short of copies meanwhile.
+    former: Vec<NodeId>,
+    /// True if the local node keeps its copies although it is not chosen.
+    keeps_surplus: bool,
+    shedding: Option<Shedding>,
+}
+
+/// Step on the way to dropping the surplus.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Shedding {
+    /// The choice may change back until this time.
+    WaitingUntil(u64),
+    /// The chosen nodes are asked to store all messages of the local node.
+    Asking,
+}
+
+impl Placement {
+    /// Returns the choice that follows this one.
+    pub(super) fn next(&self, view: &View, name: &str, copies: usize) -> Self {
+        let copies = copies.max(view.copies);
+        let chosen = choose(view, name, copies);
+        let keeps_surplus = view.get(view.own).is_some_and(|own| own.is_draining)
+            // A node that made room by dropping these copies would be chosen again, fill up again, and so on.
+            || choose(&with_room(view), name, copies).contains(&view.own);
+        let was_holder = |node: &NodeId| self.chosen.contains(node) || self.former.contains(node);
+        let former = view.others().filter(|node| was_holder(node) && !chosen.contains(node)).collect();
+        Self { own: view.own, chosen, former, keeps_surplus, shedding: None }
+    }
+
+    pub(super) fn is_chosen(&self, node: NodeId) -> bool {
+        self.chosen.contains(&node)
+    }
+
+    /// Records a new message. The chosen nodes may lack one of another origin, so the shedding begins anew.
+    pub(super) fn handle_insert(&mut self, dot: Dot) {
+        self.shedding.take_if(|_| !dot.is_of(self.own));
+    }
+
+    pub(super) const fn is_shedding(&self) -> bool {
+        self.shedding.is_some()
+    }
+
+    /// Returns true if a node has to store the messages before it confirms them.
+    pub(super) fn asks_to_store(&self, node: NodeId) -> bool {
+        self.shedding == Some(Shedding::Asking) && self.is_chosen(node)
+    }
+}
+
+/// Returns the nodes for a queue. Draining nodes count while there are too few others.
+fn choose(view: &View, name: &str, copies: usize) -> Vec<NodeId> {
+    let chosen = view.choose(name, None, copies);
+    if chosen.len() < copies { view.nodes.iter().map(|one| one.node).collect() } else { chosen }
+}
+
+/// Returns the view as it would be if the local node were not full.
+fn with_room(view: &View) -> View {
+    let mut view = view.clone();
+    let own = view.own;
+    view.nodes.iter_mut().filter(|one| one.node == own).for_each(|own| own.is_full = false);
+    view
+}
+
+impl<W> QueueReplica<W> {
+    /// Returns true if a node gets all messages of the queue.
+    #[must_use]
+    pub fn is_holder(&self, node: NodeId) -> bool {
+        self.placement.is_chosen(node)
+            || self.summary.home.holder() == Some(node)
+            || self.placement.former.contains(&node)
+    }
+
+    /// Lets the holders of an earlier choice go, once the chosen nodes have all older messages.
+    pub(super) fn release_former(&mut self) {
+        let lags = |node: &NodeId| self.rounds.get(node).is_some_and(|round| !round.is_caught_up);
+        if !self.placement.former.is_empty() && !self.placement.chosen.iter().any(lags) {
+            self.placement.former.clear();
+        }
+    }
+
+    /// Returns the positions of the surplus, ascending, once the host may drop it. The messages are not done, and other
+    /// nodes can send them again. `has_leases` is true while consumers hold messages of this replica.
+    ///
+    /// Two nodes never drop a message on each other's word, whatever their views. A confirmation counts only from a
+    /// node that has chosen itself, in a round that began after the local node last did. The confirming node therefore
+    /// needs a later confirmation than its own before it can drop the message, and no such chain is a cycle.
+    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> Vec<u64> {
+        let is_needed = self.is_holder(self.placement.own)
+            || self.placement.keeps_surplus
+            || has_leases
+            // A node with another view would send the messages again.
+            || self.rounds.values().any(|round| round.regards_as_holder);
+        if is_needed || !self.has_surplus() {
+            self.placement.shedding = None;
+            return Vec::new();
+        }
+        match self.placement.shedding {
+            None => self.placement.shedding = Some(Shedding::WaitingUntil(now_ms + SURPLUS_PATIENCE_MS)),
+            Some(Shedding::WaitingUntil(at_ms)) if now_ms >= at_ms => {
+                self.placement.shedding = Some(Shedding::Asking);
+                self.placement.chosen.clone().into_iter().for_each(|node| self.begin_round(now_ms, node));
+            }
+            Some(Shedding::Asking) if self.is_stored_by_chosen() && self.is_agreed(now_ms) => {
+                return self.drop_surplus(now_ms);
+            }
+            Some(_) => {}
+        }
+        Vec::new()
+    }
+
+    /// Returns the node to which a home that is not chosen hands the queue over.
+    ///
+    /// The next home would deliver leased messages again, so a home waits for a moment without leases. A node that has
+    /// become the home while it was cut off does not wait, because it would fetch the whole backlog meanwhile.
+    pub(super) fn chosen_home<'v>(&self, view: &'v View, has_leases: bool) -> Option<&'v Candidate> {
+        let lacks_backlog = self.rounds.values().any(|round| round.awaits_backlog);
+        if self.placement.is_chosen(view.own) || has_leases && !lacks_backlog {
+            return None;
+        }
+        let is_ready = |node: &&NodeId| self.rounds.get(node).is_some_and(Round::is_held_there);
+        self.placement.chosen.iter().filter(is_ready).find_map(|node| view.get(*node))
+    }
+
+    fn is_stored_by_chosen(&self) -> bool {
+        self.placement.chosen.iter().all(|node| self.rounds.get(node).is_some_and(Round::is_held_there))
+    }
+
+    fn has_surplus(&self) -> bool {
+        let first_after = |dot: &Dot| {
+            let next_actor = Dot { actor: dot.actor.checked_add(1)?, number: 0 };
+            self.positions.range(next_actor..).next().map(|(dot, _)| *dot)
+        };
+        let mut one_of_each_actor = std::iter::successors(self.positions.keys().next().copied(), first_after);
+        one_of_each_actor.any(|dot| !dot.is_of(self.placement.own))
+    }
+
+    fn drop_surplus(&mut self, now_ms: u64) -> Vec<u64> {
+        let own = self.placement.own;
+        let surplus: Vec<(u64, Dot)> = self.messages().filter(|(_, dot)| !dot.is_of(own)).collect();
+        for (position, dot) in &surplus {
+            self.remove(*position);
+            self.unsee(*dot);
+        }
+        // The other nodes have to learn what is missing here, before they send any later message.
+        self.unbroken.clear();
+        self.begin_all_rounds(now_ms);
+        self.placement.shedding = None;
+        surplus.into_iter().map(|(position, _)| position).collect()
+    }
+}

@@ -1,0 +1,225 @@
+//! Operations that the home carries out for other nodes: browse, purge and move. The home has all messages, and alone
+//! knows their leases, so every node gives the same answer.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use primer_core::queue::{Position, Standing};
+use primer_mesh::limits::WINDOW_BYTES_MAX;
+use prost::Message as _;
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{
+    copies,
+    query_wire::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+    replicator::Replicator,
+};
+use crate::{
+    clock::{time_of, unix_ms_of},
+    cluster::{NodeId, Responder},
+    inner::Inner,
+    node::Node,
+    queue::{Browse, BrowseFrom, Envelope, Moved, Page, Queue, Seen},
+    system::random,
+};
+
+/// Pause between two checks that the home is still there. A move can take minutes, so no time limit fits.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Query that is forgotten when nobody waits for it any more.
+struct Asked<'r> {
+    replicator: &'r Replicator,
+    number: u64,
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        self.replicator.askers.lock().remove(&self.number);
+    }
+}
+
+/// Lets a node take the queries and the replies of other nodes.
+pub(super) fn serve(node: &Node) {
+    let weak = Arc::downgrade(&node.inner);
+    node.channels().serve(move |query: Query, responder: Responder<Begun>| {
+        tokio::spawn(reply_to(Weak::clone(&weak), query));
+        responder.send(&Begun);
+    });
+    let replicator = Arc::clone(&node.inner.replicator);
+    node.channels().serve(move |reply: Reply, responder: Responder<()>| {
+        let asker = replicator.askers.lock().remove(&reply.number);
+        // The asker may have given up.
+        let _ = asker.map(|asker| asker.send(reply).is_ok());
+        responder.send(&());
+    });
+}
+
+async fn reply_to(node: Weak<Inner>, query: Query) {
+    let Some(node) = node.upgrade().map(|inner| Node { inner }) else { return };
+    let reply = match node.find_queue(&query.queue).zip(query.operation) {
+        Some((queue, operation)) => queue.carry_out(operation).await,
+        None => Reply::default(),
+    };
+    if let Some(cluster) = node.cluster() {
+        // An asker that does not get the reply has lost this node from its view, and waits no longer.
+        let _ = cluster.send(NodeId(query.from), &Reply { number: query.number, ..reply });
+    }
+}
+
+impl Queue {
+    /// Returns a page of the home's messages; `None` if no other node is the home, or if the home does not answer.
+    pub(in crate::queue) async fn browse_at_home(&self, browse: &Browse) -> Option<Page> {
+        let Reply { messages, next, unreadable, .. } = self.ask_home(Operation::Browse(browse.into())).await?;
+        let now_ms = self.node.inner.clock.now_ms();
+        let messages = messages.iter().filter_map(|one| one.to_seen(now_ms)).collect();
+        Some(Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable) })
+    }
+
+    /// Lets the home purge the queue; `None` if the local node has to do that.
+    pub(in crate::queue) async fn purge_at_home(&self) -> Option<usize> {
+        Some(count(self.ask_home(Operation::Purge(())).await?.removed))
+    }
+
+    /// Lets the home move messages; `None` if the local node has to do that.
+    pub(in crate::queue) async fn move_at_home(&self, target: Option<&Self>, messages_max: usize) -> Option<Moved> {
+        let target = target.map(|target| target.name().to_owned());
+        let reply = self.ask_home(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await?;
+        Some(Moved { moved: count(reply.removed), refused: count(reply.refused), unreadable: count(reply.unreadable) })
+    }
+
+    async fn ask_home(&self, operation: Operation) -> Option<Reply> {
+        let inner = &self.node.inner;
+        let cluster = inner.cluster().filter(|_| inner.replicator.is_on())?;
+        let home = self.shared_queue.state.lock().replicated.as_ref()?.replica.summary().home.holder();
+        let home = home.filter(|home| *home != cluster.node())?;
+        let steady_since_ms = || Some(inner.queue_view()?.get(home)?.steady_since_ms);
+        let at_first = steady_since_ms()?;
+
+        let asked = Asked { replicator: &inner.replicator, number: random() };
+        let (asker, mut reply) = oneshot::channel();
+        inner.replicator.askers.lock().insert(asked.number, asker);
+        let queue = self.name().to_owned();
+        let is_move = matches!(operation, Operation::Move(_));
+        cluster
+            .ask(home, &Query { from: cluster.node().0, number: asked.number, queue, operation: Some(operation) })
+            .await?;
+        while steady_since_ms() == Some(at_first) && !cluster.has_ended() {
+            if let Ok(reply) = timeout(LOOK_PAUSE, &mut reply).await {
+                return reply.ok();
+            }
+        }
+        // The home may still be moving the messages, and a second move would double them.
+        is_move.then(Reply::default)
+    }
+
+    async fn carry_out(&self, operation: Operation) -> Reply {
+        let moved = match operation {
+            Operation::Browse(query) => return self.reply_with_page(&query.into()).await,
+            Operation::Purge(()) => Moved { moved: self.purge_here(), ..Moved::default() },
+            Operation::Move(MoveQuery { target, messages_max }) => {
+                let find = |name: String| self.node.find_queue(&name).map_or_else(|| self.node.queue(&name), Ok);
+                match target.map(find).transpose() {
+                    Ok(target) => self.move_here(target.as_ref(), count(messages_max)).await,
+                    Err(_) => Moved { refused: self.info().messages, ..Moved::default() },
+                }
+            }
+        };
+        if let Some(known) = self.known_everywhere() {
+            // Absent nodes learn of the change when they return.
+            let _ = known.wait().await;
+        }
+        let Moved { moved, refused, unreadable } = moved;
+        Reply { removed: moved as u64, refused: refused as u64, unreadable: unreadable as u64, ..Reply::default() }
+    }
+
+    /// Returns a page, cut to a size that leaves the link to others.
+    async fn reply_with_page(&self, browse: &Browse) -> Reply {
+        let Page { messages, next, unreadable } = self.browse_here(browse).await;
+        let mut reply = Reply { unreadable: unreadable as u64, next: next.map(Cursor::from), ..Reply::default() };
+        let mut bytes = 0;
+        for seen in messages {
+            if bytes > WINDOW_BYTES_MAX {
+                reply.next = Some(browse.from.resumed_at(seen.envelope.position()).into());
+                break;
+            }
+            let one = SeenMessage::new(&self.node.inner, &seen);
+            bytes += one.encoded_len();
+            reply.messages.push(one);
+        }
+        reply
+    }
+}
+
+impl SeenMessage {
+    fn new(inner: &Inner, Seen { envelope, standing }: &Seen) -> Self {
+        let now_ms = inner.clock.now_ms();
+        Self {
+            position: envelope.position().0,
+            message: copies::encode(inner, now_ms, envelope.item(), None),
+            is_leased: *standing == Standing::Leased,
+            wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
+        }
+    }
+
+    fn to_seen(&self, now_ms: u64) -> Option<Seen> {
+        let (item, _) = copies::decode(now_ms, &self.message)?;
+        let standing = match self.wait_ms {
+            Some(wait_ms) => Standing::Waiting(now_ms.saturating_add(wait_ms)),
+            None if self.is_leased => Standing::Leased,
+            None => Standing::Ready,
+        };
+        Some(Seen { envelope: Envelope::new(Arc::new(item), Position(self.position)), standing })
+    }
+}
+
+impl From<&Browse> for BrowseQuery {
+    fn from(browse: &Browse) -> Self {
+        let (header, header_value) = browse.header.clone().unzip();
+        Self {
+            from: browse.from.into(),
+            messages_max: browse.messages_max as u64,
+            topic: browse.topic.clone(),
+            since_unix_ms: browse.since.map(unix_ms_of),
+            until_unix_ms: browse.until.map(unix_ms_of),
+            header,
+            header_value: header_value.flatten(),
+        }
+    }
+}
+
+impl From<BrowseQuery> for Browse {
+    fn from(query: BrowseQuery) -> Self {
+        Self {
+            from: query.from.into(),
+            messages_max: count(query.messages_max),
+            topic: query.topic,
+            since: query.since_unix_ms.map(time_of),
+            until: query.until_unix_ms.map(time_of),
+            header: query.header.map(|name| (name, query.header_value)),
+        }
+    }
+}
+
+impl From<BrowseFrom> for Cursor {
+    fn from(from: BrowseFrom) -> Self {
+        match from {
+            BrowseFrom::Oldest => Self { position: 0, is_backward: false },
+            BrowseFrom::Newest => Self { position: u64::MAX, is_backward: true },
+            BrowseFrom::Position(Position(position)) => Self { position, is_backward: false },
+            BrowseFrom::Before(Position(position)) => Self { position, is_backward: true },
+        }
+    }
+}
+
+impl From<Cursor> for BrowseFrom {
+    fn from(Cursor { position, is_backward }: Cursor) -> Self {
+        if is_backward { Self::Before(Position(position)) } else { Self::Position(Position(position)) }
+    }
+}
+
+/// Converts a number of another node, whose processor may be wider.
+pub(super) fn count(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}

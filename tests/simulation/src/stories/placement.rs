@@ -1,0 +1,304 @@
+//! Queues in clusters with more nodes than copies.
+
+use std::{ops::Range, time::Duration};
+
+use primer::{
+    Browse, Copies, Definition, GroupOptions, Message, Node, Queue,
+    cluster::{FEATURE_LEVEL, Short},
+    error::{PushError, Refused},
+    info::QueueInfo,
+};
+use serde_json::json;
+
+use crate::world::{Observers, SECOND, World};
+
+const JOBS: &str = "jobs";
+
+/// Time after which each node has the copies that it should have, and no others.
+const SETTLED: u64 = 20 * SECOND;
+
+fn cluster_with(seed: u64, levels: &[u32], definition: Definition) -> World {
+    let mut world = World::start_with(seed, levels, [].into(), Observers::default());
+    world.with(0, |node| node.create_queue(JOBS, definition).unwrap());
+    world.run(SECOND);
+    world
+}
+
+fn five_nodes(definition: Definition) -> World {
+    cluster_with(0, &[FEATURE_LEVEL; 5], definition)
+}
+
+/// Runs a task with the queue at a node, and waits for its result.
+#[track_caller]
+fn at_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    world: &mut World,
+    at: usize,
+    task: impl FnOnce(Queue) -> F,
+) -> T {
+    let mut result = world.spawn(at, |node| task(node.queue(JOBS).unwrap()));
+    world.until("the task has ended", |_| result.try_recv().ok())
+}
+
+/// Pushes numbers, each with itself as its identifier.
+#[track_caller]
+fn push(world: &mut World, at: usize, numbers: Range<u32>) {
+    let messages: Vec<Message> =
+        numbers.map(|number| Message::new(number.to_string()).id(number.to_string())).collect();
+    let receipts = at_node(world, at, async move |queue| queue.push_all(&messages).await);
+    assert!(receipts.iter().all(Result::is_ok), "{receipts:?}");
+}
+
+/// Acknowledges messages until none comes for 5 seconds. Returns their numbers, with true for each redelivery.
+fn work(world: &mut World, at: usize, group: &'static str) -> Vec<(u32, bool)> {
+    at_node(world, at, async move |queue| {
+        let mut consumer = queue.group(group).unwrap().consume(10).unwrap();
+        let mut jobs = Vec::new();
+        while let Ok(Some(job)) = tokio::time::timeout(Duration::from_secs(5), consumer.next()).await {
+            jobs.push((job.text().unwrap().parse().unwrap(), job.is_redelivered()));
+            job.ack().unwrap();
+        }
+        jobs
+    })
+}
+
+fn drain(world: &mut World, at: usize) -> Vec<u32> {
+    work(world, at, "default").into_iter().map(|(number, _)| number).collect()
+}
+
+fn info(world: &World, at: usize) -> QueueInfo {
+    world.with(at, |node| node.queue(JOBS).unwrap().info())
+}
+
+/// Returns the running holders, the home first, and the other running nodes.
+fn holders_and_others(world: &World) -> (Vec<usize>, Vec<usize>) {
+    let (mut holders, others): (Vec<_>, _) = world.running().into_iter().partition(|at| info(world, *at).is_holder);
+    holders.sort_by_key(|at| info(world, *at).home != Some(world.machines[*at].id));
+    (holders, others)
+}
+
+fn messages_at(world: &World, nodes: &[usize]) -> Vec<usize> {
+    nodes.iter().map(|at| info(world, *at).messages_here).collect()
+}
+
+#[test]
+fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
+    let world = &mut five_nodes(Definition::default());
+    for at in world.all() {
+        let first = 100 * at as u32;
+        push(world, at, first..first + 100);
+    }
+    world.run(SECOND);
+    let (holders, others) = holders_and_others(world);
+    assert_eq!((messages_at(world, &holders), messages_at(world, &others)), (vec![500; 2], vec![100; 3]));
+    assert_eq!(drain(world, others[0]), Vec::from_iter(0..500));
+    assert_eq!(messages_at(world, &world.running()), [0; 5]);
+}
+
+#[test]
+fn the_holders_are_in_two_zones() {
+    for seed in [3, 7, 11, 15] {
+        let (holders, _) = holders_and_others(&cluster_with(seed, &[FEATURE_LEVEL; 6], Definition::default()));
+        assert_eq!((holders.len(), (holders[0] + holders[1]) % 2), (2, 1), "seed {seed}");
+    }
+}
+
+#[test]
+fn every_node_holds_a_queue_on_request_or_beside_an_older_version() {
+    let everywhere = Definition { copies: Some(Copies::All), ..Definition::default() };
+    for (last_level, definition) in [(FEATURE_LEVEL, everywhere), (2, Definition::default())] {
+        let world = &mut cluster_with(0, &[FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, last_level], definition);
+        push(world, 0, 0..10);
+        world.run(SETTLED);
+        assert_eq!(messages_at(world, &world.running()), [10; 4]);
+    }
+}
+
+#[test]
+fn count_browse_move_and_purge_give_the_same_answer_at_every_node() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    world.with(0, |node| node.create_queue("later", Definition::default()).unwrap());
+    push(world, others[0], 0..20);
+    let mut worker = world.with(holders[1], |node| node.queue(JOBS).unwrap().consume(1).unwrap());
+    let _leased = world.until("a job", |world| world.with(holders[1], |_| worker.try_next()));
+    let mut ask = |at, command| world.command(at, "queue", &command)["data"].take();
+    let browse = json!({"command": "browse", "name": JOBS, "max": 5});
+    let page = ask(holders[0], browse.clone());
+    assert_eq!([&page["messages"][0]["state"], &page["next"]], [&json!("leased"), &json!(5)]);
+    for at in 0..5 {
+        assert_eq!(ask(at, json!({"command": "getQueue", "name": JOBS}))["messages"], 20, "at node{at}");
+        assert_eq!(ask(at, browse.clone()), page, "at node{at}");
+    }
+
+    assert_eq!(ask(others[1], json!({"command": "moveMessages", "from": JOBS, "to": "later", "max": 4}))["moved"], 4);
+    assert_eq!(ask(others[2], json!({"command": "purgeQueue", "name": JOBS}))["messages"], 15);
+    for (at, (name, left)) in (0..5).flat_map(|at| [(at, (JOBS, 1)), (at, ("later", 4))]) {
+        assert_eq!(ask(at, json!({"command": "getQueue", "name": name}))["messages"], left, "{name} at node{at}");
+    }
+}
+
+#[test]
+fn a_page_of_large_messages_comes_in_parts() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    let large = vec![Message::new(vec![0; 400_000]); 4];
+    at_node(world, holders[0], async move |queue| queue.push_all(&large).await);
+    let first = at_node(world, others[0], async |queue| queue.browse(&Browse::default()).await);
+    let rest = Browse { from: first.next.unwrap(), ..Browse::default() };
+    let second = at_node(world, others[0], async move |queue| queue.browse(&rest).await);
+    assert_eq!((first.messages.len(), second.messages.len(), second.next), (3, 1, None));
+}
+
+#[test]
+fn a_node_without_the_messages_deletes_them_and_starts_a_group_behind_them() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    world.with(0, |node| drop(node.queue(JOBS).unwrap().group("first").unwrap()));
+    push(world, holders[0], 0..10);
+    world.run(SECOND);
+    world.with(others[0], |node| drop(node.queue(JOBS).unwrap().group_with("late", GroupOptions::default(), true)));
+    world.run(SECOND);
+    push(world, holders[0], 10..12);
+    assert_eq!(work(world, others[0], "late"), [(10, false), (11, false)]);
+
+    push(world, holders[1], 12..20);
+    assert_eq!(
+        world.command(others[1], "queue", &json!({"command": "deleteQueue", "name": JOBS}))["data"]["messages"],
+        20
+    );
+    world.run(SECOND);
+    assert!(world.all().all(|at| world.with(at, |node| node.find_queue(JOBS).is_none())));
+}
+
+#[test]
+fn a_full_queue_refuses_at_every_node() {
+    let world = &mut five_nodes(Definition { messages_max: 10, ..Definition::default() });
+    let (_, others) = holders_and_others(world);
+    push(world, others[0], 0..10);
+    world.run(SECOND / 20);
+    for at in world.all() {
+        let receipt = at_node(world, at, async |queue| queue.push("one too many").await);
+        assert!(matches!(receipt, Err(PushError::Refused { why: Refused::QueueFull, .. })), "node{at}: {receipt:?}");
+    }
+    assert_eq!(drain(world, others[1]).len(), 10);
+    push(world, others[2], 10..20);
+}
+
+#[test]
+fn a_repeated_publish_at_a_node_without_the_first_one_counts_once() {
+    let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(60), ..Definition::default() });
+    let (_, others) = holders_and_others(world);
+    push(world, others[0], 0..3);
+    push(world, others[1], 2..5);
+    assert_eq!(drain(world, others[2]), Vec::from_iter(0..5));
+    push(world, others[2], 4..6);
+    push(world, others[0], 5..6);
+    world.run(70 * SECOND);
+    world.kill(others[1]); // new rounds, after the window
+    world.boot(others[1]);
+    world.run(5 * SECOND);
+    assert_eq!(drain(world, others[2]), [5]);
+    assert_eq!(messages_at(world, &world.running()), [0; 5]);
+}
+
+/// The stand-in gets the messages twice. It must not take them for duplicates of those that it has given away.
+#[test]
+fn another_node_stands_in_for_a_dead_holder_until_that_returns() {
+    let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() });
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..100);
+    world.cut_power(holders[1]);
+    world.run(SETTLED);
+    let (stand_ins, _) = holders_and_others(world);
+    assert_eq!(messages_at(world, &stand_ins), [100; 2]);
+
+    world.boot(holders[1]);
+    world.run(SETTLED);
+    assert_eq!((messages_at(world, &holders), messages_at(world, &others)), (vec![100; 2], vec![0; 3]));
+    world.kill(stand_ins[1]);
+    world.boot(stand_ins[1]);
+    for holder in holders.into_iter().rev() {
+        world.cut_power(holder);
+        world.run(SETTLED);
+    }
+    assert_eq!(drain(world, others[0]), Vec::from_iter(0..100));
+}
+
+/// The only other copy of these messages is in the memory of the returning holder, until it is asked to store them.
+#[test]
+fn a_stand_in_keeps_its_copies_while_the_disk_of_a_holder_hangs() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, _) = holders_and_others(world);
+    world.cut_off(holders[1]);
+    world.run(5 * SECOND);
+    push(world, holders[0], 0..100);
+    let stand_in = *holders_and_others(world).0.iter().find(|at| !holders.contains(at)).unwrap();
+    world.heal();
+    world.run(9 * SECOND);
+    world.machines[holders[1]].set_disk_hangs(true);
+    push(world, holders[0], 100..101);
+    world.run(SETTLED);
+    assert_eq!(messages_at(world, &[stand_in]), [101]);
+}
+
+#[test]
+fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 1_000..1_100);
+    push(world, others[0], 0..10);
+    world.cut_off(others[0]);
+    world.run(2 * SECOND);
+    push(world, others[0], 10..20);
+    world.run(5 * SECOND);
+    let alone = work(world, others[0], "default");
+    assert_eq!(alone, Vec::from_iter((0..20).map(|number| (number, number < 10))));
+
+    world.heal();
+    world.run(SETTLED);
+    assert_eq!((messages_at(world, &holders), messages_at(world, &others)), (vec![100; 2], vec![0; 3]));
+    assert_eq!(drain(world, others[0]), Vec::from_iter(1_000..1_100));
+}
+
+#[test]
+fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
+    let world = &mut World::start_with(0, &[FEATURE_LEVEL; 3], [].into(), Observers::default());
+    let names = || (0..40).map(|number| format!("q{number}"));
+    let mut pushed = world.spawn(0, async move |node| {
+        for name in names() {
+            node.queue(&name).unwrap().push("job").await.unwrap();
+        }
+    });
+    world.until("all is pushed", |_| pushed.try_recv().ok());
+    world.run(SECOND);
+    // Node 0 keeps its own messages in any case.
+    let has_copy = |node: &Node, name: &str| node.find_queue(name).is_some_and(|queue| queue.info().messages_here > 0);
+    let queues_at = |world: &World, at| -> Vec<String> {
+        world.with(at, |node| names().filter(|name| has_copy(node, name)).collect())
+    };
+    let before = [1, 2].map(|at| queues_at(world, at));
+
+    let new = world.add_machine();
+    world.run(SETTLED);
+    let share = queues_at(world, new).len();
+    assert!((12..=28).contains(&share), "the fourth node has {share} of 40 queues with two copies each");
+    for (at, before) in [1, 2].into_iter().zip(before) {
+        let after = queues_at(world, at);
+        assert!(after.len() < before.len() && after.iter().all(|name| before.contains(name)), "node{at}");
+    }
+}
+
+#[test]
+fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
+    let world = &mut five_nodes(Definition { short: Some(Short::Reject), ..Definition::default() });
+    let (holders, _) = holders_and_others(world);
+    world.cut_power(holders[1]);
+    world.run(5 * SECOND);
+    push(world, holders[0], 0..3_000);
+    world.slow_down();
+    world.boot(holders[1]);
+    world.await_whole();
+    world.run(2 * SECOND);
+    push(world, holders[0], 3_000..3_001);
+    assert!(messages_at(world, &holders)[1] < 3_000, "the holder is still behind");
+}
