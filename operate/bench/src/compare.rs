@@ -6,6 +6,7 @@ mod table;
 
 use serde::Serialize;
 
+pub(crate) use self::contestant::{Running, free_port};
 pub use self::{
     contestant::Contestant,
     row::{ROWS, Row},

@@ -11,6 +11,7 @@
 pub mod bridge;
 mod client;
 mod clock;
+pub mod cluster;
 pub mod compare;
 pub mod crash;
 mod error;

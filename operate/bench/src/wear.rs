@@ -4,7 +4,7 @@
 //! The measure is the *floor*: a program that appends each message to a file and syncs it. A broker cannot write less
 //! for a kept message, and still give a proof.
 
-mod client;
+pub(crate) mod client;
 mod device;
 mod table;
 

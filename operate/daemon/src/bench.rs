@@ -1,6 +1,7 @@
 //! `primer bench`: command line of the load generator. Options have the names that other MQTT benchmarks use.
 
 mod bridge;
+mod cluster;
 mod crash;
 mod wear;
 
@@ -60,6 +61,8 @@ enum Kind {
     Bridge(bridge::BridgeArguments),
     /// Publish like a few sensors, and report what several brokers write to a flash card.
     Wear(wear::WearArguments),
+    /// Give the same work to clusters of several sizes, and report the sums of disk, memory, network and CPU.
+    Cluster(cluster::ClusterArguments),
 }
 
 /// Options of a load. The exit code is 1 if a message was lost, duplicated, reordered, refused or not sent.
@@ -254,6 +257,7 @@ pub(crate) fn run(bench: Bench) -> anyhow::Result<ExitCode> {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),
         Kind::Bridge(arguments) => return bridge::run(arguments),
+        Kind::Cluster(arguments) => return cluster::run(arguments),
         Kind::Wear(arguments) => return wear::run(arguments),
         Kind::Conn(arguments) => (Scenario::Conn, arguments),
         Kind::Pub(arguments) => (Scenario::Pub, arguments),

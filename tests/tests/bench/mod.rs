@@ -4,6 +4,7 @@
 //! longer on a busy machine.
 
 mod bridge;
+mod cluster;
 mod command_line;
 mod compare;
 mod crash;

@@ -176,7 +176,7 @@ const SAID_BYTES_MAX: usize = 4096;
 /// Returns a free port, a different one for each start: closed connections of the previous broker may linger on its
 /// port, and some brokers cannot bind the port then. The ports are below the system's range for outgoing connections,
 /// so no client occupies the port, and no client connects to itself.
-fn free_port() -> io::Result<u16> {
+pub(crate) fn free_port() -> io::Result<u16> {
     const FIRST: u32 = 20_000;
     const COUNT: u32 = 12_000;
     // Benchmarks that start together have neighbouring process identifiers, and must not take each other's next port.
@@ -218,6 +218,15 @@ impl Running {
 
     pub(crate) const fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Returns the identifier of the process that the command has become.
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
     }
 
     /// Kills the broker and its child processes with signal 9.

@@ -16,13 +16,13 @@ use primer_mqtt::{
 
 use crate::limits::START_MAX;
 
-pub(super) struct Client {
+pub(crate) struct Client {
     stream: TcpStream,
     session: Session,
 }
 
 impl Client {
-    pub(super) fn connect(port: u16, client_id: &str, clean_start: bool) -> io::Result<Self> {
+    pub(crate) fn connect(port: u16, client_id: &str, clean_start: bool) -> io::Result<Self> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(START_MAX))?;
@@ -34,7 +34,7 @@ impl Client {
         Ok(client)
     }
 
-    pub(super) fn subscribe(&mut self, filter: &str) -> io::Result<()> {
+    pub(crate) fn subscribe(&mut self, filter: &str) -> io::Result<()> {
         let options = SubscribeOptions {
             qos: QoS::AtLeastOnce,
             no_local: false,
@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Publishes a message, and waits for the answer at QoS 1.
-    pub(super) fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> io::Result<()> {
+    pub(crate) fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> io::Result<()> {
         let topic = topic.to_owned();
         let payload = payload.to_vec();
         let properties = PropertiesBuf::new();
@@ -55,7 +55,7 @@ impl Client {
     }
 
     /// Acknowledges each message at once, until the connection ends.
-    pub(super) fn acknowledge_all(mut self) -> io::Result<()> {
+    pub(crate) fn acknowledge_all(mut self) -> io::Result<()> {
         self.stream.set_read_timeout(None)?;
         loop {
             if let Event::Message(message) = self.next_event()? {

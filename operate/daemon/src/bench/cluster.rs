@@ -1,0 +1,35 @@
+//! Options of `primer bench cluster`.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::{Args, value_parser};
+use primer_bench::{Stop, cluster::Scaling};
+
+use super::{Telling, run_until_stopped};
+
+/// Options of a measurement of clusters. The nodes run on this machine, with their data in the temporary folder.
+#[derive(Debug, Args)]
+pub(super) struct ClusterArguments {
+    /// Sizes of the clusters.
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u8).range(1..=30),
+        default_value = "1,2,3,6,10")]
+    nodes: Vec<u8>,
+    /// Number of persistent sessions that are away.
+    #[arg(long, value_name = "N", default_value = "5000")]
+    sessions: usize,
+    /// Number of messages of 1,000 bytes that wait in 30 queues.
+    #[arg(short = 'n', long, value_name = "N", default_value = "60000")]
+    messages: usize,
+    #[command(flatten)]
+    telling: Telling,
+}
+
+pub(super) fn run(arguments: ClusterArguments) -> anyhow::Result<ExitCode> {
+    let ClusterArguments { nodes, sessions, messages, telling } = arguments;
+    let program = std::env::current_exe().context("cannot find this program")?;
+    let sizes = nodes.into_iter().map(usize::from).collect();
+    let stop = Stop::default();
+    let scaling = Scaling { program, sizes, sessions, messages, progress: !telling.quiet, stop: stop.clone() };
+    telling.result(&run_until_stopped(&stop, move || scaling.run())??, true)
+}
