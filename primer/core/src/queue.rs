@@ -271,7 +271,7 @@ pub struct Queue<T> {
     is_paused: bool,
     role: Role,
     /// Occupancy of the replica that deals, with the local pushes since, while this replica lacks messages.
-    occupancy_at_home: Option<Occupancy>,
+    occupancy_at_home: Option<Box<Occupancy>>,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
     /// True if the removal of a message has freed a key of a group since the last pass of [`Queue::deal`].

@@ -36,14 +36,17 @@ impl<T: Content> Queue<T> {
 
     /// Sets the occupancy of the replica that deals; `None` if this replica has all messages. A queue that rejects new
     /// messages at its high watermark then counts those of the other replica.
-    pub const fn set_occupancy_at_home(&mut self, occupancy: Option<Occupancy>) {
-        self.occupancy_at_home = occupancy;
+    pub fn set_occupancy_at_home(&mut self, occupancy: Option<Occupancy>) {
+        self.occupancy_at_home = occupancy.map(Box::new);
     }
 
     pub(super) fn is_full_at_home(&self, party: PartyId, cost: usize) -> bool {
         let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
         overflow == Overflow::Reject
-            && self.occupancy_at_home.is_some_and(|at_home| !at_home.admits(messages_max, bytes_max, party, cost))
+            && self
+                .occupancy_at_home
+                .as_ref()
+                .is_some_and(|at_home| !at_home.admits(messages_max, bytes_max, party, cost))
     }
 
     /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers
