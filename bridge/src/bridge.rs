@@ -158,7 +158,7 @@ impl Bridge {
 
     /// Returns a part of the bridge's lasting state.
     pub(crate) fn recall<T: DeserializeOwned + Default>(&self, part: &str) -> T {
-        let value = self.broker.node().find_shared_table(TABLE).and_then(|table| table.get(&self.key(part)));
+        let value = self.broker.node().backend().find_shared_table(TABLE).and_then(|table| table.get(&self.key(part)));
         value.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
     }
 

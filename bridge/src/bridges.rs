@@ -40,7 +40,7 @@ impl Bridges {
     ) -> Self {
         let registry =
             Registry::start(Surroundings { broker: broker.clone(), dialer, seed, changed: Arc::default() }, configured);
-        broker.node().set_commands("bridge", Arc::new(BridgeCommands(Arc::downgrade(&registry))));
+        broker.node().backend().set_commands("bridge", Arc::new(BridgeCommands(Arc::downgrade(&registry))));
         Self(registry)
     }
 

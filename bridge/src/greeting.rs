@@ -216,7 +216,7 @@ impl Caller<'_> {
     async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, String> {
         let Self { bridge, plan, endpoint: Endpoint { server, cloud, .. }, client_id, keeps_session, has_will } = self;
         let definition = &plan.definition;
-        let unix_s = bridge.broker.node().clock().unix_ms() / 1000;
+        let unix_s = bridge.broker.node().backend().clock().unix_ms() / 1000;
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
         let password = password(plan).await?.or(token);
         let of_hub = *cloud == Cloud::IOT_HUB || definition.sas_key.is_some();

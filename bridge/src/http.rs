@@ -195,7 +195,7 @@ impl<'p> Poster<'p> {
             && let Some((delivery, _)) = self.lanes.next(cx, now, |_| false)
         {
             let len = delivery.message().len() * if definition.body == Body::Json { 2 } else { 1 };
-            if delivery.message().is_expired(self.bridge.broker.node().clock().now_ms()) {
+            if delivery.message().is_expired(self.bridge.broker.node().backend().clock().now_ms()) {
                 drop(delivery.release()); // the queue counts it
             } else if len > room && !batch.is_empty() {
                 self.lanes.put_back(delivery);

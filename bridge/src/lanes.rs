@@ -113,7 +113,7 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
         by_key: bridge.connections > 1,
         ..Definition::default()
     };
-    let Definition { sync, copies, short, copy_sync, .. } = broker.node().defined_as(name);
+    let Definition { sync, copies, short, copy_sync, .. } = broker.node().backend().defined_as(name);
     if lane == Some(LIVE) {
         let bytes_max = queued.bytes_max.min(LIVE_BYTES);
         return Definition { bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
@@ -125,12 +125,12 @@ fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, Queu
     // A remote that refuses everything must not cost more messages than an outage.
     let dead = format!("{DEAD}{name}");
     let Definition { messages_max, bytes_max, .. } = &definition;
-    if node.defined_as(&dead) == Definition::dead_letters() {
+    if node.backend().defined_as(&dead) == Definition::dead_letters() {
         let usual = Definition::dead_letters();
         let messages_max = usual.messages_max.max(*messages_max);
         let bytes_max = usual.bytes_max.max(*bytes_max);
         node.define(&dead, Definition { messages_max, bytes_max, ..usual })?;
-        node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.defined_as(&dead)))?;
+        node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.backend().defined_as(&dead)))?;
     }
     match node.find_queue(name) {
         Some(queue) if *queue.definition() == definition => Ok(queue),

@@ -73,7 +73,7 @@ async fn supervise(registry: Arc<Registry>) {
             let mut state = registry.state.lock();
             if state.is_stopped {
                 return;
-            } else if broker.node().is_stopping() {
+            } else if broker.node().backend().is_stopping() {
                 let wish = Wish::Stop { until: Instant::now(), sends_backlog: false };
                 state.running.values_mut().flat_map(|one| one.supervisor.end(wish)).for_each(|task| task.abort());
                 return;
@@ -108,7 +108,7 @@ impl Registry {
     pub(crate) async fn stop(&self, deadline: Duration) {
         let node = self.around.broker.node();
         let until = Instant::now() + deadline;
-        let wish = Wish::Stop { until, sends_backlog: node.journal().is_none() && node.cluster().is_none() };
+        let wish = Wish::Stop { until, sends_backlog: node.backend().journal().is_none() && node.cluster().is_none() };
         let tasks: Vec<JoinHandle<()>> = {
             let mut state = self.state.lock();
             state.is_stopped = true;
@@ -140,8 +140,10 @@ impl Registry {
         let mut statuses = Vec::new();
         for (mut status, lanes) in all {
             for lane in lanes.iter().filter(|_| status.backlog > 0) {
-                let age =
-                    lane.oldest_unix_ms().await.map(|unix_ms| self.node().clock().unix_ms().saturating_sub(unix_ms));
+                let age = lane
+                    .oldest_unix_ms()
+                    .await
+                    .map(|unix_ms| self.node().backend().clock().unix_ms().saturating_sub(unix_ms));
                 status.oldest_ms = status.oldest_ms.max(age);
             }
             statuses.push(status);
@@ -168,7 +170,7 @@ impl Registry {
         if state.is_stopped {
             return;
         }
-        let changes = self.node().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
+        let changes = self.node().backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
         let is_joined = self.node().cluster().is_some() && !state.is_shared;
         let mut has_changed = state.read_at.replace(changes) != Some(changes) || is_joined;
         if has_changed {
@@ -230,7 +232,8 @@ impl Registry {
             self.retire(&name, one);
         }
         // A bridge that is missing for a run misses changes of retained messages.
-        if let Some(table) = self.node().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none()) {
+        if let Some(table) = self.node().backend().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none())
+        {
             let is_stale = |(name, part): (&str, &str)| part == SYNCED && !wanted.contains_key(name);
             for (key, _) in table.entries("") {
                 if key.split_once('/').is_some_and(is_stale) {
@@ -290,7 +293,12 @@ impl Registry {
                 // Another node may have deleted the queue already.
                 let _ = node.delete_queue(lane.queue.name());
             }
-            for table in node.find_shared_table(TABLE).into_iter().chain(node.find_table(crate::link::EXCHANGES)) {
+            for table in node
+                .backend()
+                .find_shared_table(TABLE)
+                .into_iter()
+                .chain(node.backend().find_table(crate::link::EXCHANGES))
+            {
                 table.entries(&format!("{name}/")).into_iter().for_each(|(key, _)| drop(table.set(&key, None)));
             }
         });
@@ -304,7 +312,7 @@ impl std::fmt::Debug for Registry {
 }
 
 fn entries(node: &Node) -> BTreeMap<String, Entry> {
-    let all = node.find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
+    let all = node.backend().find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
     all.into_iter()
         .filter(|(key, _)| !key.contains('/'))
         .filter_map(|(name, json)| Some((name, serde_json::from_slice(&json).ok()?)))

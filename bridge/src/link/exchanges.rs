@@ -30,7 +30,7 @@ impl Exchanges {
     pub(super) fn new(node: &Node, bridge: &str, index: usize, address: &str, keeps_session: bool) -> Self {
         let own = format!("{bridge}/{index}/");
         let remote = BrokerName::of_foreign(&[address.as_bytes()]);
-        let is_stored = keeps_session && node.journal().is_some() && node.cluster().is_none();
+        let is_stored = keeps_session && node.backend().journal().is_some() && node.cluster().is_none();
         Self {
             node: node.clone(),
             prefixes: (own.clone(), format!("{own}{}/", remote.as_str())),
@@ -41,7 +41,7 @@ impl Exchanges {
 
     /// Returns the stored exchanges of one direction.
     pub(super) fn stored(&self, way: Way) -> impl Iterator<Item = (PacketId, u64)> + use<> {
-        let entries = self.node.find_table(EXCHANGES).map(|table| table.entries(&self.key(way, "")));
+        let entries = self.node.backend().find_table(EXCHANGES).map(|table| table.entries(&self.key(way, "")));
         entries.into_iter().flatten().filter_map(|(key, value)| {
             Some((key.rsplit('/').next()?.parse().ok()?, u64::from_le_bytes(value.try_into().ok()?)))
         })
@@ -49,7 +49,7 @@ impl Exchanges {
 
     /// Removes the exchanges that the remote does not have: all, unless the session was resumed.
     pub(super) fn tidy(&mut self, is_resumed: bool) {
-        let Some(table) = self.node.find_table(EXCHANGES) else { return };
+        let Some(table) = self.node.backend().find_table(EXCHANGES) else { return };
         for (key, _) in table.entries(&self.prefixes.0) {
             if !(is_resumed && self.is_stored && key.starts_with(&self.prefixes.1)) {
                 self.is_dirty |= table.set(&key, None).is_ok();

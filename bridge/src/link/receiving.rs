@@ -261,7 +261,7 @@ impl Link<'_> {
         if !self.terms.dialect.version.is_v5() {
             let mut echoes = self.bridge.echoes.lock();
             let key = hash((&*incoming.topic, incoming.payload));
-            if let Some(owed) = echoes.get(broker.node().clock().now_ms(), key).filter(|owed| **owed > 0) {
+            if let Some(owed) = echoes.get(broker.node().backend().clock().now_ms(), key).filter(|owed| **owed > 0) {
                 *owed -= 1;
                 counters.echo += 1;
                 return None;

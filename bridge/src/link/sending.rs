@@ -117,7 +117,7 @@ impl Link<'_> {
         let window = greeting::window(&self.plan, self.terms.dialect.version).into();
         let mut taken = 0;
         let unstored = self.memory.unstored.count(node);
-        let now_ms = node.clock().now_ms();
+        let now_ms = node.backend().clock().now_ms();
         while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
             if flights.len() + unstored >= window {

@@ -17,7 +17,9 @@ pub(super) struct Unstored {
 impl Unstored {
     /// Notes acknowledgements that the outbox has just handed to the store.
     pub(super) fn add(&mut self, node: &Node, count: usize) {
-        let Some(commit) = node.journal().filter(|_| count > 0).map(|journal| journal.store().last()) else { return };
+        let Some(commit) = node.backend().journal().filter(|_| count > 0).map(|journal| journal.store().last()) else {
+            return;
+        };
         match self.commits.back_mut() {
             Some((last, sum)) if *last == commit => *sum += count,
             _ => self.commits.push_back((commit, count)),
@@ -26,14 +28,15 @@ impl Unstored {
 
     /// Returns the number of acknowledgements that still wait.
     pub(super) fn count(&mut self, node: &Node) -> usize {
-        let has_ended = |commit| node.journal().is_some_and(|journal| journal.store().outcome(commit).is_some());
+        let has_ended =
+            |commit| node.backend().journal().is_some_and(|journal| journal.store().outcome(commit).is_some());
         while self.commits.pop_front_if(|(commit, _)| has_ended(*commit)).is_some() {}
         self.commits.iter().map(|(_, count)| count).sum()
     }
 
     /// Wakes the task when the oldest acknowledgements are stored. Asks for a commit if much of the window is blocked.
     pub(super) fn await_room(&self, cx: &Context<'_>, node: &Node, window: usize) {
-        let Some((journal, (oldest, _))) = node.journal().zip(self.commits.front()) else { return };
+        let Some((journal, (oldest, _))) = node.backend().journal().zip(self.commits.front()) else { return };
         if self.commits.iter().map(|(_, count)| count).sum::<usize>() > window / LAZY_PART {
             journal.store().hurry();
         }

@@ -69,7 +69,7 @@ impl Wire {
         node: &Node,
         is_dirty: &mut bool,
     ) -> Poll<io::Result<()>> {
-        let store = node.journal().map(|journal| journal.store());
+        let store = node.backend().journal().map(|journal| journal.store());
         while self.unwritten() > 0 {
             if self.done == self.writing.len() {
                 self.writing.clear();

@@ -79,7 +79,7 @@ impl Hook {
         };
         let login = Login::new(&self.service.url, user, attempt.client_id, password, self.keep);
         let yes = |grant| Ruling::Yes { user: Some(Arc::from(user)), grant };
-        let is_expired = |grant: &Grant| grant.is_expired(node.clock().unix_ms());
+        let is_expired = |grant: &Grant| grant.is_expired(node.backend().clock().unix_ms());
         let refusal = match self.request(attempt, password).await {
             Some(Answer::Allow(grant)) if !is_expired(&grant) => {
                 self.memory.remember(node, login, grant.clone());

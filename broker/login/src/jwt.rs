@@ -75,7 +75,7 @@ impl Tokens {
         }
         let Some(claims) = claims else { return Ruling::NotMine(Some(UNSIGNED)) };
         // A signed token is no guess, so these refusals do not slow down other devices behind the same address.
-        self.admit(&claims, attempt, node.clock().unix_ms())
+        self.admit(&claims, attempt, node.backend().clock().unix_ms())
             .unwrap_or_else(|why| Ruling::No((ReasonCode::NOT_AUTHORIZED, why)))
     }
 

@@ -188,17 +188,17 @@ impl Broker {
         let wills = open_journal(&hub)?;
         hub.loops.restore(&hub.plane.node);
         hub.audit.start(&hub.plane.node);
-        hub.plane.node.run()?;
+        hub.plane.node.backend().run()?;
         for (name, definition) in &hub.options.logs {
-            hub.plane.node.define_log(name, definition.clone())?;
+            hub.plane.node.backend().define_log(name, definition.clone())?;
         }
-        hub.plane.node.set_face(Arc::new(Programs(Arc::downgrade(&hub))));
+        hub.plane.node.backend().set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         cluster::serve(&hub);
-        hub.plane.node.set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
+        hub.plane.node.backend().set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
         let observer = Observer::default();
-        hub.plane.node.set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
+        hub.plane.node.backend().set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
         cluster::start(&hub);
-        hub.plane.node.run_cluster();
+        hub.plane.node.backend().run_cluster();
         prepare(&Bridging(Arc::clone(&hub)));
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
@@ -367,7 +367,7 @@ impl Broker {
         self.hub.loops.save(&self.hub.plane.node, true);
         self.hub.audit.end_series(&self.hub.plane.node);
         self.hub.audit.save(&self.hub.plane.node).await;
-        self.hub.plane.node.flush_logs(deadline).await;
+        self.hub.plane.node.backend().flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             // Other nodes take over later what is not handed over in time.
             let _ = leaving::drain(&self.hub, HAND_OVER).await;
@@ -375,7 +375,7 @@ impl Broker {
             let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
-        self.hub.plane.node.begin_stop();
+        self.hub.plane.node.backend().begin_stop();
         for task in self.tasks {
             task.abort();
         }
@@ -503,7 +503,7 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     hub.set_report(report);
     let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };
     journal.store().on_alarm(alarm(hub));
-    hub.plane.node.restore(queues, &state); // before the sessions, which may consume from queues
+    hub.plane.node.backend().restore(queues, &state); // before the sessions, which may consume from queues
     join(hub)?; // before the subscriptions, which the other nodes have to know
     cluster::older_rows::convert(hub, journal, &state);
     Ok(found.restore(hub, journal, &state))

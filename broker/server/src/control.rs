@@ -42,7 +42,7 @@ const OBJECTS: [&str; 11] = ["id", "name", "key", "names", "as", "who", "client"
 
 /// Returns the handler that a topic names.
 fn handler(hub: &Hub, topic: &str) -> Option<Arc<dyn Commands>> {
-    hub.plane.node.commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
+    hub.plane.node.backend().commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
 }
 
 /// Accepts a request from an authorised client, and starts a task that executes the request.

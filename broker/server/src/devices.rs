@@ -59,9 +59,9 @@ impl DeviceHost {
         let mut is_routed = false;
         hub.plane.routes.read().matching(topic, |_| is_routed = true);
         is_routed
-            || node.has_subscribers()
-            || node.has_bound_logs()
-            || node.queues_of(topic).is_ok_and(|queues| !queues.is_empty())
+            || node.backend().has_subscribers()
+            || node.backend().has_bound_logs()
+            || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
             || hub.outlets.is_any() && hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
             || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
     }

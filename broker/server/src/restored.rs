@@ -38,13 +38,13 @@ pub fn release_bridge(node: &Node, name: &str) -> Result<(), TableError> {
 
 /// Ends the hold.
 pub(crate) fn release_all(node: &Node) -> Result<(), TableError> {
-    let Some(table) = node.find_table(TABLE) else { return Ok(()) };
+    let Some(table) = node.backend().find_table(TABLE) else { return Ok(()) };
     table.set(HELD, None)?;
     table.entries("").iter().try_for_each(|(part, _)| table.set(part, None).map(drop))
 }
 
 fn holds(node: &Node, part: &str) -> bool {
-    node.find_table(TABLE).is_some_and(|table| table.get(HELD).is_some() && table.get(part).is_none())
+    node.backend().find_table(TABLE).is_some_and(|table| table.get(HELD).is_some() && table.get(part).is_none())
 }
 
 fn release(node: &Node, part: &str) -> Result<(), TableError> {

@@ -56,7 +56,7 @@ impl Fleet {
         let service = Arc::new(Service::new(bridging.into(), options, authority));
         let port: Arc<dyn DeviceService> = service.clone();
         service.host.set_service(Arc::downgrade(&port), service.prefixes());
-        service.host.node().set_commands("device", Arc::new(DeviceCommands(Arc::downgrade(&service))));
+        service.host.node().backend().set_commands("device", Arc::new(DeviceCommands(Arc::downgrade(&service))));
         Self { task: tokio::spawn(task::run(Arc::clone(&service))), service }
     }
 

@@ -67,7 +67,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
-        let table = host.node().keyed_table("devices/registry");
+        let table = host.node().backend().keyed_table("devices/registry");
         let index = Arc::<Mutex<Index>>::default();
         let observed = Arc::clone(&index);
         let saver = Arc::clone(saver);
@@ -241,7 +241,7 @@ fn is_its_user(known: &Registration, identity: &Identity) -> bool {
 
 /// Checks that the disk takes changes.
 pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
-    host.node().journal().map_or(Ok(()), |journal| journal.admits().map_err(|why| why.to_string()))
+    host.node().backend().journal().map_or(Ok(()), |journal| journal.admits().map_err(|why| why.to_string()))
 }
 
 /// Returns random bytes of the system.

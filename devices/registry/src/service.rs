@@ -111,7 +111,7 @@ impl DeviceService for Service {
     fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
         let is_stranger = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
         if is_stranger && self.claims.is_any_open() {
-            let grant = Grant::to_provision(self.host.node().clock().unix_ms() / 1_000 + PROVISION_S);
+            let grant = Grant::to_provision(self.host.node().backend().clock().unix_ms() / 1_000 + PROVISION_S);
             return Some(Ok(DeviceLogin { names: None, grant }));
         }
         self.registry.log_in(attempt)
@@ -127,8 +127,12 @@ impl DeviceService for Service {
         // A client of another user cannot take the session, and must not use up the takeovers of the device.
         let holder = self.presences.holder(&identity.client_id).filter(|(_, holder)| *holder == user);
         let Some(((holder, _), address)) = holder.zip(address) else { return Ok(()) };
-        match self.flapping.lock().allows(self.host.node().clock().now_ms(), &identity.client_id, holder, address.ip())
-        {
+        match self.flapping.lock().allows(
+            self.host.node().backend().clock().now_ms(),
+            &identity.client_id,
+            holder,
+            address.ip(),
+        ) {
             true => Ok(()),
             false => Err((ReasonCode::CONNECTION_RATE_EXCEEDED, "another device has this client identifier")),
         }

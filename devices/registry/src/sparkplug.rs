@@ -56,7 +56,7 @@ impl Sparkplug {
         if born.zip(bd_seq).is_none_or(|(born, dead)| born == dead) {
             devices_of(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
         }
-        Handling::Pass(sparkplug::with_timestamp(payload, self.host.node().clock().unix_ms()))
+        Handling::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
     }
 
     /// Returns the product in the last birth of an edge node or a device.
@@ -69,7 +69,8 @@ impl Sparkplug {
     /// Returns the command that makes an edge node repeat its births.
     pub(crate) fn rebirth(&self, id: &str) -> Option<Message> {
         let mut levels = id.strip_prefix(TOPIC_PREFIX).unwrap_or(id).split('/');
-        let command = sparkplug::rebirth_command(levels.next()?, levels.next()?, self.host.node().clock().unix_ms());
+        let command =
+            sparkplug::rebirth_command(levels.next()?, levels.next()?, self.host.node().backend().clock().unix_ms());
         command.map(|(topic, payload)| Message::new(payload).topic(topic).qos(0))
     }
 

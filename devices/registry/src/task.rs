@@ -56,7 +56,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     }
     let mut ticks = interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.clock().now_ms() };
+    let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.backend().clock().now_ms() };
     let mut tidied_ms = 0;
     let mut ban_changes = 0;
     let mut has_doubts_due = false;
@@ -67,7 +67,7 @@ pub(crate) async fn run(service: Arc<Service>) {
             () = service.saver.work.notified() => false,
             () = tokio::task::yield_now(), if has_doubts_due || presences.has_events() => false,
         };
-        let now_ms = node.clock().now_ms();
+        let now_ms = node.backend().clock().now_ms();
         let mut is_due = false;
         if is_tick {
             presences.follow_nodes();
@@ -123,8 +123,9 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
         let mut saving = Saving::default();
         // A draft that the store refuses would fail the messages of publishers in the same commit.
         is_durable = check_disk(&service.host).is_ok();
-        let (events, has_all_rows) =
-            service.presences.fill(&mut step, (is_durable && node.journal().is_some()).then_some(&mut saving));
+        let (events, has_all_rows) = service
+            .presences
+            .fill(&mut step, (is_durable && node.backend().journal().is_some()).then_some(&mut saving));
         left.retain(|table| !is_durable || !saving.add(table, [], &mut step.along().draft));
         let committed = if requested.is_some() { step.commit().await } else { step.commit_lazily().await };
         is_durable &= committed.is_ok();

@@ -204,15 +204,16 @@ impl Active {
         let text = one.text().map(str::to_owned);
         let Candidate { name, wish } = one;
         if !matches!(wish, Wish::Common(_) | Wish::CommonGone) {
-            shared.node.share(library::COMMON, &name, text.as_deref().map(str::as_bytes));
+            shared.node.backend().share(library::COMMON, &name, text.as_deref().map(str::as_bytes));
         }
         let (number, kept) = match wish {
             Wish::Common(text) => {
-                let (number, kept) = self.library.add(&name, &text, From::Applied, shared.node.clock().unix_ms());
+                let (number, kept) =
+                    self.library.add(&name, &text, From::Applied, shared.node.backend().clock().unix_ms());
                 (Some(number), kept)
             }
             Wish::Text(text, from) => {
-                let (number, kept) = self.library.add(&name, &text, from, shared.node.clock().unix_ms());
+                let (number, kept) = self.library.add(&name, &text, from, shared.node.backend().clock().unix_ms());
                 (Some(number), kept)
             }
             Wish::Version(number, _) => (Some(number), self.library.activate(&name, Some(number))),

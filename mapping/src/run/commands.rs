@@ -115,7 +115,7 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
         "listResting" => {
             fields.finish()?;
             let members = shared.members();
-            let now_ms = shared.node.clock().now_ms();
+            let now_ms = shared.node.backend().clock().now_ms();
             let resting: Vec<_> = members.iter().filter(|one| one.breaker.is_on(now_ms)).map(|one| &*one.id).collect();
             Ok(json!({"rules": resting}))
         }
@@ -287,7 +287,7 @@ fn figures(shared: &Shared, member: &Member) -> Map<String, Value> {
     });
     Map::from_iter([
         ("waiting".to_owned(), json!(waiting)),
-        ("is_resting".to_owned(), json!(member.breaker.is_on(shared.node.clock().now_ms()))),
+        ("is_resting".to_owned(), json!(member.breaker.is_on(shared.node.backend().clock().now_ms()))),
         ("stats".to_owned(), member.stats.view()),
         ("last_failure".to_owned(), json!(*member.last_failure.lock())),
     ])

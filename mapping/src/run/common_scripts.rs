@@ -30,7 +30,11 @@ impl CommonValues for CommonScripts {
         primer::system::spawn_blocking(move || {
             let mut active = shared.active.lock();
             // Read under the lock, so that the last of several changes counts.
-            let text = shared.node.common_value(COMMON, &name).map(|text| String::from_utf8_lossy(&text).into_owned());
+            let text = shared
+                .node
+                .backend()
+                .common_value(COMMON, &name)
+                .map(|text| String::from_utf8_lossy(&text).into_owned());
             if active.library.active().get(&name) == text.as_ref() {
                 return;
             }

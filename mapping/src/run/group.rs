@@ -62,7 +62,7 @@ pub(crate) async fn run(
         let before = backlog.len();
         let pause = step(&shared, &member, &mut backlog).await;
         watch.heard(&member, before - backlog.len().min(before));
-        let is_stopped = *stop.borrow() || shared.node.is_stopping();
+        let is_stopped = *stop.borrow() || shared.node.backend().is_stopping();
         if is_stopped && (!member.has_each_once() || backlog.len() == before) {
             break; // the backlog is processed as far as possible with `at_most_once`, otherwise delivered again
         }
@@ -171,7 +171,7 @@ fn work(shared: &Shared, member: &Member, batch: Vec<Delivery>) -> Worked {
     let mut made_bytes = 0;
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
-        let clock = shared.node.clock();
+        let clock = shared.node.backend().clock();
         let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
         let mut called = member.call(&rule, &message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         if matches!(called.result, Ok(Verdict::Retry(_))) {

@@ -219,5 +219,5 @@ fn read_state(table: &Table, rule: &Rule) -> RuleState {
 }
 
 fn offset_ms(node: &Node, state: &RuleState) -> i128 {
-    i128::from(state.running_ms()) - i128::from(node.clock().now_ms())
+    i128::from(state.running_ms()) - i128::from(node.backend().clock().now_ms())
 }

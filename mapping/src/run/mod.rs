@@ -147,9 +147,10 @@ impl Mapping {
         reload::tables(&shared);
         shared.active.lock().begin(&shared);
         reload::tell(&reload::now(&shared, true));
-        node.set_ingress(Arc::new(Gate { clock: node.clock(), guards, tracers }));
-        node.set_commands(COMMANDS, Arc::new(commands::Taker(Arc::downgrade(&shared))));
-        node.set_common_values(library::COMMON, Arc::new(common_scripts::CommonScripts(Arc::downgrade(&shared))));
+        node.backend().set_ingress(Arc::new(Gate { clock: node.backend().clock(), guards, tracers }));
+        node.backend().set_commands(COMMANDS, Arc::new(commands::Taker(Arc::downgrade(&shared))));
+        node.backend()
+            .set_common_values(library::COMMON, Arc::new(common_scripts::CommonScripts(Arc::downgrade(&shared))));
         let watch = tokio::spawn(watch(Arc::downgrade(&shared)));
         Self { shared, watch }
     }
@@ -197,7 +198,7 @@ async fn watch(shared: Weak<Shared>) {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };
         let looked = primer::system::spawn_blocking(move || {
-            if shared.node.is_stopping() {
+            if shared.node.backend().is_stopping() {
                 return;
             }
             reload::tell(&reload::if_changed(&shared));

@@ -94,7 +94,7 @@ impl Watch {
         }
         let (left, running_ms) = *self.first.get_or_insert_with(|| {
             let left = RuleQueue::of(&rule).map_or(0, |place| place.deliverable(&shared.node));
-            (left, member.running_ms(shared.node.clock().now_ms()))
+            (left, member.running_ms(shared.node.backend().clock().now_ms()))
         });
         if left == 0 {
             self.first = None;
@@ -161,7 +161,7 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
 
 /// Returns the time until the next check. Topics still due after a call wait for `pause`.
 fn until_next(shared: &Shared, member: &Member, running_ms: u64, pause: Duration) -> Duration {
-    let now_ms = member.running_ms(shared.node.clock().now_ms());
+    let now_ms = member.running_ms(shared.node.backend().clock().now_ms());
     let next_ms = member.rule().next_silence_ms(&member.state.lock(), running_ms);
     next_ms.map_or(pause, |at_ms| pause.min(Duration::from_millis(at_ms.saturating_sub(now_ms))))
 }
@@ -178,7 +178,7 @@ struct Looked {
 /// Calls the rule for topics that are due until the time slice is over.
 fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     let begun = Instant::now();
-    let clock = shared.node.clock();
+    let clock = shared.node.backend().clock();
     let rule = member.rule();
     let mut state = member.state.lock();
     let due = rule.silent(&state, running_ms, BATCH_MAX);

@@ -54,7 +54,7 @@ impl App {
             [PUBLISHES_MAX, publish_bytes_max(&console), CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1]
                 .map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
-            start_unix_ms: console.node().clock().unix_ms(),
+            start_unix_ms: console.node().backend().clock().unix_ms(),
             console,
             entrance,
             address,

@@ -2,7 +2,8 @@
 //! program that only embeds queues does not need this module.
 //!
 //! A face has subscribers of its own ([`Face`]), offers messages to queues ([`Offering`]), and keeps the data of its
-//! protocol in a [`Plane`]. An [`Ingress`] processes each publish before it is routed.
+//! protocol in a [`Plane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes each publish before
+//! it is routed.
 
 use std::sync::Arc;
 
@@ -11,7 +12,6 @@ use crate::{
     cluster::saved_rows::SavedRows,
     journal,
     log::{self, LogCommands},
-    node::Node,
     queue::{self, QueueError},
     queue_commands::{
         self, QueueCommands,
@@ -38,6 +38,7 @@ pub use crate::{
     },
     lease::{Acknowledgements, Lease, WorkerAnswer},
     message::QUEUE_PROPERTIES,
+    node::Backend,
     plane::{NodeOptions, Plane},
     publish::Face,
     queue::{Deferral, FoundQueues, InTransit, Offered, Offering, Sent, cluster::replicator::QueueCopies},
@@ -47,25 +48,22 @@ pub use crate::{
     transaction::Along,
 };
 
-/// # For faces
-///
-/// A node that [`Node::builder`] has started is running already and needs none of these functions.
-impl Node {
+impl<'n> Backend<'n> {
     /// Registers `commands` as the handler of the commands with this name.
-    pub fn set_commands(&self, name: &str, commands: Arc<dyn Commands>) {
-        self.inner.commands.set(name, commands);
+    pub fn set_commands(self, name: &str, commands: Arc<dyn Commands>) {
+        self.node.inner.commands.set(name, commands);
     }
 
     /// Returns the handler of the commands with this name.
     #[must_use]
-    pub fn commands(&self, name: &str) -> Option<Arc<dyn Commands>> {
+    pub fn commands(self, name: &str) -> Option<Arc<dyn Commands>> {
         if name == queue_commands::NAME {
-            return Some(Arc::new(QueueCommands(self.clone())));
+            return Some(Arc::new(QueueCommands(self.node.clone())));
         }
         if name == LogCommands::NAME {
-            return Some(Arc::new(LogCommands(self.clone())));
+            return Some(Arc::new(LogCommands(self.node.clone())));
         }
-        self.inner.commands.get(name)
+        self.node.inner.commands.get(name)
     }
 
     /// Starts a node that a face has built, on the current tokio runtime.
@@ -75,66 +73,66 @@ impl Node {
     ///
     /// # Panics
     /// Panics outside of a tokio runtime.
-    pub fn run(&self) -> Result<(), QueueError> {
+    pub fn run(self) -> Result<(), QueueError> {
         let runtime = tokio::runtime::Handle::current();
-        self.inner.run_on(runtime.clone());
-        self.set_common_values(common_queues::TABLE, Arc::new(CommonQueues(Arc::downgrade(&self.inner))));
-        for name in self.inner.registry.defined() {
-            self.queue(&name)?;
+        self.node.inner.run_on(runtime.clone());
+        self.set_common_values(common_queues::TABLE, Arc::new(CommonQueues(Arc::downgrade(&self.node.inner))));
+        for name in self.node.inner.registry.defined() {
+            self.node.queue(&name)?;
         }
-        let inner = &self.inner;
-        log::run(self);
+        let inner = &self.node.inner;
+        log::run(self.node);
         runtime.spawn(queue::run(Arc::downgrade(inner), Arc::clone(&inner.timers), inner.clock.clone()));
         Ok(())
     }
 
     /// Sets the face, which then receives the publishes of the host program. Further calls have no effect.
-    pub fn set_face(&self, face: Arc<dyn Face>) {
-        self.inner.set_face(face);
+    pub fn set_face(self, face: Arc<dyn Face>) {
+        self.node.inner.set_face(face);
     }
 
     /// Returns the handlers for the requests of other nodes.
     #[must_use]
-    pub fn channels(&self) -> &Channels {
-        &self.inner.channels
+    pub fn channels(self) -> &'n Channels {
+        &self.node.inner.channels
     }
 
     /// Sets the ingress, which processes each publish before it is routed. Further calls have no effect.
-    pub fn set_ingress(&self, ingress: Arc<dyn Ingress>) {
-        self.inner.set_ingress(ingress);
+    pub fn set_ingress(self, ingress: Arc<dyn Ingress>) {
+        self.node.inner.set_ingress(ingress);
     }
 
     /// Returns the ingress if it processes publishes to this topic.
     #[must_use]
-    pub fn ingress_of(&self, topic: &str) -> Option<&Arc<dyn Ingress>> {
-        self.inner.ingress().filter(|ingress| ingress.matches(topic))
+    pub fn ingress_of(self, topic: &str) -> Option<&'n Arc<dyn Ingress>> {
+        self.node.inner.ingress().filter(|ingress| ingress.matches(topic))
     }
 
     /// Delivers a message of a face to the subscriptions of the host program. Returns true if there are any.
-    pub fn deliver(&self, message: &primer_core::message::Message) -> bool {
-        self.inner.subscriptions.deliver(message, self.inner.clock.unix_ms(), &self.inner.drops)
+    pub fn deliver(self, message: &primer_core::message::Message) -> bool {
+        self.node.inner.subscriptions.deliver(message, self.node.inner.clock.unix_ms(), &self.node.inner.drops)
     }
 
     /// Returns true if the host program has subscriptions.
     #[must_use]
-    pub fn has_subscribers(&self) -> bool {
-        self.inner.subscriptions.is_any()
+    pub fn has_subscribers(self) -> bool {
+        self.node.inner.subscriptions.is_any()
     }
 
     /// Passes an answer from a face to the waiting call. Returns true if the call still waited.
-    pub fn answer(&self, message: &primer_core::message::Message) -> bool {
-        crate::calls::deliver(&self.inner, message)
+    pub fn answer(self, message: &primer_core::message::Message) -> bool {
+        crate::calls::deliver(&self.node.inner, message)
     }
 
     /// Restores the queues of the store before anything is pushed. For faces, which open the store themselves.
-    pub fn restore(&self, mut found: FoundQueues, state: &journal::StoreState) {
-        self.inner.tables.restore(state);
-        *self.inner.saved_rows.lock() = SavedRows::find(state);
-        if let Some(journal) = self.inner.journal() {
-            log::restore(self, std::mem::take(&mut found.of_logs), state);
-            self.inner.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
-            std::mem::take(&mut found.rows).restore(&self.inner.keyed, &self.inner.budget, journal, state);
-            found.restore(&self.inner, journal, state);
+    pub fn restore(self, mut found: FoundQueues, state: &journal::StoreState) {
+        self.node.inner.tables.restore(state);
+        *self.node.inner.saved_rows.lock() = SavedRows::find(state);
+        if let Some(journal) = self.node.inner.journal() {
+            log::restore(self.node, std::mem::take(&mut found.of_logs), state);
+            self.node.inner.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
+            std::mem::take(&mut found.rows).restore(&self.node.inner.keyed, &self.node.inner.budget, journal, state);
+            found.restore(&self.node.inner, journal, state);
         }
     }
 
@@ -142,20 +140,20 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the node has too many queues.
-    pub fn delayed_queue(&self) -> Result<queue::Queue, QueueError> {
-        Ok(queue::Queue::new(self.clone(), self.inner.registry.get_or_add(name::DELAYED)?))
+    pub fn delayed_queue(self) -> Result<queue::Queue, QueueError> {
+        Ok(queue::Queue::new(self.node.clone(), self.node.inner.registry.get_or_add(name::DELAYED)?))
     }
 
     /// Returns the number of queues that can still be created.
     #[must_use]
-    pub fn queues_left(&self) -> usize {
-        self.inner.registry.names_left()
+    pub fn queues_left(self) -> usize {
+        self.node.inner.registry.names_left()
     }
 
     /// Evicts messages because the store's budget is used up: the oldest messages of the largest holders. Returns the
     /// approximate number of freed bytes.
-    pub fn make_room(&self, room: &Room, others: Vec<Box<dyn Holder>>) -> u64 {
-        let mut holders = room::queues(&self.inner);
+    pub fn make_room(self, room: &Room, others: Vec<Box<dyn Holder>>) -> u64 {
+        let mut holders = room::queues(&self.node.inner);
         holders.extend(others);
         room::make_room(room, holders)
     }

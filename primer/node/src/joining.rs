@@ -1,7 +1,7 @@
 //! A node as part of a cluster: joining, and named values that are the same at all nodes.
 //!
 //! Definitions of queues and scripts of rules are such values. A component of the node registers its values
-//! ([`Node::set_common_values`]), and tells the cluster when it has changed one ([`Node::share`]). The values are
+//! ([`Backend::set_common_values`]), and tells the cluster when it has changed one ([`Backend::share`]). The values are
 //! rows of the replicated table, which the component follows.
 
 use std::{
@@ -25,92 +25,15 @@ use crate::{
     inner::Inner,
     log,
     members::Members,
-    node::Node,
+    node::{Backend, Node},
     queue::cluster::replicator,
 };
 
 impl Node {
-    /// Joins a cluster over a transport of the program's own. Call this once, after the start of the node and before
-    /// its first subscription. `Builder::join` does it over the transport of the feature `cluster`.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    pub fn join(&self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
-        // Without a face, nothing stores the retained messages.
-        self.inner.saved_rows.lock().drop_history();
-        let cluster = self.prepare_to_join(options, transport);
-        cluster.change_member(|member| member.is_program = true);
-        self.run_cluster();
-        cluster
-    }
-
-    /// Prepares the node for a cluster. For faces, which have subscriptions to restore before
-    /// [`run_cluster`](Self::run_cluster).
-    pub fn prepare_to_join(&self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
-        let host = Box::new(Joined { node: Arc::downgrade(&self.inner), members: Mutex::default() });
-        let redundancy = options.redundancy;
-        let cluster = Cluster::new(self.inner.clock.clone(), self.next_term(), options, transport, host);
-        // First, so that no task finds the cluster without its rows, or without a view.
-        cluster.restore_rows(&self.inner.saved_rows, self.inner.budget.limit());
-        self.inner.join(cluster.clone());
-        cluster.begin();
-        self.replicate_queues(&cluster, redundancy);
-        log::serve(self);
-        // No acknowledgement depends on the confirmation.
-        let _ = cluster.subscribe(self.inner.subscriptions.filters().iter().map(|filter| &**filter));
-        cluster
-    }
-
-    /// Connects the node to its cluster, if it has one.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    pub fn run_cluster(&self) {
-        let Some(cluster) = self.cluster() else { return };
-        let all = self.inner.commons.all();
-        all.into_iter().for_each(|(table, values)| self.announce(cluster, table, &*values));
-        self.announce_tables();
-        self.announce_keyed_tables();
-        self.run_replication(cluster);
-        let node = self.clone();
-        cluster.run(async move {
-            // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
-            let _ = node.sync().await;
-        });
-    }
-
     /// Returns the cluster that the node has joined.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.inner.cluster()
-    }
-
-    /// Registers values that are the same at all nodes of a cluster.
-    pub fn set_common_values(&self, table: &'static str, values: Arc<dyn CommonValues>) {
-        let announced = self.cluster().map(|cluster| (cluster, Arc::clone(&values)));
-        self.inner.commons.set(table, values);
-        if let Some((cluster, values)) = announced {
-            self.announce(cluster, table, &*values);
-        }
-    }
-
-    /// Returns a value of the cluster; `None` if the value was deleted, or without a cluster.
-    #[must_use]
-    pub fn common_value(&self, table: &str, key: &str) -> Option<Vec<u8>> {
-        self.cluster()?.value(table, key)?.0.map(Vec::from)
-    }
-
-    /// Changes a value at all nodes, after this node has changed it. Deletes the value if `value` is `None`.
-    ///
-    /// Without a cluster, the change takes effect when the node joins, unless the cluster has a later change by then.
-    pub fn share(&self, table: &'static str, key: &str, value: Option<&[u8]>) {
-        if let Some(cluster) = self.cluster() {
-            cluster.put_now(table, key, value);
-            // A change by another node may have arrived since this node has made its own.
-            self.change(cluster, table, key);
-        } else if let Some(journal) = self.journal() {
-            self.inner.saved_rows.lock().revise(journal, table, key, value);
-        }
     }
 
     /// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
@@ -131,7 +54,7 @@ impl Node {
         self.convert_older_stamps(cluster, table, &own);
         own.iter().for_each(|(key, value)| cluster.put(table, key, Some(value), cluster.first_stamp()));
         let keys: BTreeSet<String> = own.keys().cloned().chain(cluster.keys(table)).collect();
-        for key in keys.iter().filter(|key| self.common_value(table, key).as_ref() != own.get(*key)) {
+        for key in keys.iter().filter(|key| self.backend().common_value(table, key).as_ref() != own.get(*key)) {
             self.change(cluster, table, key);
         }
     }
@@ -162,7 +85,7 @@ impl Node {
             return;
         }
         if let Some((name, key)) = key.split_once('\0').filter(|_| table == KEYED) {
-            return self.keyed_table(name).take_row(cluster, key);
+            return self.backend().keyed_table(name).take_row(cluster, key);
         }
         let commons = &self.inner.commons;
         // The feed has chosen the last writer. Each call reads the present row under this lock, so the component ends
@@ -170,6 +93,85 @@ impl Node {
         let _order_guard = commons.changing();
         if let Some(values) = commons.get(table).filter(|_| cluster.value(table, key).is_some()) {
             values.changed(key);
+        }
+    }
+}
+
+impl Backend<'_> {
+    /// Joins a cluster over a transport of the program's own. Call this once, after the start of the node and before
+    /// its first subscription. `Builder::join` does it over the transport of the feature `cluster`.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
+        // Without a face, nothing stores the retained messages.
+        self.node.inner.saved_rows.lock().drop_history();
+        let cluster = self.prepare_to_join(options, transport);
+        cluster.change_member(|member| member.is_program = true);
+        self.run_cluster();
+        cluster
+    }
+
+    /// Prepares the node for a cluster. For faces, which have subscriptions to restore before
+    /// [`run_cluster`](Self::run_cluster).
+    pub fn prepare_to_join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
+        let host = Box::new(Joined { node: Arc::downgrade(&self.node.inner), members: Mutex::default() });
+        let redundancy = options.redundancy;
+        let cluster = Cluster::new(self.node.inner.clock.clone(), self.node.next_term(), options, transport, host);
+        // First, so that no task finds the cluster without its rows, or without a view.
+        cluster.restore_rows(&self.node.inner.saved_rows, self.node.inner.budget.limit());
+        self.node.inner.join(cluster.clone());
+        cluster.begin();
+        self.node.replicate_queues(&cluster, redundancy);
+        log::serve(self.node);
+        // No acknowledgement depends on the confirmation.
+        let _ = cluster.subscribe(self.node.inner.subscriptions.filters().iter().map(|filter| &**filter));
+        cluster
+    }
+
+    /// Connects the node to its cluster, if it has one.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn run_cluster(self) {
+        let Some(cluster) = self.node.cluster() else { return };
+        let all = self.node.inner.commons.all();
+        all.into_iter().for_each(|(table, values)| self.node.announce(cluster, table, &*values));
+        self.node.announce_tables();
+        self.node.announce_keyed_tables();
+        self.node.run_replication(cluster);
+        let node = self.node.clone();
+        cluster.run(async move {
+            // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
+            let _ = node.sync().await;
+        });
+    }
+
+    /// Registers values that are the same at all nodes of a cluster.
+    pub fn set_common_values(self, table: &'static str, values: Arc<dyn CommonValues>) {
+        let announced = self.node.cluster().map(|cluster| (cluster, Arc::clone(&values)));
+        self.node.inner.commons.set(table, values);
+        if let Some((cluster, values)) = announced {
+            self.node.announce(cluster, table, &*values);
+        }
+    }
+
+    /// Returns a value of the cluster; `None` if the value was deleted, or without a cluster.
+    #[must_use]
+    pub fn common_value(self, table: &str, key: &str) -> Option<Vec<u8>> {
+        self.node.cluster()?.value(table, key)?.0.map(Vec::from)
+    }
+
+    /// Changes a value at all nodes, after this node has changed it. Deletes the value if `value` is `None`.
+    ///
+    /// Without a cluster, the change takes effect when the node joins, unless the cluster has a later change by then.
+    pub fn share(self, table: &'static str, key: &str, value: Option<&[u8]>) {
+        if let Some(cluster) = self.node.cluster() {
+            cluster.put_now(table, key, value);
+            // A change by another node may have arrived since this node has made its own.
+            self.node.change(cluster, table, key);
+        } else if let Some(journal) = self.journal() {
+            self.node.inner.saved_rows.lock().revise(journal, table, key, value);
         }
     }
 }

@@ -31,6 +31,14 @@ pub struct Node {
     pub(crate) inner: Arc<Inner>,
 }
 
+/// Side of a node that [faces](crate::face) and other parts of a broker use, from [`Node::backend`].
+///
+/// A node that [`Node::builder`] has started is running already, and a program needs none of these functions.
+#[derive(Debug, Clone, Copy)]
+pub struct Backend<'n> {
+    pub(crate) node: &'n Node,
+}
+
 /// Prints no fields: every handle contains its node, so a delivery in a log line would print all queues.
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -85,19 +93,6 @@ impl Node {
         Some(Queue::new(self.clone(), shared_queue))
     }
 
-    /// Returns true if a queue with this name exists, or if a definition matches the name.
-    #[must_use]
-    pub fn knows_queue(&self, name: &str) -> bool {
-        self.find_queue(name).is_some() || self.inner.registry.is_defined(name)
-    }
-
-    /// Returns the definition that a queue with this name gets at its first use: that of the most specific matching
-    /// pattern.
-    #[must_use]
-    pub fn defined_as(&self, name: &str) -> Definition {
-        self.inner.registry.defined_as(name)
-    }
-
     /// Returns up to `queues_max` existing queues in the order of their names, starting after the name `after`.
     #[must_use]
     pub fn queues(&self, after: Option<&str>, queues_max: usize) -> Vec<Queue> {
@@ -127,22 +122,10 @@ impl Node {
         self.delete_everywhere(name)
     }
 
-    /// Returns the node's clock.
-    #[must_use]
-    pub fn clock(&self) -> Clock {
-        self.inner.clock.clone()
-    }
-
     /// Returns the counters of messages that were not delivered, by reason.
     #[must_use]
     pub fn drops(&self) -> &Drops {
         &self.inner.drops
-    }
-
-    /// Returns the durable store; `None` for a node in memory.
-    #[must_use]
-    pub fn journal(&self) -> Option<&Journal> {
-        self.inner.journal()
     }
 
     /// Waits until all changes so far are durable. Returns `false` if the disk did not take them. Returns at once for a
@@ -152,37 +135,15 @@ impl Node {
         journal.store().ended(journal.store().flush()).await
     }
 
-    /// Returns true once the node is stopping or has stopped.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.inner.is_stopping()
-    }
-
-    /// Begins to stop the node: new messages are refused, and the streams of consumers and subscribers end.
-    pub fn begin_stop(&self) {
-        self.inner.begin_stop();
-        self.inner.timers.nudge();
-        for shared_queue in self.inner.registry.all() {
-            SharedQueue::close_inboxes(&shared_queue);
-            if shared_queue.state.lock().deferred.is_some() {
-                shared_queue.with(&self.inner, |_, _| ()); // writes the deferred messages
-            }
-        }
-        self.inner.subscriptions.close();
-        if self.inner.replicator.is_on() {
-            self.end_replication();
-        }
-    }
-
     /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
     /// acknowledged for up to `deadline`. Then the store is closed. Returns the number of messages that consumers had
     /// not settled by then; a node with a data directory delivers them again after the next start. In a cluster, the
     /// node first hands its queues to the other nodes, within the same deadline.
     pub async fn shutdown(&self, deadline: Duration) -> usize {
         let end = tokio::time::Instant::now() + deadline;
-        self.flush_logs(deadline).await;
+        self.backend().flush_logs(deadline).await;
         self.hand_over_queues(deadline).await;
-        self.begin_stop();
+        self.backend().begin_stop();
         let mut leased = self.leased();
         while leased > 0 && tokio::time::Instant::now() < end {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -199,7 +160,62 @@ impl Node {
         leased
     }
 
+    /// Returns the functions for servers that put a network protocol in front of the node.
+    #[must_use]
+    pub const fn backend(&self) -> Backend<'_> {
+        Backend { node: self }
+    }
+
     fn leased(&self) -> usize {
         self.inner.registry.all().iter().map(|shared_queue| shared_queue.leased()).sum()
+    }
+}
+
+impl<'n> Backend<'n> {
+    /// Returns true if a queue with this name exists, or if a definition matches the name.
+    #[must_use]
+    pub fn knows_queue(self, name: &str) -> bool {
+        self.node.find_queue(name).is_some() || self.node.inner.registry.is_defined(name)
+    }
+
+    /// Returns the definition that a queue with this name gets at its first use: that of the most specific matching
+    /// pattern.
+    #[must_use]
+    pub fn defined_as(self, name: &str) -> Definition {
+        self.node.inner.registry.defined_as(name)
+    }
+
+    /// Returns the node's clock.
+    #[must_use]
+    pub fn clock(self) -> Clock {
+        self.node.inner.clock.clone()
+    }
+
+    /// Returns the durable store; `None` for a node in memory.
+    #[must_use]
+    pub fn journal(self) -> Option<&'n Journal> {
+        self.node.inner.journal()
+    }
+
+    /// Returns true once the node is stopping or has stopped.
+    #[must_use]
+    pub fn is_stopping(self) -> bool {
+        self.node.inner.is_stopping()
+    }
+
+    /// Begins to stop the node: new messages are refused, and the streams of consumers and subscribers end.
+    pub fn begin_stop(self) {
+        self.node.inner.begin_stop();
+        self.node.inner.timers.nudge();
+        for shared_queue in self.node.inner.registry.all() {
+            SharedQueue::close_inboxes(&shared_queue);
+            if shared_queue.state.lock().deferred.is_some() {
+                shared_queue.with(&self.node.inner, |_, _| ()); // writes the deferred messages
+            }
+        }
+        self.node.inner.subscriptions.close();
+        if self.node.inner.replicator.is_on() {
+            self.node.end_replication();
+        }
     }
 }

@@ -44,7 +44,7 @@ pub struct Plane<S, D> {
 }
 
 impl<S, D> Plane<S, D> {
-    /// Creates an empty node in memory. [`Node::run`] starts the node.
+    /// Creates an empty node in memory. [`Backend::run`](crate::face::Backend::run) starts the node.
     #[must_use]
     pub fn new(options: &NodeOptions) -> Self {
         let queues = Node::still(options.memory_bytes_max);

@@ -22,7 +22,7 @@ use crate::{
     ingress::{Admission, Product},
     log_port::PreparedRecord,
     message::{Message, MessageError},
-    node::Node,
+    node::{Backend, Node},
     queue::{PushError, Queue, QueueError, Sent, Underway},
     transaction::Along,
 };
@@ -126,7 +126,9 @@ impl Node {
     pub(crate) fn publish_now(&self, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
         let message = &*self.outgoing(message);
         let built = message.build(self.inner.clock.now_ms(), "")?;
-        let Some(ingress) = self.ingress_of(built.topic()) else { return self.route(message, None, &built, waits) };
+        let Some(ingress) = self.backend().ingress_of(built.topic()) else {
+            return self.route(message, None, &built, waits);
+        };
         let admission = ingress.admit(&message.arriving(&built));
         match admission {
             Admission::Pass => self.route(message, None, &built, waits),
@@ -231,7 +233,11 @@ impl Node {
         built: &Stored,
     ) -> Result<Destinations, PublishError> {
         if message.broker_delay_ms.is_some() {
-            return Ok(Destinations { queues: vec![self.delayed_queue()?], records: Vec::new(), is_shown: false });
+            return Ok(Destinations {
+                queues: vec![self.backend().delayed_queue()?],
+                records: Vec::new(),
+                is_shown: false,
+            });
         }
         if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
             return Ok(Destinations { queues: vec![self.queue(name)?], records: Vec::new(), is_shown: false });
@@ -241,7 +247,7 @@ impl Node {
             self.inner.logs.get().map_or(Ok(Vec::new()), |logs| logs.prepare(topic, &built.parts(), message.origin()));
         let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
         let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
-        Ok(Destinations { queues: self.queues_of(topic)?, records, is_shown })
+        Ok(Destinations { queues: self.backend().queues_of(topic)?, records, is_shown })
     }
 
     /// Gives messages to the subscribers of the program and of the face, and answers to the calls that wait for them.
@@ -283,16 +289,18 @@ impl Node {
         }
         refused.map_or(Ok(reached), Err)
     }
+}
 
+impl Backend<'_> {
     /// Returns the queues for a publish to a topic: the queue that the topic names, or the queues that are bound to it.
     ///
     /// # Errors
     /// The named queue cannot exist.
-    pub fn queues_of(&self, topic: &str) -> Result<Vec<Queue>, QueueError> {
+    pub fn queues_of(self, topic: &str) -> Result<Vec<Queue>, QueueError> {
         if let Address::Queue(name) = Address::of(topic) {
-            return Ok(vec![self.queue(name)?]);
+            return Ok(vec![self.node.queue(name)?]);
         }
-        let bound = self.inner.registry.bound_to(topic);
-        Ok(bound.into_iter().map(|shared_queue| Queue::new(self.clone(), shared_queue)).collect())
+        let bound = self.node.inner.registry.bound_to(topic);
+        Ok(bound.into_iter().map(|shared_queue| Queue::new(self.node.clone(), shared_queue)).collect())
     }
 }

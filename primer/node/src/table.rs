@@ -19,7 +19,7 @@ use crate::{
     cluster::{Cluster, Stamp, content::TABLES},
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
-    node::Node,
+    node::{Backend, Node},
     table_changes::Unread,
     table_name::{TABLE_STAMP, read_table_name, table_name},
 };
@@ -136,12 +136,14 @@ impl Node {
             self.inner.tables.get_or_make(&self.inner, &name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]);
         Table { node: self.clone(), shared }
     }
+}
 
+impl Backend<'_> {
     /// Returns a table if the table exists. Writes nothing to the disk otherwise.
     #[must_use]
-    pub fn find_table(&self, name: &str) -> Option<Table> {
-        let shared = self.inner.tables.0.lock().get(name).cloned()?;
-        Some(Table { node: self.clone(), shared })
+    pub fn find_table(self, name: &str) -> Option<Table> {
+        let shared = self.node.inner.tables.0.lock().get(name).cloned()?;
+        Some(Table { node: self.node.clone(), shared })
     }
 }
 
@@ -370,16 +372,18 @@ impl Node {
         table
     }
 
-    /// Returns a [shared table](Self::shared_table) if the table exists. Writes nothing to the disk otherwise.
-    #[must_use]
-    pub fn find_shared_table(&self, name: &str) -> Option<Table> {
-        self.find_table(name).map(|_| self.shared_table(name))
-    }
-
     /// Tells the cluster about the entries of all shared tables.
     pub(crate) fn announce_tables(&self) {
         let all: Vec<Arc<Shared>> = self.inner.tables.0.lock().values().cloned().collect();
         all.into_iter().for_each(|shared| Table { node: self.clone(), shared }.announce());
+    }
+}
+
+impl Backend<'_> {
+    /// Returns a [shared table](Node::shared_table) if the table exists. Writes nothing to the disk otherwise.
+    #[must_use]
+    pub fn find_shared_table(self, name: &str) -> Option<Table> {
+        self.find_table(name).map(|_| self.node.shared_table(name))
     }
 }
 
@@ -404,7 +408,7 @@ impl Table {
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
         self.follow_row(cluster, &mut content, key, &mut draft);
-        if let Some(journal) = self.node.journal().filter(|_| !draft.is_empty()) {
+        if let Some(journal) = self.node.backend().journal().filter(|_| !draft.is_empty()) {
             draft.sync_soon();
             journal.store().note(draft);
         }
@@ -418,7 +422,7 @@ impl Table {
             self.replace(&mut content, &key, None, &mut draft);
             self.restamp(&mut content, &key, None, &mut draft);
         }
-        if let Some(journal) = self.node.journal() {
+        if let Some(journal) = self.node.backend().journal() {
             journal.store().note(draft);
         }
     }

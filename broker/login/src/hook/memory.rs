@@ -150,7 +150,7 @@ impl Keeper {
         if is_changed || self.purged_at.is_none_or(|at| at.elapsed() >= PURGE_INTERVAL) {
             self.purge();
         }
-        let value = self.node.find_table(TABLE).and_then(|table| table.get(&login.key));
+        let value = self.node.backend().find_table(TABLE).and_then(|table| table.get(&login.key));
         let entry = value.and_then(|value| self.read(&value));
         match (job, entry) {
             (Job::Remember(grant), entry) if self.keep_ms > 0 => {
@@ -214,7 +214,7 @@ impl Keeper {
     /// Removes the entries that are too old.
     fn purge(&mut self) {
         self.purged_at = Some(Instant::now());
-        for (key, value) in self.node.find_table(TABLE).iter().flat_map(|table| table.entries("")) {
+        for (key, value) in self.node.backend().find_table(TABLE).iter().flat_map(|table| table.entries("")) {
             if self.read(&value).is_none() {
                 remove(&self.node, &key);
             }
@@ -237,12 +237,12 @@ impl Keeper {
 
     /// Returns the steady time, because a gateway without a network often has a wrong wall clock.
     fn now_ms(&self) -> u64 {
-        self.node.clock().stamp().steady_ms
+        self.node.backend().clock().stamp().steady_ms
     }
 }
 
 fn remove(node: &Node, key: &str) {
-    if let Some(table) = node.find_table(TABLE).filter(|table| table.get(key).is_some()) {
+    if let Some(table) = node.backend().find_table(TABLE).filter(|table| table.get(key).is_some()) {
         // A removal needs no room, and is never refused.
         let _ = table.set(key, None);
     }

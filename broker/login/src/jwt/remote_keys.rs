@@ -118,7 +118,7 @@ impl RemoteKeys {
     }
 
     fn stored(&self, node: &Node) -> Option<Vec<Key>> {
-        let entry = node.find_table(TABLE)?.get(ENTRY)?;
+        let entry = node.backend().find_table(TABLE)?.get(ENTRY)?;
         key::from_jwks(entry.strip_prefix(self.url_digest().as_ref())?, false).ok()
     }
 

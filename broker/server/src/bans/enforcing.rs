@@ -21,7 +21,7 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
 
 /// Enforces the new bans of other nodes. `known` is the number of their changes at the last call.
 pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
-    let changes = hub.plane.node.find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
+    let changes = hub.plane.node.backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
     if std::mem::replace(known, changes) != changes {
         heavy::run(true, || enforce(hub));
     }

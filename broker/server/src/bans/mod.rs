@@ -76,19 +76,20 @@ fn key(kind: BanKind, who: &str) -> String {
 fn in_force(node: &Node, value: &[u8]) -> Option<Ban> {
     serde_json::from_slice(value)
         .ok()
-        .filter(|ban: &Ban| ban.until_unix_ms.is_none_or(|until| node.clock().common_unix_ms() < until))
+        .filter(|ban: &Ban| ban.until_unix_ms.is_none_or(|until| node.backend().clock().common_unix_ms() < until))
 }
 
 /// Returns a ban in force.
 #[must_use]
 pub fn get(node: &Node, kind: BanKind, who: &str) -> Option<Ban> {
-    in_force(node, &node.find_shared_table(TABLE)?.get(&key(kind, who))?)
+    in_force(node, &node.backend().find_shared_table(TABLE)?.get(&key(kind, who))?)
 }
 
 /// Returns all bans in force.
 #[must_use]
 pub fn all(node: &Node) -> Vec<Ban> {
-    node.find_shared_table(TABLE)
+    node.backend()
+        .find_shared_table(TABLE)
         .iter()
         .flat_map(|table| table.entries(""))
         .filter_map(|(_, value)| in_force(node, &value))
@@ -100,7 +101,7 @@ pub(crate) fn is_banned(node: &Node, identity: &Identity) -> bool {
     let ip = identity.peer.ip().to_canonical();
     let mut networks = std::iter::successors(Some(IpNet::from(ip)), IpNet::supernet);
     !identity.is_operator
-        && node.find_shared_table(TABLE).is_some()
+        && node.backend().find_shared_table(TABLE).is_some()
         && (is(BanKind::ClientId, &identity.client_id)
             || identity.username.as_ref().is_some_and(|name| is(BanKind::Username, name))
             || is(BanKind::PeerHost, &ip.to_string())

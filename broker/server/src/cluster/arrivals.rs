@@ -181,10 +181,10 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     for (index, number) in elsewhere {
         taken[index].elsewhere.extend(batch.confirmation(number));
     }
-    if first.audience.has_subscribers && hub.plane.node.has_subscribers() {
+    if first.audience.has_subscribers && hub.plane.node.backend().has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
-            hub.plane.node.deliver(&message);
+            hub.plane.node.backend().deliver(&message);
         }
     }
     batch.store(hub, burst);

@@ -237,7 +237,7 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
         })
     };
     let nodes = peers.iter().map(node).collect::<Vec<_>>();
-    let (voters, are_known) = hub.plane.node.voters();
+    let (voters, are_known) = hub.plane.node.backend().voters();
     json!({"nodes": nodes, "blocked": blocked(&peers), "voters": voters, "are_voters_known": are_known})
 }
 

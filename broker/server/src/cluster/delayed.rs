@@ -20,8 +20,12 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub(super) async fn run(hub: Arc<Hub>) {
     let options = ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX) };
     while !hub.is_stopping() {
-        let mut consumer =
-            hub.plane.node.delayed_queue().and_then(|queue| queue.group(name::DEFAULT_GROUP)?.consume_with(options));
+        let mut consumer = hub
+            .plane
+            .node
+            .backend()
+            .delayed_queue()
+            .and_then(|queue| queue.group(name::DEFAULT_GROUP)?.consume_with(options));
         while let Ok(consumer) = &mut consumer {
             let due = consumer.next_batch(BATCH_MAX as usize).await;
             if due.is_empty()

@@ -91,14 +91,14 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
 /// Sets a handler that does not keep the broker in memory.
 fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder<R::Answer>)) {
     let weak = Arc::downgrade(hub);
-    hub.plane.node.channels().serve(move |request, responder| {
+    hub.plane.node.backend().channels().serve(move |request, responder| {
         if let Some(hub) = weak.upgrade() {
             handle(hub, request, responder);
         }
     });
 }
 
-/// Prepares the node for its cluster, before the first subscription. [`Node::run_cluster`](primer::Node::run_cluster)
+/// Prepares the node for its cluster, before the first subscription. [`Backend::run_cluster`](primer::face::Backend::run_cluster)
 /// connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(hub) else { return Ok(()) };
@@ -162,7 +162,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) ->
     if node.name.is_empty() {
         node.name = host_name();
     }
-    let cluster = hub.plane.node.prepare_to_join(node, transport);
+    let cluster = hub.plane.node.backend().prepare_to_join(node, transport);
     hub.replication.turn_on(cluster.clone());
     cluster
 }
@@ -214,7 +214,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     }
     retained::announce(hub);
     restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
-    hub.plane.node.run_cluster();
+    hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
     let saved = Some(invitation.to_string()).filter(|_| hub.options.cluster.secret.is_none());
     let table = hub.plane.node.table(OWN_TABLE);
@@ -229,11 +229,11 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
         return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
     // The messages of the queues at risk stay at this node.
-    let _ = hub.plane.node.queues_at_risk().await;
-    let are_logs_safe = hub.plane.node.are_logs_safe().await;
+    let _ = hub.plane.node.backend().queues_at_risk().await;
+    let are_logs_safe = hub.plane.node.backend().are_logs_safe().await;
     cluster.leave().await;
     if are_logs_safe {
-        hub.plane.node.leave_logs().await;
+        hub.plane.node.backend().leave_logs().await;
     }
     sessions::leaving::set_draining(hub, false);
     sessions::leaving::forget_all(hub);

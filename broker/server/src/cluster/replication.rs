@@ -129,7 +129,8 @@ impl Replication {
     }
 
     /// Returns true once the broker has joined a cluster of brokers. In a cluster that the host program has formed with
-    /// [`Node::join`](primer::Node::join), other nodes may know nothing of sessions, and sessions stay at their nodes.
+    /// [`Backend::join`](primer::face::Backend::join), other nodes may know nothing of sessions, and sessions stay at
+    /// their nodes.
     pub(crate) fn is_on(&self) -> bool {
         self.cluster.get().is_some()
     }

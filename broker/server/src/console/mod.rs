@@ -1,6 +1,6 @@
 //! Reading and changing a running broker from another face, such as HTTP. The face decides who may do what.
 //!
-//! Queues, rules, the cluster, incidents and traces have commands instead: see [`primer::Node::commands`].
+//! Queues, rules, the cluster, incidents and traces have commands instead: see [`primer::face::Backend::commands`].
 
 mod entrance;
 mod publish;

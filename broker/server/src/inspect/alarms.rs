@@ -149,7 +149,8 @@ fn of_certificates(hub: &Hub) -> Vec<Finding> {
 }
 
 async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
-    let resting = hub.plane.node.commands("rules")?.carry_out("listResting", Fields::new(Map::new()), 0).await.ok()?;
+    let resting =
+        hub.plane.node.backend().commands("rules")?.carry_out("listResting", Fields::new(Map::new()), 0).await.ok()?;
     let alarm = |id| {
         Finding::new(
             Fault,
@@ -162,7 +163,8 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
 }
 
 async fn of_component(hub: &Hub, name: &str) -> Option<Vec<Finding>> {
-    let alarms = hub.plane.node.commands(name)?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
+    let alarms =
+        hub.plane.node.backend().commands(name)?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
     serde_json::from_value(alarms).ok()
 }
 

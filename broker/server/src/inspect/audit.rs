@@ -99,19 +99,19 @@ impl Audit {
 
     /// Ends the series that are an hour old, and makes room in the tables. Returns true if there is anything to save.
     pub(crate) fn tidy(&self, node: &Node) -> bool {
-        let is_over = node.clock().now_ms() >= self.state.lock().series_since_ms + AUDIT_REPEAT_MS;
+        let is_over = node.backend().clock().now_ms() >= self.state.lock().series_since_ms + AUDIT_REPEAT_MS;
         if is_over {
             self.end_series(node);
         }
         let tables = tables(node);
         tables.iter().for_each(make_room);
-        node.journal().is_some() && tables.iter().any(KeyedTable::has_unsaved)
+        node.backend().journal().is_some() && tables.iter().any(KeyedTable::has_unsaved)
     }
 
     /// Writes the numbers of the repetitions, which have cost no write so far.
     pub(crate) fn end_series(&self, node: &Node) {
         let mut state = self.state.lock();
-        state.series_since_ms = node.clock().now_ms();
+        state.series_since_ms = node.backend().clock().now_ms();
         state.series_counts.clear();
         state.series.drain().for_each(|(_, (key, entry))| write(node, &key, &entry));
     }
@@ -122,7 +122,7 @@ impl Audit {
             let _turn = self.saving.lock().await;
             let unsaved: Vec<KeyedTable> = tables(node).into_iter().filter(KeyedTable::has_unsaved).collect();
             // A draft that the store refuses would fail the messages of publishers in the same commit.
-            if unsaved.is_empty() || node.journal().is_none_or(|journal| journal.takes_writes().is_err()) {
+            if unsaved.is_empty() || node.backend().journal().is_none_or(|journal| journal.takes_writes().is_err()) {
                 return;
             }
             let mut step = node.transaction();
@@ -169,7 +169,7 @@ impl AuditState {
 }
 
 fn table(node: &Node, kind: AuditKind) -> KeyedTable {
-    node.keyed_table(match kind {
+    node.backend().keyed_table(match kind {
         AuditKind::Change => "audit/changes",
         AuditKind::SignIn => "audit/sign-ins",
         AuditKind::Refusal => "audit/refusals",

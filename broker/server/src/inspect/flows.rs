@@ -122,19 +122,19 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
     let topic = crate::publish::targets::undelayed(whole);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
-        _ => node.queues_of(topic).unwrap_or_default(),
+        _ => node.backend().queues_of(topic).unwrap_or_default(),
     };
     queues.extend(hub.outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
     let mut way = Way {
-        rules: node.ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
+        rules: node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
-        is_stored: node.journal().is_some() && (retain || topic != whole)
+        is_stored: node.backend().journal().is_some() && (retain || topic != whole)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
-    for appender in node.appenders_of(topic).unwrap_or_default() {
+    for appender in node.backend().appenders_of(topic).unwrap_or_default() {
         way.subscribers.insert(format!("$log/{}", appender.log()));
-        way.is_stored |= node.journal().is_some();
+        way.is_stored |= node.backend().journal().is_some();
     }
     hub.plane.routes.read().matching(topic, |found| {
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));

@@ -239,7 +239,7 @@ impl Inquiry<'_> {
         let node = &self.hub.plane.node;
         for whole in session.consumed().flatten() {
             if let Some(FilterAddress::Log { name, form, .. }) = self.hub.address_of(&whole)
-                && node.appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
+                && node.backend().appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
@@ -387,7 +387,7 @@ impl Inquiry<'_> {
             )?;
         }
         for (passes, text) in
-            self.hub.plane.node.ingress_of(topic).into_iter().flat_map(|ingress| ingress.dry_run(topic))
+            self.hub.plane.node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.dry_run(topic))
         {
             self.add(
                 if passes { Fine } else { Fault },

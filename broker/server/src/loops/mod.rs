@@ -165,7 +165,7 @@ impl Loops {
         let table = node.shared_table(TABLE);
         // The oldest seed counts, so that a new node does not rename the cluster.
         let seed = table.entries("").into_iter().map(|(seed, _)| seed).min().unwrap_or_else(|| {
-            let seed = format!("{:020}.{}", node.clock().unix_ms(), self.next_number());
+            let seed = format!("{:020}.{}", node.backend().clock().unix_ms(), self.next_number());
             // The next commit makes the row durable.
             let _ = table.set(&seed, Some(b"seed"));
             seed

@@ -60,7 +60,7 @@ impl Seen {
     }
 
     pub(super) fn restore(&mut self, node: &Node) {
-        for (key, value) in node.find_table(TABLE).iter().flat_map(|table| table.entries("")) {
+        for (key, value) in node.backend().find_table(TABLE).iter().flat_map(|table| table.entries("")) {
             match (key.as_str(), value.as_slice()) {
                 ("next", [next]) => self.next_chunk = next.wrapping_add(1) % CHUNKS,
                 _ => {
@@ -72,7 +72,9 @@ impl Seen {
 
     /// Writes new hashes if the store is writing messages anyway, or for the last time.
     pub(super) fn save(&mut self, node: &Node, is_last: bool) {
-        let Some(store) = node.journal().map(|journal| journal.store()).filter(|_| self.is_changed) else { return };
+        let Some(store) = node.backend().journal().map(|journal| journal.store()).filter(|_| self.is_changed) else {
+            return;
+        };
         let messages = store.figures().messages;
         if std::mem::replace(&mut self.stored_messages, messages) == messages && !is_last {
             return;

@@ -24,7 +24,7 @@ use crate::{
 /// Gives a burst to the logs of its topic.
 #[inline(never)]
 pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    let appenders = hub.plane.node.appenders_of(burst.first().topic).unwrap_or_else(|why| {
+    let appenders = hub.plane.node.backend().appenders_of(burst.first().topic).unwrap_or_else(|why| {
         hub.plane.drops.add(reason_of(why), burst.len() as u64);
         (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
         Vec::new()
@@ -56,7 +56,7 @@ pub(crate) fn append_product(
     message: &Message,
     qos: QoS,
 ) -> Result<Delivered, Refused> {
-    match (hub.plane.node.appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
+    match (hub.plane.node.backend().appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
         (Ok([appender]), Ok(built)) => Ok(append(hub, batch, appender, &built.parts(), message.origin(), qos)),
         (_, Ok(_)) => Err(Refused::NoSuchLog),
         (_, Err(_)) => Err(Refused::InvalidTopic),

@@ -49,7 +49,7 @@ pub(crate) fn enqueue(
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let topic = burst.first().topic;
-    let queues = match hub.plane.node.queues_of(topic) {
+    let queues = match hub.plane.node.backend().queues_of(topic) {
         Ok(queues) => queues,
         Err(error) => {
             tracing::debug!(topic, %error, "a publish names a queue that cannot be");
@@ -153,6 +153,7 @@ pub(crate) fn enqueue_delayed(
     let queue = hub
         .plane
         .node
+        .backend()
         .delayed_queue()
         .ok()
         .filter(|_| hub.delayed() < hub.options.node.delayed_max)
@@ -189,7 +190,7 @@ pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> 
 pub(crate) fn enqueue_shown(hub: &Hub, batch: &mut Batch<'_>, address: &str, publication: &Publication<'_>) -> Answers {
     batch.next_burst();
     let burst = Burst::one(publication);
-    let queue = hub.plane.node.queues_of(address).ok().and_then(|mut queues| queues.pop());
+    let queue = hub.plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
         let may = may_begin(hub, publication, &queue);
         let offered = if may { offer(hub, batch, burst, 0, &queue, None) } else { Err(Refused::QueueFull) };

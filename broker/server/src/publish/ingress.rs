@@ -100,7 +100,7 @@ fn is_any_full(hub: &Hub, message: Option<&Message>, products: &[Product]) -> bo
     all.into_iter().any(|(queue, message)| {
         let queues = match queue {
             Some(name) => node.find_queue(name).into_iter().collect(),
-            None => message.topic_name().and_then(|topic| node.queues_of(topic).ok()).unwrap_or_default(),
+            None => message.topic_name().and_then(|topic| node.backend().queues_of(topic).ok()).unwrap_or_default(),
         };
         queues.iter().any(|queue| queue.would_refuse(message.origin().user, message.len()))
     })

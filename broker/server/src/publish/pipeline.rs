@@ -151,7 +151,7 @@ fn pass_on(
     collector: &mut AckCollector<'_>,
     delay: Option<Delay<'_>>,
 ) {
-    let ingress = publications.first().and_then(|first| hub.plane.node.ingress_of(first.topic));
+    let ingress = publications.first().and_then(|first| hub.plane.node.backend().ingress_of(first.topic));
     match ingress {
         Some(ingress) => ingress::commit(hub, batch, ingress, publications, collector, delay),
         None => commit_now_or_later(hub, batch, publications, collector, delay),
@@ -358,17 +358,17 @@ fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, c
 /// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
 fn give_to_queues(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     enqueue::enqueue(hub, batch, burst, None, |index, delivered| collector.count_queue(index, delivered));
-    if hub.plane.node.has_bound_logs() {
+    if hub.plane.node.backend().has_bound_logs() {
         append::give_to_logs(hub, batch, burst, collector);
     }
 }
 
 /// Gives a burst to the subscribers of the host program.
 fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    if hub.plane.node.has_subscribers() {
+    if hub.plane.node.backend().has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
-            if hub.plane.node.deliver(&message) {
+            if hub.plane.node.backend().deliver(&message) {
                 collector.count(index, Delivered::Live);
             }
         }
@@ -414,7 +414,7 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
 fn answer_calls(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     for index in 0..burst.len() {
         let message = batch.own_message(burst, index);
-        if hub.plane.node.answer(&message) {
+        if hub.plane.node.backend().answer(&message) {
             collector.count(index, Delivered::Live);
         }
     }

@@ -86,7 +86,7 @@ impl LogFeed {
     /// Starts to read, unless the subscription does.
     pub(crate) fn open(&mut self, node: &Node, options: ConsumeOptions) -> Result<(), LogError> {
         if self.source.is_none() {
-            let log = node.awaited_log(&self.log).filtered(&self.filter)?.provisional();
+            let log = node.backend().awaited_log(&self.log).filtered(&self.filter)?.provisional();
             let start = self.asked.take().unwrap_or(self.bookmark.start);
             self.source = Some(self.source_in(&log, start, options)?);
         }

@@ -82,7 +82,7 @@ impl Party {
     /// or if it has created many and memory is short.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
-        let may = begun <= node.queues_left() && (begun < QUEUES_FREE || !budget.is_short());
+        let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || !budget.is_short());
         if may {
             queue.begun_by(&self.queues);
         }

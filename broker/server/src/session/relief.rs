@@ -105,5 +105,5 @@ pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
             sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, party }));
         }
     }
-    crate::heavy::run(true, || hub.plane.node.make_room(room, sessions))
+    crate::heavy::run(true, || hub.plane.node.backend().make_room(room, sessions))
 }

@@ -73,7 +73,7 @@ pub(crate) fn may_consume(decider: &dyn Decider, dialect: Dialect, identity: &Id
 pub(crate) fn is_routed(node: &Node, address: Option<FilterAddress<'_>>) -> bool {
     match address {
         None | Some(FilterAddress::Shared) => true,
-        Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !node.knows_queue(name),
+        Some(FilterAddress::Queue { name, may_be_shared, .. }) => may_be_shared && !node.backend().knows_queue(name),
         Some(FilterAddress::Browse { .. } | FilterAddress::Log { .. } | FilterAddress::Invalid(_)) => false,
     }
 }

@@ -129,7 +129,10 @@ impl Snapshot {
             delayed: hub.delayed() as u64,
             session_drops: hub.session_drops.all(),
             queues: node.infos(),
-            cluster: node.cluster().map(|_| hub.counters.of_cluster(&node.queue_copies()).into()).unwrap_or_default(),
+            cluster: node
+                .cluster()
+                .map(|_| hub.counters.of_cluster(&node.backend().queue_copies()).into())
+                .unwrap_or_default(),
             ..Self::recount(hub, &Self::default())
         }
     }

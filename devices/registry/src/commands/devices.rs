@@ -80,7 +80,8 @@ pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSec
         }
     }
     service.registry.check_room()?;
-    let fresh = Registration { created_s: service.host.node().clock().unix_ms() / 1_000, ..Registration::default() };
+    let fresh =
+        Registration { created_s: service.host.node().backend().clock().unix_ms() / 1_000, ..Registration::default() };
     let add_one = |id: &String| {
         let (mut new, secret) = changes.apply(&fresh)?;
         renew(&mut new, false)?;

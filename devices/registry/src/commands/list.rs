@@ -139,7 +139,7 @@ impl<'t> Cursor<'t> {
 pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> Result<DevicePage, String> {
     /// Bytes of a row in JSON without its texts.
     const ROW_BYTES: usize = 400;
-    let selection = Selection::take(&mut fields, service.host.node().clock().unix_ms())?;
+    let selection = Selection::take(&mut fields, service.host.node().backend().clock().unix_ms())?;
     let after = fields.text_if_any("after")?.unwrap_or_default();
     let count = fields.count("max", 100, PAGE_MAX)?;
     fields.finish()?;
@@ -236,7 +236,7 @@ fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): 
         row.number = number;
         row.since = Some(since_ms);
         row.first_seen = Some(first_seen_ms);
-        row.last_seen = Some(if is_online { node.clock().unix_ms() } else { last_seen_ms });
+        row.last_seen = Some(if is_online { node.backend().clock().unix_ms() } else { last_seen_ms });
         row.reason = (!is_online).then_some(reason);
         row.user = link.user;
         row.address = link.address.map(|address| address.to_string());

@@ -79,7 +79,7 @@ fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value,
     let node = service.host.node();
     let mut ban = None;
     if is_ban {
-        let at_unix_ms = node.clock().common_unix_ms();
+        let at_unix_ms = node.backend().clock().common_unix_ms();
         let reason = fields.text_if_any("reason")?.unwrap_or_default();
         let until_unix_ms = Some(at_unix_ms + seconds(&mut fields, 86_400)? * 1_000);
         ban = Some(Ban { kind, who: who.clone(), by: "command".to_owned(), reason, at_unix_ms, until_unix_ms });
@@ -115,7 +115,7 @@ fn list_twins(service: &Service, mut fields: Fields) -> Result<Value, String> {
     let size = fields.number_if_any("max", &(0..=u32::MAX.into()))?.map(|size| size as usize);
     fields.finish()?;
     let names = twins(service)?.names(&thing);
-    let unix_ms = service.host.node().clock().unix_ms();
+    let unix_ms = service.host.node().backend().clock().unix_ms();
     let named = names.iter().map(String::as_str).filter(|name| !name.is_empty());
     Ok(match list_named_shadows(named, after.as_deref(), size, unix_ms) {
         Ok(body) => twin_answer(None, &body),
@@ -141,7 +141,7 @@ async fn rebirth(service: &Service, id: &str) -> Result<Value, String> {
 
 fn alarms(service: &Service) -> Vec<Finding> {
     const ALARMS_MAX: usize = 20;
-    let now_ms = service.host.node().clock().now_ms();
+    let now_ms = service.host.node().backend().clock().now_ms();
     let flapping = service.flapping.lock();
     let alarms = flapping.contests(now_ms).take(ALARMS_MAX).map(|(id, contest)| {
         let (holder, other) = contest.addresses;

@@ -96,7 +96,7 @@ pub(crate) struct Presences {
 
 impl Presences {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, options: &FleetOptions) -> Self {
-        let table = host.node().keyed_table("devices/presence");
+        let table = host.node().backend().keyed_table("devices/presence");
         table.skip_saving_deletions(); // each client with a random identifier leaves one
         let (outbox, events) = Outbox::open(host.node());
         let foreign = Arc::<Mutex<Vec<Foreign>>>::default();
@@ -334,7 +334,7 @@ impl Presences {
     }
 
     fn unix_ms(&self) -> u64 {
-        self.host.node().clock().unix_ms()
+        self.host.node().backend().clock().unix_ms()
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Opens the outbox, and returns the events of the last process.
     pub(super) fn open(node: &Node) -> (Self, Vec<Event>) {
-        let table = node.keyed_table("devices/events");
+        let table = node.backend().keyed_table("devices/events");
         let mut numbers = Vec::new();
         let mut events = Vec::new();
         table.scan(Bound::Unbounded, |key, row| {
@@ -74,7 +74,7 @@ impl Outbox {
     pub(super) fn pop(&mut self, node: &Node) -> Vec<Event> {
         /// Bytes of a draft for each published event, of which eight stored events take half.
         const EVENT_BYTES: usize = 3_000;
-        let room = node.journal().map_or(usize::MAX, |journal| journal.store().draft_bytes_max());
+        let room = node.backend().journal().map_or(usize::MAX, |journal| journal.store().draft_bytes_max());
         let count = (room / EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
         let end = if self.next - self.durable > 8 * count { self.first } else { self.durable.min(self.first + count) };
         let take = |number| {
@@ -98,7 +98,7 @@ impl Outbox {
 /// Publishes an event with the commit of `step`.
 pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Event) {
     let topic = presence::topic(id);
-    let is_bound = node.queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
+    let is_bound = node.backend().queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
     let message = Message::new(presence.as_ref().map(Presence::payload).unwrap_or_default()).topic(topic).qos(1);
     let pushed = (!is_bound && node.find_queue(QUEUE).is_some()).then(|| step.push(QUEUE, message.clone()));
     let results = pushed.into_iter().chain([step.publish(message.retain(true))]);

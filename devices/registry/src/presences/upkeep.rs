@@ -37,7 +37,7 @@ impl Presences {
     pub(super) fn doubt(&self, state: &mut State, id: &str, doubt: Doubt) {
         let wait_ms =
             if matches!(doubt, Doubt::Gone { .. }) { self.options.grace.as_millis() as u64 } else { DISPLACED_MS };
-        state.doubts.insert(id.into(), (self.host.node().clock().now_ms() + wait_ms, doubt));
+        state.doubts.insert(id.into(), (self.host.node().backend().clock().now_ms() + wait_ms, doubt));
     }
 
     /// Awaits the return of the devices of nodes that have fallen silent.
@@ -137,7 +137,7 @@ impl Presences {
     pub(crate) fn decide_doubts(&self) -> bool {
         const DOUBTS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
         let mut state = self.state.lock();
-        let now_ms = self.host.node().clock().now_ms();
+        let now_ms = self.host.node().backend().clock().now_ms();
         let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
         let mut due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
         due.sort_unstable(); // the order of the table is random, and a seed would not replay

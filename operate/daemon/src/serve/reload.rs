@@ -57,7 +57,7 @@ impl Running<'_> {
             }
         }
         for (name, definition) in new.broker.logs.iter().filter(|log| !settings.broker.logs.contains(log)) {
-            if let Err(error) = self.broker.node().define_log(name, definition.clone()) {
+            if let Err(error) = self.broker.node().backend().define_log(name, definition.clone()) {
                 tracing::error!(%error, "cannot change the definition of the log {name}");
             }
         }

@@ -100,7 +100,7 @@ async fn create_ban(
     check_role(&caller, new.r#as)?;
     let kind = new.r#as;
     let who = canonical(new.r#as, &new.who)?;
-    let at_unix_ms = app.console.node().clock().common_unix_ms();
+    let at_unix_ms = app.console.node().backend().clock().common_unix_ms();
     let until_unix_ms = match new.until {
         Some(Until::Seconds(seconds)) => Some(seconds.saturating_mul(1_000)),
         Some(Until::Text(text)) if text != "infinity" => Some(read_time("until", &text, 1_000)?),

@@ -110,7 +110,7 @@ struct NewClaim {
 
 /// Carries out a command of the registry.
 pub(super) async fn ask<T: DeserializeOwned>(app: &App, command: &str, fields: Value) -> Answer<T> {
-    if app.console.node().commands("device").is_none() {
+    if app.console.node().backend().commands("device").is_none() {
         return Err(ApiError::missing("this broker keeps no registry of devices: set devices.registry = true"));
     }
     app.ask("device", command, fields).await

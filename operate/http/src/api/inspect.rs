@@ -165,6 +165,7 @@ async fn get_store(app: AppState) -> Answer<Store> {
     let (journal, data) = app
         .console
         .node()
+        .backend()
         .journal()
         .zip(app.console.options().data.as_ref())
         .ok_or_else(|| ApiError::missing("messages are in memory only: --data DIR stores them"))?;

@@ -54,7 +54,7 @@ impl Commands for HttpCommands {
             };
             let mut data = changed.map_err(|error| error.message)?;
             app.synced().await.map_err(|error| error.message)?;
-            data["is_kept"] = node.journal().is_some().into();
+            data["is_kept"] = node.backend().journal().is_some().into();
             Ok(data)
         })
     }

@@ -71,11 +71,15 @@ impl KeyFile {
 }
 
 pub(crate) fn find(node: &Node, file: &KeyFile, name: &str) -> Option<Key> {
-    file.0.get(name).cloned().or_else(|| serde_json::from_slice(&node.find_shared_table(TABLE)?.get(name)?).ok())
+    file.0
+        .get(name)
+        .cloned()
+        .or_else(|| serde_json::from_slice(&node.backend().find_shared_table(TABLE)?.get(name)?).ok())
 }
 
 pub(crate) fn all(node: &Node, file: &KeyFile) -> Vec<KeyRow> {
     let stored = node
+        .backend()
         .find_shared_table(TABLE)
         .into_iter()
         .flat_map(|table| table.entries(""))

@@ -76,7 +76,7 @@ pub(crate) struct AllBridges {
 impl AllBridges {
     /// Returns the present figures. A broker that runs without bridges has an empty list.
     pub(crate) async fn read(node: &Node) -> Result<Self, ApiError> {
-        if node.commands("bridge").is_none() {
+        if node.backend().commands("bridge").is_none() {
             return Ok(Self::default());
         }
         command::ask(node, "bridge", "listBridges", json!({})).await

@@ -76,7 +76,7 @@ impl ClusterSettings {
         if options.name.is_empty() {
             options.name = system::host_name();
         }
-        node.join(options, Arc::new(transport)).ready().await;
+        node.backend().join(options, Arc::new(transport)).ready().await;
         share_bound_queues(node);
         Ok(())
     }
@@ -86,7 +86,7 @@ impl ClusterSettings {
 /// publishes of its clients into such a queue.
 fn share_bound_queues(node: &Node) {
     for name in node.inner.registry.defined() {
-        let definition = node.defined_as(&name);
+        let definition = node.backend().defined_as(&name);
         if !definition.bind.is_empty() {
             common_queues::share(node, &name, &definition);
         }

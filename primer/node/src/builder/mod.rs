@@ -136,7 +136,7 @@ impl Builder {
             let opened = crate::system::spawn_blocking(move || opening.open(data, store));
             opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
         }
-        node.run()?;
+        node.backend().run()?;
         #[cfg(feature = "cluster")]
         if let Err(error) = self.cluster.join(&node).await {
             node.shutdown(std::time::Duration::ZERO).await;
@@ -166,7 +166,7 @@ impl Node {
         let (journal, state, report) =
             opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
         self.inner.keep_in(journal);
-        self.restore(found, &state);
+        self.backend().restore(found, &state);
         let directory = directory.display();
         let messages = report.messages;
         let queues = self.inner.registry.all().len();

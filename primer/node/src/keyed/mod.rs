@@ -15,7 +15,7 @@ use self::{content::Content, row::KeyedRow};
 use crate::{
     cluster::{Cluster, Stamp, content::KEYED},
     journal::{Draft, StoredMessage},
-    node::Node,
+    node::{Backend, Node},
     table::TABLE_KEY_BYTES_MAX,
 };
 
@@ -30,18 +30,20 @@ pub struct KeyedTable {
 }
 
 impl Node {
-    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
-    #[must_use]
-    pub fn keyed_table(&self, name: &str) -> KeyedTable {
-        let name = Arc::<str>::from(name);
-        let content = Arc::clone(self.inner.keyed.0.lock().entry(Arc::clone(&name)).or_default());
-        KeyedTable { node: self.clone(), name, content }
-    }
-
     /// Tells the cluster about the rows of all shared keyed tables.
     pub(crate) fn announce_keyed_tables(&self) {
         let names: Vec<Arc<str>> = self.inner.keyed.0.lock().keys().cloned().collect();
-        names.iter().for_each(|name| self.keyed_table(name).announce());
+        names.iter().for_each(|name| self.backend().keyed_table(name).announce());
+    }
+}
+
+impl Backend<'_> {
+    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
+    #[must_use]
+    pub fn keyed_table(self, name: &str) -> KeyedTable {
+        let name = Arc::<str>::from(name);
+        let content = Arc::clone(self.node.inner.keyed.0.lock().entry(Arc::clone(&name)).or_default());
+        KeyedTable { node: self.node.clone(), name, content }
     }
 }
 
@@ -208,7 +210,7 @@ impl KeyedTable {
     }
 
     fn replace(&self, content: &mut Content, row: KeyedRow<'_>) {
-        content.replace(&self.node.inner.budget, row, self.node.journal().is_some());
+        content.replace(&self.node.inner.budget, row, self.node.backend().journal().is_some());
     }
 
     fn announce(&self) {
@@ -242,7 +244,7 @@ impl Saving {
         const DRAFT_BYTES_MAX: usize = 1 << 20;
         /// Bytes that the store adds to each record in a file.
         const RECORD_BYTES: usize = 64;
-        let Some(journal) = table.node.journal() else { return true };
+        let Some(journal) = table.node.backend().journal() else { return true };
         let room = DRAFT_BYTES_MAX.min(journal.store().draft_bytes_max() / 2);
         let mut content = table.content.lock();
         let mut first = first.into_iter().fuse();
@@ -272,7 +274,7 @@ impl Drop for Saving {
         for (table, key, record) in self.0.drain(..) {
             table.content.lock().abandon(&node.inner.budget, &key, record, &mut draft);
         }
-        if let Some(journal) = node.journal() {
+        if let Some(journal) = node.backend().journal() {
             journal.store().note(draft);
         }
     }

@@ -37,7 +37,7 @@ use crate::{
     drops::{Reason, reason_of},
     journal::{Draft, Patience},
     log_port::Origin,
-    node::Node,
+    node::{Backend, Node},
     system::random,
 };
 
@@ -173,13 +173,12 @@ impl Drop for Chunk {
     }
 }
 
-/// # For faces
-impl Node {
+impl Backend<'_> {
     /// Returns true if any log is bound to topics.
     #[inline]
     #[must_use]
-    pub fn has_bound_logs(&self) -> bool {
-        self.inner.has_bound_logs.load(Ordering::Acquire)
+    pub fn has_bound_logs(self) -> bool {
+        self.node.inner.has_bound_logs.load(Ordering::Acquire)
     }
 
     /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
@@ -187,8 +186,8 @@ impl Node {
     ///
     /// # Errors
     /// The named log does not exist.
-    pub fn appenders_of(&self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
-        let logs = self.logs();
+    pub fn appenders_of(self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
+        let logs = self.node.logs();
         match Address::of(topic) {
             Address::Log(name) if logs.knows(name) => Ok(vec![logs.appender(name, false)]),
             Address::Log(_) => Err(Refused::NoSuchLog),
@@ -295,10 +294,10 @@ impl Appender {
     ) -> Result<Appending, Refused> {
         let logs = node.logs();
         let bytes = submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES;
-        node.journal().map_or(Ok(()), |journal| journal.admits())?;
+        node.backend().journal().map_or(Ok(()), |journal| journal.admits())?;
         let mut state = self.state.lock();
         let limits = [
-            (state.is_closed || node.is_stopping(), Refused::Stopping),
+            (state.is_closed || node.backend().is_stopping(), Refused::Stopping),
             (logs.budget.is_spent(), Refused::MemoryFull),
             (state.bytes > BACKLOG_BYTES_MAX || logs.budget.excess(state.bytes) > 0, Refused::Overloaded),
         ];
@@ -434,7 +433,7 @@ impl Appender {
             Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(Copies::Enough),
             Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
             Err(_) if !self.has_outbox => {
-                node.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
+                node.backend().journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
             }
             Err(_) if short == Short::Reject && copies::are_too_few(node, &self.log, 1) => Err(Refused::TooFewCopies),
             Err(_) => {
@@ -455,8 +454,8 @@ impl Appender {
         loop {
             let until = {
                 let mut state = self.state.lock();
-                let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !node.is_stopping());
-                let wait = node.journal().zip(open).map(|(journal, chunk)| {
+                let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !node.backend().is_stopping());
+                let wait = node.backend().journal().zip(open).map(|(journal, chunk)| {
                     journal.store().gather_time(chunk.patience.unwrap_or(Patience::Patient), chunk.confirmations.len())
                 });
                 let until = wait.map(|wait| began + wait).filter(|until| Instant::now() < *until);

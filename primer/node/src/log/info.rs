@@ -12,7 +12,7 @@ use super::{
     shared_log::SharedLog,
     wire::{GroupStatus, Status},
 };
-use crate::node::Node;
+use crate::node::{Backend, Node};
 
 /// State of a log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -101,13 +101,18 @@ impl Node {
         infos.sort_by(|a, b| a.name.cmp(&b.name));
         infos
     }
+}
 
+impl Backend<'_> {
     /// Returns the nodes that vote about logs; none before the first log. Also returns true if all nodes that answer
     /// know them, so that an earlier voter may be switched off for good.
     #[must_use]
-    pub fn voters(&self) -> (Vec<ReplicaInfo>, bool) {
-        let catalog = self.logs().catalog.borrow();
-        (catalog.directory.voters.iter().map(|life| ReplicaInfo::of(self, *life, None)).collect(), catalog.is_spread)
+    pub fn voters(self) -> (Vec<ReplicaInfo>, bool) {
+        let catalog = self.node.logs().catalog.borrow();
+        (
+            catalog.directory.voters.iter().map(|life| ReplicaInfo::of(self.node, *life, None)).collect(),
+            catalog.is_spread,
+        )
     }
 }
 

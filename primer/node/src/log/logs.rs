@@ -206,7 +206,7 @@ impl Logs {
 
     /// Returns the maximum number of bytes of a record. A request has as many at most.
     pub(super) fn record_bytes_max(&self) -> usize {
-        let of_store = self.node().and_then(|node| Some(node.journal()?.store().draft_bytes_max() / 2));
+        let of_store = self.node().and_then(|node| Some(node.backend().journal()?.store().draft_bytes_max() / 2));
         of_store.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
     }
 
@@ -277,7 +277,7 @@ impl LogPort for Arc<Logs> {
             let node = node.clone();
             Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
         };
-        node.appenders_of(address)?.into_iter().map(prepare).collect()
+        node.backend().appenders_of(address)?.into_iter().map(prepare).collect()
     }
 
     fn end(&self) {

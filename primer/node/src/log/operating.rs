@@ -24,7 +24,10 @@ use super::{
     outbox,
     shared_log::SharedLog,
 };
-use crate::{node::Node, system::random};
+use crate::{
+    node::{Backend, Node},
+    system::random,
+};
 
 /// Time to wait for a decision, in seconds.
 const DECISION_S: u32 = 6;
@@ -36,14 +39,8 @@ impl Node {
     /// # Errors
     /// Fails if the log does not exist.
     pub fn log(&self, name: &str) -> Result<Log, LogError> {
-        let log = self.logs().knows(name).then(|| self.awaited_log(name));
+        let log = self.logs().knows(name).then(|| self.backend().awaited_log(name));
         log.ok_or_else(|| LogError::Unknown(name.to_owned()))
-    }
-
-    /// Returns a log that need not exist. [`Log::resume`] and consumers wait until it does.
-    #[must_use]
-    pub fn awaited_log(&self, name: &str) -> Log {
-        Log { node: self.clone(), name: name.into(), filter: None, is_provisional: false }
     }
 
     /// Creates a log at all nodes. Returns the existing log if its definition is the same.
@@ -65,25 +62,6 @@ impl Node {
         }
         let is_same = *logs.find(name).await?.state.lock().definition == definition;
         if is_same { self.log(name) } else { Err(LogError::Exists(name.to_owned())) }
-    }
-
-    /// Creates or changes a log as soon as the voters answer. Its bindings hold at once. For a configuration.
-    ///
-    /// # Errors
-    /// Fails if the name or the definition is invalid.
-    ///
-    /// # Panics
-    /// Panics if the node does not run yet, and the call is outside of a tokio runtime.
-    pub fn define_log(&self, name: &str, definition: LogDefinition) -> Result<(), LogError> {
-        definition.check(name)?;
-        let logs = Arc::clone(self.logs());
-        let name = name.to_owned();
-        let is_pending = logs.defined.lock().insert(name.clone(), Arc::new(definition)).is_some();
-        logs.bind();
-        if !is_pending {
-            logs.spawn(Arc::clone(&logs).keep_defining(name));
-        }
-        Ok(())
     }
 
     /// Deletes a log with its records and groups, at all nodes.
@@ -109,20 +87,47 @@ impl Node {
         logs.tell(Input::Promote);
         logs.until(DECISION_S, |catalog| catalog.directory.rank.era != directory.rank.era).await
     }
+}
+
+impl Backend<'_> {
+    /// Returns a log that need not exist. [`Log::resume`] and consumers wait until it does.
+    #[must_use]
+    pub fn awaited_log(self, name: &str) -> Log {
+        Log { node: self.node.clone(), name: name.into(), filter: None, is_provisional: false }
+    }
+
+    /// Creates or changes a log as soon as the voters answer. Its bindings hold at once. For a configuration.
+    ///
+    /// # Errors
+    /// Fails if the name or the definition is invalid.
+    ///
+    /// # Panics
+    /// Panics if the node does not run yet, and the call is outside of a tokio runtime.
+    pub fn define_log(self, name: &str, definition: LogDefinition) -> Result<(), LogError> {
+        definition.check(name)?;
+        let logs = Arc::clone(self.node.logs());
+        let name = name.to_owned();
+        let is_pending = logs.defined.lock().insert(name.clone(), Arc::new(definition)).is_some();
+        logs.bind();
+        if !is_pending {
+            logs.spawn(Arc::clone(&logs).keep_defining(name));
+        }
+        Ok(())
+    }
 
     /// Returns true if the logs lose nothing, and go on, when this node hands over and stops.
-    pub async fn are_logs_safe(&self) -> bool {
-        let logs = self.logs();
+    pub async fn are_logs_safe(self) -> bool {
+        let logs = self.node.logs();
         let directory = logs.catalog.borrow().directory.clone();
         let reach = logs.reach.borrow().clone();
         let is_draining =
-            self.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
+            self.node.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
         let stays = |life| life != reach.own && reach.view.get(life).is_some_and(|peer| !peer.is_draining);
         let may_hand_over = directory.voters == [reach.own] && !is_draining;
         let mut is_safe = directory.voters.is_empty()
             || logs.catalog.borrow().is_spread && (may_hand_over || directory.is_majority(stays));
         for log in logs.all() {
-            is_safe &= outbox::bytes(self, &log.name()) == 0;
+            is_safe &= outbox::bytes(self.node, &log.name()) == 0;
             is_safe = is_safe && !(is_draining && log.state.lock().is_head) && logs.is_copied(&log, stays).await;
         }
         is_safe
@@ -130,8 +135,8 @@ impl Node {
 
     /// Waits until appends and acknowledgements so far are durable, for `patience` or a second at most. For a node that
     /// is about to stop.
-    pub async fn flush_logs(&self, patience: Duration) {
-        let logs = self.logs();
+    pub async fn flush_logs(self, patience: Duration) {
+        let logs = self.node.logs();
         logs.is_flushing.store(true, Ordering::Relaxed);
         let finished = async {
             while Arc::strong_count(&logs.unfinished) > 1 {
@@ -144,9 +149,9 @@ impl Node {
     }
 
     /// Forgets all logs, which stay with the cluster that the node has left. Logs that are bound to topics begin anew.
-    pub async fn leave_logs(&self) {
-        let logs = self.logs();
-        let mut bound = self.log_infos();
+    pub async fn leave_logs(self) {
+        let logs = self.node.logs();
+        let mut bound = self.node.log_infos();
         bound.retain(|info| !info.definition.bind.is_empty());
         logs.defined.lock().extend(bound.iter().map(|info| (info.name.clone(), Arc::new(info.definition.clone()))));
         logs.tell(Input::Leave);

@@ -43,7 +43,7 @@ impl Request for Frame {
 /// Lets the logs of a node take the frames of other nodes.
 pub(crate) fn serve(node: &Node) {
     let logs = Arc::clone(node.logs());
-    node.channels().serve(move |frame, responder: Responder<()>| {
+    node.backend().channels().serve(move |frame, responder: Responder<()>| {
         logs.receive(frame);
         responder.send(&());
     });
@@ -213,7 +213,7 @@ impl Logs {
     pub(super) async fn sync(&self) -> bool {
         let node = self.node();
         let unsynced = *self.unsynced.lock();
-        match node.filter(|node| node.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
+        match node.filter(|node| node.backend().journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
             Some(node) => node.sync().await,
             None => true,
         }

@@ -78,7 +78,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         }
         let in_memory = |log: &Arc<SharedLog>| {
             let state = log.state.lock();
-            state.recent_bytes + if node.journal().is_none() { state.file_bytes as usize } else { 0 }
+            state.recent_bytes + if node.backend().journal().is_none() { state.file_bytes as usize } else { 0 }
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
         drop((node, all));
@@ -98,13 +98,13 @@ fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrival
 
 /// Returns the disk limit, or the share of the memory that stands for it.
 fn limit(node: &Node) -> u64 {
-    node.journal().map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.options.budget_bytes)
+    node.backend().journal().map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.options.budget_bytes)
 }
 
 /// Returns the bytes that the files of all logs have, and the bytes that they may have. The store comes first.
 fn room(node: &Node) -> (u64, u64) {
     let limit = limit(node);
-    let of_store = node.journal().map_or(0, |journal| journal.store().figures().file_bytes);
+    let of_store = node.backend().journal().map_or(0, |journal| journal.store().figures().file_bytes);
     let used = node.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
     (used, (limit / 8 * 7).saturating_sub(of_store).max(limit / 16))
 }
@@ -165,7 +165,9 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<(u64, u64
             Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| page.to_block()).collect();
         files.append(&blocks, file_bytes).map(|()| files.bytes() - before)
     });
-    written.await.map(|bytes| node.journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
+    written
+        .await
+        .map(|bytes| node.backend().journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
 }
 
 /// Raises the trim point of all replicas.

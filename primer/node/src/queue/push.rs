@@ -107,7 +107,7 @@ pub struct Offering<'a> {
     /// Origin and reason, for a message that goes to a dead-letter queue.
     pub letter: Option<DeadLetter>,
     /// Data of the face, which replaces the message's key, identifier and priority.
-    /// For [`Node::delayed_queue`](crate::Node::delayed_queue).
+    /// For [`Backend::delayed_queue`](crate::face::Backend::delayed_queue).
     pub note: Option<Vec<u8>>,
     /// True for a message without a waiting publisher, such as a will. Missing copies then cause no refusal.
     pub accepts_short: bool,

@@ -24,8 +24,8 @@ impl Queue {
 /// Gives a queue this definition at all nodes.
 pub(crate) fn share(node: &Node, name: &str, definition: &Definition) {
     let value = serde_json::to_vec(definition).ok();
-    if node.common_value(TABLE, name) != value {
-        node.share(TABLE, name, value.as_deref());
+    if node.backend().common_value(TABLE, name) != value {
+        node.backend().share(TABLE, name, value.as_deref());
     }
 }
 
@@ -50,14 +50,14 @@ impl Node {
                 tracing::warn!("A node that is off can bring back the deleted queue {name:?}: {error}");
             }
         }
-        self.share(TABLE, name, None);
+        self.backend().share(TABLE, name, None);
         self.renew_replica(name);
         Ok(messages.unwrap_or(0))
     }
 
     /// Deletes what another node has deleted. Messages and groups that the other node did not know keep the queue.
     pub(crate) fn follow_deletion(&self, name: &str) {
-        if self.common_value(TABLE, name).is_some() {
+        if self.backend().common_value(TABLE, name).is_some() {
             return; // created again
         }
         let inner = &self.inner;
@@ -83,7 +83,7 @@ impl Node {
                     runtime.spawn(async move { queue.share_definition() }); // the caller has locked the common values
                 }
             }
-            (Ok(None), Some(queue)) => drop(inner.registry.redefine(inner, &queue, self.defined_as(name))),
+            (Ok(None), Some(queue)) => drop(inner.registry.redefine(inner, &queue, self.backend().defined_as(name))),
             _ => {}
         }
     }
@@ -113,7 +113,7 @@ impl CommonValues for CommonQueues {
         let Some(node) = self.0.upgrade().map(|inner| Node { inner }) else { return Vec::new() };
         // Queues with the definition of their pattern exist at other nodes as soon as they are needed.
         let queues = node.queues(None, usize::MAX).into_iter();
-        let own = queues.filter(|queue| *queue.definition() != node.defined_as(queue.name()));
+        let own = queues.filter(|queue| *queue.definition() != node.backend().defined_as(queue.name()));
         own.filter_map(|queue| Some((queue.name().to_owned(), serde_json::to_vec(&*queue.definition()).ok()?)))
             .collect()
     }
@@ -121,7 +121,7 @@ impl CommonValues for CommonQueues {
     fn changed(&self, key: &str) {
         let Some(node) = self.0.upgrade().map(|inner| Node { inner }) else { return };
         let present = node.find_queue(key);
-        let Some(value) = node.common_value(TABLE, key) else {
+        let Some(value) = node.backend().common_value(TABLE, key) else {
             return node.follow_deletion(key);
         };
         let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };

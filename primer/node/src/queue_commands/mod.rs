@@ -133,7 +133,7 @@ fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
 
 /// Creates a queue. Fields that `definition` does not set come from the closest pattern.
 fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Value, String> {
-    let definition = parse::changed(&node.defined_as(name), definition)?;
+    let definition = parse::changed(&node.backend().defined_as(name), definition)?;
     let queue = node.create_queue(name, definition).map_err(|error| error.to_string())?;
 
     Ok(view::queue(node, &queue.info(), true))
@@ -159,7 +159,7 @@ async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) ->
     if to == from {
         return Err(format!("`to` and `from` are the same queue: {from:?}"));
     }
-    if !node.knows_queue(to) {
+    if !node.backend().knows_queue(to) {
         return Err(QueueError::Unknown(to.to_owned()).to_string());
     }
     Ok(source.move_to(Some(&node.queue(to).map_err(|error| error.to_string())?), max).await)

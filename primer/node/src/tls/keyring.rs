@@ -59,7 +59,7 @@ fn is_member(node: &Node, other: NodeId) -> bool {
 
 /// Returns all secrets that the cluster has had, the newest first. Before the first rotation, that is `given`.
 fn history(node: &Node, given: &Secret) -> Vec<Secret> {
-    let entries = node.find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
+    let entries = node.backend().find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
     let read = |(_, text): (String, Vec<u8>)| Secret::new(std::str::from_utf8(&text).ok()?).ok();
     let mut secrets: Vec<Secret> = entries.into_iter().rev().filter_map(read).collect();
     if secrets.is_empty() {
@@ -92,7 +92,7 @@ pub fn rotate_secret(node: &Node, own: NodeId, given: &Secret, new: &Secret) -> 
 /// Forgets the secrets of an earlier cluster, which the cluster of `given` must not learn. The operator may also have
 /// replaced the secret by hand. Call this before the node joins.
 pub(super) fn forget_others(node: &Node, given: &Secret) -> Result<(), TableError> {
-    let Some(table) = node.find_table(TABLE) else { return Ok(()) };
+    let Some(table) = node.backend().find_table(TABLE) else { return Ok(()) };
     let entries = table.entries("");
     if entries.iter().any(|(_, secret)| secret == given.reveal().as_bytes()) {
         return Ok(());

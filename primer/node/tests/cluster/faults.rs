@@ -73,7 +73,7 @@ async fn run(seed: u64) -> usize {
         let at = random.below(all.len() as u64) as usize;
         match random.below(10) {
             0 => {
-                all[at].node.begin_stop();
+                all[at].node.backend().begin_stop();
                 let disk = SimDisk::of(all[at].disk.snapshot());
                 all[at].node.shutdown(Duration::ZERO).await;
                 sleep(Duration::from_millis([0, 1_000, 3_500][random.below(3) as usize])).await;

@@ -29,7 +29,7 @@ impl Process {
     async fn with(disk: SimDisk, sync: Sync) -> Self {
         let options = Options { budget_bytes: BUDGET_BYTES_MIN, sync, ..Options::default() };
         let node = Node::builder().disk(Arc::new(disk.clone())).store(options).start().await.unwrap();
-        Self { table: node.keyed_table("t"), node, disk }
+        Self { table: node.backend().keyed_table("t"), node, disk }
     }
 
     fn set(&self, key: &str, value: &str) {
@@ -216,7 +216,7 @@ async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
 async fn many_rewrites_do_not_grow_the_files() {
     let process = Process::on(SimDisk::new()).await;
     let mut random = Random(seed(2));
-    let store = process.node.journal().unwrap().store();
+    let store = process.node.backend().journal().unwrap().store();
     for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
         process.set(&format!("fixed {round}"), "stays");
         for key in (0..100).filter(|_| random.below(10) > 0) {
@@ -237,7 +237,7 @@ async fn two_nodes_converge() {
     for (id, process) in (1..).zip([&one, &two]) {
         process.set(&format!("of {id}"), "before");
         process.set("both", &format!("of {id}"));
-        process.node.keyed_table("local").set(&id.to_string(), Some(vec![]));
+        process.node.backend().keyed_table("local").set(&id.to_string(), Some(vec![]));
         process.share();
         join(&process.node, &listeners, id);
     }
@@ -254,7 +254,7 @@ async fn two_nodes_converge() {
     });
     two.table.set("of 1", None);
     until("the nodes agree", || one.table.len() == 502 && two.table.len() == 502 && one.rows() == two.rows()).await;
-    assert_eq!(two.node.keyed_table("local").len(), 1);
+    assert_eq!(two.node.backend().keyed_table("local").len(), 1);
     assert!(one.save().await);
     assert_eq!(one.stored().await, two.end().await);
     one.end().await;

@@ -78,7 +78,7 @@ fn join(node: &Node, listeners: &Listeners, id: u64) -> Cluster {
         seeds: vec!["node1".to_owned(), "node2".to_owned()],
         ..ClusterOptions::default()
     };
-    node.join(options, Arc::new(Wires::listen(listeners, id)))
+    node.backend().join(options, Arc::new(Wires::listen(listeners, id)))
 }
 
 /// Waits until a condition holds.

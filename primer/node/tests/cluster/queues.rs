@@ -122,7 +122,7 @@ async fn a_group_does_not_expire_while_a_node_is_missing() {
     let [home, away] = pair(Definition { group_expiry: Some(Duration::from_millis(1)), ..Definition::default() }).await;
     let _worker = away.consume(1).unwrap();
     away.known_everywhere().unwrap().wait().await.unwrap();
-    away.node().begin_stop();
+    away.node().backend().begin_stop();
     tokio::time::sleep(Duration::from_secs(11)).await; // two sweeps
     assert_eq!(home.info().groups.len(), 1);
 }

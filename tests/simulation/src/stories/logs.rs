@@ -223,7 +223,7 @@ pub(super) fn numbers_of(messages: &[Publish]) -> Vec<Number> {
 
 /// Returns the node that is the only voter.
 pub(super) fn voter(world: &World) -> usize {
-    let (voters, _) = world.with(0, primer::Node::voters);
+    let (voters, _) = world.with(0, |node| node.backend().voters());
     world.all().find(|at| voters[0].node == format!("node{at}")).unwrap()
 }
 

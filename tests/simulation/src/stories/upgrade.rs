@@ -73,7 +73,7 @@ fn only_nodes_of_level_1_or_more_get_copies_of_queues() {
 
 /// Stores deletions as the versions before the replicated table did, each kind in a place of its own.
 fn store_older_deletions(node: &Node, stamp: Stamp) {
-    let journal = node.journal().unwrap();
+    let journal = node.backend().journal().unwrap();
     let entry = [&stamp.to_bytes()[..], &[0; 8]].concat();
     let mut draft = Draft::default();
     draft.change(Change::Put { queue: journal.retained.id, key: (*b"xvalve").into(), value: entry.clone().into() });
@@ -118,6 +118,6 @@ fn deletions_that_an_older_version_has_stored_outlive_the_upgrade() {
         assert!(matches!(cluster.retained("valve"), Some((None, _))));
         assert!(matches!(cluster.session_row("pump"), Some((None, _))));
         assert_eq!(node.shared_table("settings").get("limit"), None);
-        assert_eq!(node.common_value("queues", "orders"), None);
+        assert_eq!(node.backend().common_value("queues", "orders"), None);
     });
 }

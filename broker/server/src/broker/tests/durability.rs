@@ -133,7 +133,7 @@ async fn a_transaction_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     };
     commit(retained("on")).await;
     node.publish(retained("").qos(0)).await.unwrap();
-    let store = node.journal().unwrap().store();
+    let store = node.backend().journal().unwrap().store();
     let first_clear = store.write(journal::Draft::default());
     commit(retained("")).await;
     assert!(store.is_synced(first_clear));

@@ -44,7 +44,7 @@ impl Ingress for ByPayload {
 
 fn guarded() -> Broker {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
-    Broker::start_with(options, Anonymous, Open, |node| node.set_ingress(Arc::new(ByPayload))).unwrap()
+    Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(Arc::new(ByPayload))).unwrap()
 }
 
 async fn reader(broker: &Broker) -> Client {
@@ -209,7 +209,7 @@ async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() 
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();
     let ingress = Arc::new(Remembers(Arc::clone(&remembered)));
-    let broker = Broker::start_with(options, Anonymous, Open, |node| node.set_ingress(ingress)).unwrap();
+    let broker = Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(ingress)).unwrap();
     broker.tasks.iter().for_each(JoinHandle::abort);
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "in/1", &["x"]).await;

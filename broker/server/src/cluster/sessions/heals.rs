@@ -39,7 +39,7 @@ struct Absence {
 impl Heals {
     pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster, now_ms: u64) {
         let view = hub.replication.view();
-        let queues = hub.plane.node.queue_copies();
+        let queues = hub.plane.node.backend().queue_copies();
         let now = Absence {
             since_ms: now_ms,
             until_ms: None,
@@ -62,7 +62,7 @@ impl Heals {
         }
         withdraw_wills(hub, cluster);
         let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
-        let is_complete = hub.replication.is_in_step() && hub.plane.node.are_queues_in_step();
+        let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
         if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
             let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
             report(hub, cluster, &returned, until_ms, is_complete);
@@ -101,7 +101,7 @@ fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, un
         its.map(|peer| &*peer.member.name).collect()
     };
     let clock = &hub.plane.clock;
-    let queues = hub.plane.node.queue_copies();
+    let queues = hub.plane.node.backend().queue_copies();
     let merged = queues.merged.iter().map(|(name, all)| (&**name, all - first.queues.get(name).unwrap_or(&0)));
     let mut report = json!({
         "id": clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),

@@ -39,8 +39,8 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let _ = timeout(patience, check_view(hub)).await;
     while has_successor(hub) && hub.replication.is_draining() {
         let mut is_drained =
-            timeout_at(end, hub.plane.node.queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
-        is_drained &= timeout_at(end, hub.plane.node.are_logs_safe()).await == Ok(true);
+            timeout_at(end, hub.plane.node.backend().queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
+        is_drained &= timeout_at(end, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
         for session in hub.registry.all() {
             let mut state = session.lock();
             let Some(replica) = &state.replica else { continue };
@@ -112,8 +112,8 @@ impl Objection {
 /// Returns the first objection against a stop of the local node.
 pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     // Both questions can wait for a disk that hangs.
-    let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.queues_at_risk()).await;
-    let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.are_logs_safe()).await == Ok(true);
+    let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.backend().queues_at_risk()).await;
+    let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
     // On a thin link, the question waits behind all messages.
     let is_answered = timeout(MOVE_PATIENCE, check_view(hub)).await.is_ok();
     let view = hub.replication.view();

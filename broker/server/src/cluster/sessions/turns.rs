@@ -121,11 +121,11 @@ struct ShortAlarm {
 
 impl ShortAlarm {
     fn look(&mut self, hub: &Hub, now_ms: u64) {
-        let short = hub.counters.short.get() + hub.plane.node.queue_copies().short;
+        let short = hub.counters.short.get() + hub.plane.node.backend().queue_copies().short;
         if std::mem::replace(&mut self.short, short) != short {
             self.raised_until_ms = now_ms + SHORT_ALARM_MS_MIN;
         }
-        let is_whole = has_all_copies(hub) && hub.plane.node.are_queues_in_step();
+        let is_whole = has_all_copies(hub) && hub.plane.node.backend().are_queues_in_step();
         let is_raised = now_ms < self.raised_until_ms || self.is_raised && !is_whole;
         match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
             (false, true) => {

@@ -43,12 +43,12 @@ impl Drop for Asked<'_> {
 /// Lets a node take the queries and the replies of other nodes.
 pub(super) fn serve(node: &Node) {
     let weak = Arc::downgrade(&node.inner);
-    node.channels().serve(move |query: Query, responder: Responder<Begun>| {
+    node.backend().channels().serve(move |query: Query, responder: Responder<Begun>| {
         tokio::spawn(reply_to(Weak::clone(&weak), query));
         responder.send(&Begun);
     });
     let replicator = Arc::clone(&node.inner.replicator);
-    node.channels().serve(move |reply: Reply, responder: Responder<()>| {
+    node.backend().channels().serve(move |reply: Reply, responder: Responder<()>| {
         let asker = replicator.askers.lock().remove(&reply.number);
         // The asker may have given up.
         let _ = asker.map(|asker| asker.send(reply).is_ok());

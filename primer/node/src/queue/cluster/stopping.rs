@@ -11,62 +11,16 @@ use primer_core::{
 };
 
 use super::{replicated::Replicated, replicator::QueueCopies};
-use crate::{cluster::Peer, node::Node, queue::shared_queue::QueueState};
+use crate::{
+    cluster::Peer,
+    node::{Backend, Node},
+    queue::shared_queue::QueueState,
+};
 
 /// Pause between two checks during a hand-over.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Returns the counters about copies of queues.
-    #[must_use]
-    pub fn queue_copies(&self) -> QueueCopies {
-        self.inner.replicator.counters.lock().clone()
-    }
-
-    /// Returns true if, at the last look, the local node and all reachable nodes had each other's older messages.
-    #[must_use]
-    pub fn are_queues_in_step(&self) -> bool {
-        !self.inner.replicator.is_behind.load(Ordering::Relaxed)
-    }
-
-    /// Asks the other nodes, and returns the queues with messages that no staying node has. At a draining node, also
-    /// returns the queues that the node has not handed over yet. Local queues are left out.
-    pub async fn queues_at_risk(&self) -> Vec<Arc<str>> {
-        let inner = &self.inner;
-        let is_draining =
-            self.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
-        let ask = |state: &mut QueueState| {
-            let Replicated { replica, view, .. } = state.replicated.as_deref()?;
-            let has_role =
-                [replica.summary().home, replica.summary().keeper].iter().any(|one| one.holder() == Some(view.own));
-            let last = replica.messages().next_back().map(|(position, _)| position);
-            Some((is_draining && has_role, last, state.await_summary(inner)?))
-        };
-        let all = inner.registry.all().into_iter().filter(|queue| queue.is_known());
-        let asked: Vec<_> = all
-            .filter_map(|queue| {
-                Some((
-                    queue.with(inner, |state, now_ms| {
-                        queue.replicate(inner, state, now_ms);
-                        ask(state)
-                    })?,
-                    queue,
-                ))
-            })
-            .collect();
-        let mut at_risk = Vec::new();
-        for ((is_needed, last, answered), queue) in asked {
-            // The replica has recorded the answers.
-            let _ = answered.wait().await;
-            let is_safe =
-                queue.state.lock().replicated.as_mut().zip(last).is_none_or(|(one, last)| one.check_copies(last));
-            if is_needed || !is_safe {
-                at_risk.push(Arc::clone(&queue.name));
-            }
-        }
-        at_risk
-    }
-
     /// Hands the queues to the other nodes, as long as there are any, and for `patience` at most.
     pub(crate) async fn hand_over_queues(&self, patience: Duration) {
         let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_ended()) else { return };
@@ -74,7 +28,7 @@ impl Node {
         let stays = |peer: &Peer| peer.is_steady() && !peer.member.is_draining;
         let handed_over = async {
             while cluster.peers().iter().any(stays)
-                && !(self.queues_at_risk().await.is_empty() && self.are_logs_safe().await)
+                && !(self.backend().queues_at_risk().await.is_empty() && self.backend().are_logs_safe().await)
             {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -111,6 +65,58 @@ impl Node {
                 safe.into_iter().for_each(|(position, _)| drop(state.machine.remove_one(Position(position))));
             });
         }
+    }
+}
+
+impl Backend<'_> {
+    /// Returns the counters about copies of queues.
+    #[must_use]
+    pub fn queue_copies(self) -> QueueCopies {
+        self.node.inner.replicator.counters.lock().clone()
+    }
+
+    /// Returns true if, at the last look, the local node and all reachable nodes had each other's older messages.
+    #[must_use]
+    pub fn are_queues_in_step(self) -> bool {
+        !self.node.inner.replicator.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Asks the other nodes, and returns the queues with messages that no staying node has. At a draining node, also
+    /// returns the queues that the node has not handed over yet. Local queues are left out.
+    pub async fn queues_at_risk(self) -> Vec<Arc<str>> {
+        let inner = &self.node.inner;
+        let is_draining =
+            self.node.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
+        let ask = |state: &mut QueueState| {
+            let Replicated { replica, view, .. } = state.replicated.as_deref()?;
+            let has_role =
+                [replica.summary().home, replica.summary().keeper].iter().any(|one| one.holder() == Some(view.own));
+            let last = replica.messages().next_back().map(|(position, _)| position);
+            Some((is_draining && has_role, last, state.await_summary(inner)?))
+        };
+        let all = inner.registry.all().into_iter().filter(|queue| queue.is_known());
+        let asked: Vec<_> = all
+            .filter_map(|queue| {
+                Some((
+                    queue.with(inner, |state, now_ms| {
+                        queue.replicate(inner, state, now_ms);
+                        ask(state)
+                    })?,
+                    queue,
+                ))
+            })
+            .collect();
+        let mut at_risk = Vec::new();
+        for ((is_needed, last, answered), queue) in asked {
+            // The replica has recorded the answers.
+            let _ = answered.wait().await;
+            let is_safe =
+                queue.state.lock().replicated.as_mut().zip(last).is_none_or(|(one, last)| one.check_copies(last));
+            if is_needed || !is_safe {
+                at_risk.push(Arc::clone(&queue.name));
+            }
+        }
+        at_risk
     }
 }
 

@@ -49,7 +49,9 @@ impl Node {
         // Only the first call has an effect.
         let _ = self.inner.replicator.redundancy.set(redundancy);
         let replicator = Arc::clone(&self.inner.replicator);
-        self.channels().serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
+        self.backend()
+            .channels()
+            .serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
         queries::serve(self);
         Task::new(cluster).tell_disk_state(&self.inner);
         self.inner.replicator.is_on.store(true, Ordering::Release);
