@@ -34,6 +34,7 @@ mod message;
 mod moves;
 pub mod offline;
 mod options;
+mod packed;
 mod pending;
 mod promptness;
 mod rebuild;
@@ -63,6 +64,7 @@ pub use self::{
     intervals::Intervals,
     loader::{Loaded, LoadedMessage, Loader, Want},
     options::{Options, Sync},
+    packed::PackedMap,
     promptness::Promptness,
     recover::{OpenError, Report, Stored},
     room::{Held, Reach, Room},

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::face::KeyedTable;
+use primer::journal::PackedMap;
 use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
-use primer_core::packed::PackedMap;
 use primer_devices::registration::{Registration, SecretHash, Stage};
 
 use crate::{limits::share, saver::Saver};

@@ -14,7 +14,6 @@ pub mod delayed;
 pub mod limits;
 pub mod message;
 pub mod message_bytes;
-pub mod packed;
 pub mod pending;
 pub mod properties;
 pub mod quantity;

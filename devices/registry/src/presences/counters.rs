@@ -1,10 +1,8 @@
 //! Counters of the devices, which only this node and this process have.
 
+use primer::journal::PackedMap;
 use primer_broker::devices::Totals;
-use primer_core::{
-    packed::PackedMap,
-    row::{Reader, Writer},
-};
+use primer_core::row::{Reader, Writer};
 
 /// Counters of a device at this node since the start. The totals of a session in progress are subtracted in advance.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::packed::PackedMap;
+use primer_storage::PackedMap;
 
 use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
 use crate::{

@@ -14,7 +14,7 @@ use std::{
     ops::{Bound, Range},
 };
 
-use crate::row::{Reader, Writer};
+use crate::varint::{self, VarintReader};
 
 /// Size above which a page with several entries is split.
 const PAGE_BYTES: usize = 2_048;
@@ -49,19 +49,20 @@ impl PackedMap {
 
     /// Sets the value of a key.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
-        let mut entry = Writer(Vec::with_capacity(key.len() + value.len() + 4));
-        entry.bytes(key).bytes(value);
+        let mut entry = Vec::with_capacity(key.len() + value.len() + 4);
+        varint::put_bytes(&mut entry, key);
+        varint::put_bytes(&mut entry, value);
         let Some((_, page)) = self.pages.range_mut::<[u8], _>(up_to(key)).next_back() else {
             let first = self.pages.pop_first().map(|(_, page)| page).unwrap_or_default();
             self.len += 1;
-            return self.put_page(Box::default(), &[&entry.0[..], &first].concat());
+            return self.put_page(Box::default(), &[&entry[..], &first].concat());
         };
         let place = place_of(page, key);
         self.len += usize::from(place.is_empty());
-        if place.len() == entry.0.len() {
-            return page[place].copy_from_slice(&entry.0);
+        if place.len() == entry.len() {
+            return page[place].copy_from_slice(&entry);
         }
-        *page = [&page[..place.start], &entry.0, &page[place.end..]].concat().into();
+        *page = [&page[..place.start], &entry, &page[place.end..]].concat().into();
         if page.len() > PAGE_BYTES
             && let Some(middle) = middle_of(page)
         {
@@ -115,21 +116,21 @@ const fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
 }
 
 fn entries(page: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut reader = Reader(page);
+    let mut reader = VarintReader::new(page);
     std::iter::from_fn(move || reader.bytes().zip(reader.bytes()))
 }
 
 fn first_key(page: &[u8]) -> Box<[u8]> {
-    Reader(page).bytes().unwrap_or_default().into()
+    VarintReader::new(page).bytes().unwrap_or_default().into()
 }
 
 /// Returns the keys of a page, with the bytes that their entries take.
 fn places(page: &[u8]) -> impl Iterator<Item = (&[u8], Range<usize>)> {
-    let mut reader = Reader(page);
+    let mut reader = VarintReader::new(page);
     std::iter::from_fn(move || {
-        let start = page.len() - reader.0.len();
+        let start = page.len() - reader.rest().len();
         let (key, _) = reader.bytes().zip(reader.bytes())?;
-        Some((key, start..page.len() - reader.0.len()))
+        Some((key, start..page.len() - reader.rest().len()))
     })
 }
 
