@@ -11,6 +11,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     ops::{Bound, Range},
 };
 
@@ -20,11 +21,28 @@ use crate::varint::{self, VarintReader};
 const PAGE_BYTES: usize = 2_048;
 
 /// Map from bytes to bytes, in the order of the keys.
-#[derive(Debug, Default)]
+#[derive(Clone, Default)]
 pub struct PackedMap {
-    /// Pages, each under a key that is at most its first key, and above all keys of earlier pages. No page is empty.
-    pages: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    /// Page with the lowest keys, which may be empty. A small map needs no other allocation.
+    first: Box<[u8]>,
+    /// Later pages, each under a key that is at most its first key, and above all keys of earlier pages. None is empty.
+    later: BTreeMap<Box<[u8]>, Box<[u8]>>,
     len: usize,
+}
+
+/// Maps are equal if their entries are, whatever their pages.
+impl PartialEq for PackedMap {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for PackedMap {}
+
+impl fmt::Debug for PackedMap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
 }
 
 impl PackedMap {
@@ -43,8 +61,8 @@ impl PackedMap {
     /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        let (_, page) = self.pages.range::<[u8], _>(up_to(key)).next_back()?;
-        entries(page).find(|(other, _)| *other >= key).filter(|(other, _)| *other == key).map(|(_, value)| value)
+        let next = entries(self.page_of(key)).find(|(other, _)| *other >= key);
+        next.filter(|(other, _)| *other == key).map(|(_, value)| value)
     }
 
     /// Sets the value of a key.
@@ -52,63 +70,74 @@ impl PackedMap {
         let mut entry = Vec::with_capacity(key.len() + value.len() + 4);
         varint::put_bytes(&mut entry, key);
         varint::put_bytes(&mut entry, value);
-        let Some((_, page)) = self.pages.range_mut::<[u8], _>(up_to(key)).next_back() else {
-            let first = self.pages.pop_first().map(|(_, page)| page).unwrap_or_default();
-            self.len += 1;
-            return self.put_page(Box::default(), &[&entry[..], &first].concat());
-        };
+        let page = self.later.range_mut::<[u8], _>(up_to(key)).next_back().map_or(&mut self.first, |(_, page)| page);
         let place = place_of(page, key);
         self.len += usize::from(place.is_empty());
         if place.len() == entry.len() {
             return page[place].copy_from_slice(&entry);
         }
         *page = [&page[..place.start], &entry, &page[place.end..]].concat().into();
-        if page.len() > PAGE_BYTES
-            && let Some(middle) = middle_of(page)
-        {
-            let whole = std::mem::take(page);
-            *page = whole[..middle].into();
-            self.put_page(first_key(&whole[middle..]), &whole[middle..]);
+        if let Some(rest) = split_off_half(page) {
+            self.put_page(rest);
         }
     }
 
     /// Removes a key. Returns false if the map does not have the key.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let Some((bound, page)) = self.pages.range_mut::<[u8], _>(up_to(key)).next_back() else { return false };
+        let (bound, page) = match self.later.range_mut::<[u8], _>(up_to(key)).next_back() {
+            Some((bound, page)) => (Some(bound), page),
+            None => (None, &mut self.first),
+        };
         let place = place_of(page, key);
         if place.is_empty() {
             return false;
         }
         self.len -= 1;
         *page = [&page[..place.start], &page[place.end..]].concat().into();
-        if page.is_empty() {
-            let bound = bound.clone();
-            self.pages.remove(&bound);
+        if let Some(bound) = bound.filter(|_| page.is_empty()).cloned() {
+            self.later.remove(&bound);
         }
         true
+    }
+
+    /// Returns all keys and values.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.iter_from(Bound::Unbounded)
     }
 
     /// Returns the keys and values from `start` on.
     pub fn iter_from<'m>(&'m self, start: Bound<&[u8]>) -> impl Iterator<Item = (&'m [u8], &'m [u8])> + use<'m> {
         let (Bound::Included(key) | Bound::Excluded(key)) = start else { return self.iter_from(Bound::Included(&[])) };
-        let first = self.pages.range::<[u8], _>(up_to(key)).next_back().map_or(&[][..], |(_, page)| {
-            let place = place_of(page, key);
-            &page[if matches!(start, Bound::Included(_)) { place.start } else { place.end }..]
-        });
-        let later = self.pages.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        let page = self.page_of(key);
+        let place = place_of(page, key);
+        let first = &page[if matches!(start, Bound::Included(_)) { place.start } else { place.end }..];
+        let later = self.later.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         entries(first).chain(later.flat_map(|(_, page)| entries(page)))
     }
 
-    /// Adds a page, as several pages if it is too large.
-    fn put_page(&mut self, bound: Box<[u8]>, page: &[u8]) {
-        match middle_of(page).filter(|_| page.len() > PAGE_BYTES) {
-            Some(middle) => {
-                self.put_page(bound, &page[..middle]);
-                self.put_page(first_key(&page[middle..]), &page[middle..]);
-            }
-            None => drop(self.pages.insert(bound, page.into())),
-        }
+    /// Returns the page that has a key, or would have it.
+    fn page_of(&self, key: &[u8]) -> &[u8] {
+        self.later.range::<[u8], _>(up_to(key)).next_back().map_or(&self.first, |(_, page)| page)
     }
+
+    /// Adds a later page, as several pages if it is too large.
+    fn put_page(&mut self, mut page: Box<[u8]>) {
+        while let Some(rest) = split_off_half(&mut page) {
+            self.put_page(rest);
+        }
+        self.later.insert(first_key(&page), page);
+    }
+}
+
+/// Removes and returns the second half of a page that is too large.
+fn split_off_half(page: &mut Box<[u8]>) -> Option<Box<[u8]>> {
+    if page.len() <= PAGE_BYTES {
+        return None;
+    }
+    let (kept, rest) = page.split_at(middle_of(page)?);
+    let rest = rest.into();
+    *page = kept.into();
+    Some(rest)
 }
 
 const fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
@@ -188,9 +217,11 @@ mod tests {
         for order in [|n| n, |n| 4_999 - n, |n: u32| n * 2_003 % 5_000] {
             let mut map = PackedMap::default();
             (0..5_000).for_each(|n| map.insert(&order(n).to_be_bytes(), &[0; 60]));
-            assert!(map.pages.values().all(|page| (PAGE_BYTES / 3..=PAGE_BYTES).contains(&page.len())));
+            assert!(
+                map.later.values().chain([&map.first]).all(|page| (PAGE_BYTES / 3..=PAGE_BYTES).contains(&page.len()))
+            );
             (0..5_000).for_each(|n| assert!(map.remove(&order(n).to_be_bytes())));
-            assert!(map.is_empty() && map.pages.is_empty());
+            assert!(map.is_empty() && map.first.is_empty() && map.later.is_empty());
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     change::{QueueId, Written},
     intervals::Intervals,
     limits::BODY_BYTES_MAX,
+    packed::PackedMap,
     varint::VarintReader,
 };
 
@@ -18,7 +19,7 @@ pub struct QueueState {
     /// Name from the definition of the queue.
     pub name: Box<[u8]>,
     /// Entries of the queue's owner.
-    pub entries: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    pub entries: PackedMap,
     /// Leased positions, with the tags of their leases.
     pub leases: BTreeMap<u64, u16>,
     floor: u64,
@@ -56,7 +57,8 @@ impl QueueState {
 /// State of all queues.
 #[derive(Debug, Clone, Default)]
 pub struct StoreState {
-    queues: BTreeMap<QueueId, QueueState>,
+    /// In boxes, because ascending numbers leave the nodes of the map half empty.
+    queues: BTreeMap<QueueId, Box<QueueState>>,
     /// One above the highest queue number that was ever defined or dropped.
     next_id: u32,
 }
@@ -73,13 +75,13 @@ impl Eq for StoreState {}
 impl StoreState {
     /// Returns all queues with their numbers.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueState)> {
-        self.queues.iter().map(|(id, queue)| (*id, queue))
+        self.queues.iter().map(|(id, queue)| (*id, &**queue))
     }
 
     /// Returns the queue with this number.
     #[must_use]
     pub fn queue(&self, id: QueueId) -> Option<&QueueState> {
-        self.queues.get(&id)
+        self.queues.get(&id).map(|queue| &**queue)
     }
 
     /// Returns true if the queue exists and still holds the message at this position.
@@ -101,7 +103,7 @@ impl StoreState {
         }
         if let Written::Define { queue, name } = change {
             self.next_id = self.next_id.max(queue.0.saturating_add(1));
-            self.queues.insert(*queue, QueueState { name: (*name).into(), ..QueueState::default() });
+            self.queues.insert(*queue, Box::new(QueueState { name: (*name).into(), ..QueueState::default() }));
             return;
         }
         if let Written::Drop { queue } = change {
@@ -119,9 +121,7 @@ impl StoreState {
         };
         let Some(queue) = self.queues.get_mut(id) else { return };
         match *change {
-            Written::Put { key, value, .. } => {
-                queue.entries.insert(key.into(), value.into());
-            }
+            Written::Put { key, value, .. } => queue.entries.insert(key, value),
             Written::Remove { key, .. } => {
                 queue.entries.remove(key);
             }
@@ -185,7 +185,7 @@ impl StoreState {
             for (position, tag) in &queue.leases {
                 bodies.add(&Written::Lease { queue: id, position: *position, tag: *tag });
             }
-            for (key, value) in &queue.entries {
+            for (key, value) in queue.entries.iter() {
                 bodies.add(&Written::Put { queue: id, key, value });
             }
         }

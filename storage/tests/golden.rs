@@ -120,7 +120,7 @@ fn assert_content(found: &Found) {
     assert_eq!((a.floor(), b.floor()), (1, 1));
     let leases: Vec<(u64, u16)> = a.leases.iter().map(|(position, tag)| (*position, *tag)).collect();
     assert_eq!(leases, [1, 2, 4, 5, 6, 7, 8, 9].map(|position| (position, position as u16)));
-    let entries: Vec<(&[u8], usize)> = a.entries.iter().chain(&b.entries).map(|(k, v)| (&**k, v.len())).collect();
+    let entries: Vec<(&[u8], usize)> = a.entries.iter().chain(b.entries.iter()).map(|(k, v)| (k, v.len())).collect();
     assert_eq!(entries, [(&b"key"[..], 5), (&b"longer than a row"[..], 70_000)]);
     let wanted = (0..2_u32).flat_map(|queue| (1..10).map(move |position| (queue, position)));
     let wanted = wanted.filter(|place| *place != (0, 3)).chain([(1, 10), (1, 11)]);

@@ -95,7 +95,7 @@ fn what_was_submitted_is_there_after_a_stop() {
     assert_eq!(contents, [(b.0, 0, 4), (a.0, 1, 300_000), (b.0, 1, 6)], "in the order in which they were submitted");
     let queue = state.queue(a).unwrap();
     assert_eq!((&*queue.name, queue.floor(), queue.leases.get(&1)), (&b"a"[..], 1, Some(&9)));
-    assert_eq!(queue.entries.get(&b"k"[..]).map(|v| &**v), Some(&b"v"[..]));
+    assert_eq!(queue.entries.get(b"k"), Some(&b"v"[..]));
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     let wants = found.iter().map(|(q, p, sequence, ..)| Want { queue: QueueId(*q), position: *p, sequence: *sequence });
     store.load(wants.collect(), move |loaded| sender.send(loaded).unwrap());

@@ -255,7 +255,7 @@ impl Found {
             // The time of this process goes on from the last stamp, which can be a second older than the entry.
             _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
         };
-        state.will = known.entries.get(schema::WILL).and_then(|value| Will::from_stored(value)).map(Box::new);
+        state.will = known.entries.get(schema::WILL).and_then(Will::from_stored).map(Box::new);
         self.restore_messages(state, queue, known, stubs);
         restore_exchanges(state, known);
         // Messages that were never written, or that are gone, are not in flight any more.
@@ -284,7 +284,7 @@ impl Found {
         drop(guard);
         restore_subscriptions(hub, session, known);
         let mut state = session.lock();
-        if let Some(identity) = known.entries.get(schema::USER).and_then(|value| schema::read_identity(value)) {
+        if let Some(identity) = known.entries.get(schema::USER).and_then(schema::read_identity) {
             state.was_read_by(hub, identity);
         }
         state.account(hub);
@@ -301,18 +301,18 @@ impl Found {
     ) {
         let mut done = DotSet::default();
         for (_, value) in known.entries.iter().filter(|(key, _)| key.first() == Some(&schema::DONE)) {
-            done.add(&DotSet::from(&Runs::decode(&**value).unwrap_or_default()));
+            done.add(&DotSet::from(&Runs::decode(value).unwrap_or_default()));
         }
-        let note = known.entries.get(schema::REPLICA).and_then(|value| ReplicaNote::read(value));
+        let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
         state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
-        if let Some(missing) = known.entries.get(schema::GAPS).and_then(|value| Runs::decode(&**value).ok()) {
+        if let Some(missing) = known.entries.get(schema::GAPS).and_then(|value| Runs::decode(value).ok()) {
             replica.messages.restore_gaps(DotSet::from(&missing));
         }
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.machine.set_last_packet_id(primer::system::random() as u16);
         replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));
-        let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(&**value).ok());
+        let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
         replica.exchanges =
             ExchangeReplica::restore(replica.note.served_ms, hub.plane.clock.stored_steady_ms(), stored);
     }
@@ -372,7 +372,7 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
 fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<Due> {
     let client_id = std::str::from_utf8(known.name.get(1..)?).ok()?;
     let mut will = Will::from_stored(known.entries.get(schema::WILL)?)?;
-    let identity = known.entries.get(schema::USER).and_then(|value| schema::read_identity(value));
+    let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
     identity.iter().for_each(|identity| will.set_user(identity));
     if identity.is_some_and(|identity| !will.is_allowed(hub, &identity)) {
         will.give_up(hub, client_id);
@@ -392,7 +392,7 @@ fn entry<const N: usize>(known: &QueueState, key: &[u8]) -> Option<[u8; N]> {
 /// Restores the QoS 2 exchanges in both directions.
 fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueState) {
     let mut released: BTreeMap<u64, primer_mqtt::codec::packet::PacketId> = BTreeMap::new();
-    for (key, value) in &known.entries {
+    for (key, value) in known.entries.iter() {
         let Some(packet_id) = schema::packet_id_of(key) else { continue };
         match key.first() {
             Some(&schema::INBOUND) => state.machine.restore_received(packet_id, schema::ValueReader(value).u32()),
@@ -409,7 +409,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
 }
 
 fn restore_subscriptions(hub: &Hub, session: &Arc<SharedSession>, known: &QueueState) {
-    for (key, value) in &known.entries {
+    for (key, value) in known.entries.iter() {
         if let Some(whole) = key.strip_prefix(&[schema::FILTER]).and_then(|whole| std::str::from_utf8(whole).ok()) {
             stored_subscription::restore(hub, session, whole, value);
         }

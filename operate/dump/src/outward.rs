@@ -23,7 +23,7 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
     let of_connection = queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
     let expiry_s = if of_connection.is_some() { 0 } else { SESSION_NEVER_EXPIRES };
     let client_id = of_connection.or_else(|| client_id(queue))?.to_owned();
-    let number = |key: &[u8]| queue.entries.get(key).map(|value| schema::ValueReader(value));
+    let number = |key: &[u8]| queue.entries.get(key).map(schema::ValueReader);
     let expiry_s = number(schema::EXPIRY).and_then(|mut value| value.u32()).unwrap_or(expiry_s);
     let mut session = Session {
         client_id,
@@ -37,8 +37,8 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
     };
     let mut left_out = 0;
     let mut released: BTreeMap<u64, u16> = BTreeMap::new();
-    for (key, value) in &queue.entries {
-        let taken = match (&**key, key.first()) {
+    for (key, value) in queue.entries.iter() {
+        let taken = match (key, key.first()) {
             (schema::EXPIRY | schema::GONE_AT | schema::REPLICA | schema::EXCHANGES | schema::GAPS, _)
             | (_, Some(&schema::DONE)) => Some(()),
             (schema::USER, _) => schema::read_identity(value).map(|identity| session.by = Some(identity.into())),

@@ -32,8 +32,8 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
     let next = state.next_free();
     let mut queue = Queue { name: name.to_owned(), next, ..Queue::default() };
     let mut left_out = 0;
-    for (key, value) in &state.entries {
-        let taken = match (&**key, key.split_first()) {
+    for (key, value) in state.entries.iter() {
+        let taken = match (key, key.split_first()) {
             (queues::DEFINITION, _) => serde_json::from_slice(value).ok().map(|known| queue.definition = Some(known)),
             (queues::REPLICA, _) => Some(()), // a restored queue is a new replica
             (queues::PAUSED, _) => {
@@ -55,7 +55,7 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
         gone.insert(0, last);
     }
     for (name, group) in groups {
-        let options = group.entries.get(queues::OPTIONS).and_then(|value| queues::read_options(value));
+        let options = group.entries.get(queues::OPTIONS).and_then(queues::read_options);
         left_out += u64::from(options.is_none());
         // A broker uses the default options for a group with a damaged entry.
         let (options, from) = options.unwrap_or_default();

@@ -212,7 +212,7 @@ impl Survey {
         for (_, queue) in state.queues().filter(|(_, queue)| outward::client_id(queue).is_some()) {
             self.sessions += 1;
             self.in_flight += queue.leases.len() as u64;
-            let filters = queue.entries.keys().filter(|key| key.first() == Some(&schema::FILTER));
+            let filters = queue.entries.iter().filter(|(key, _)| key.first() == Some(&schema::FILTER));
             self.subscriptions += filters.count() as u64;
         }
     }

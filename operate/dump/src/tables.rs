@@ -89,7 +89,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
     let name = read_table_name(&queue.name)?;
     let mut table = Table { name: Cow::Borrowed(name), entries: Vec::new() };
     let mut left_out = 0;
-    for (key, value) in &queue.entries {
+    for (key, value) in queue.entries.iter() {
         match std::str::from_utf8(key) {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });

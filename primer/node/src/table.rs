@@ -176,7 +176,7 @@ impl Tables {
         for (id, known) in state.queues() {
             let Some(name) = read_table_name(&known.name) else { continue };
             let mut content = Content::default();
-            for (key, value) in &known.entries {
+            for (key, value) in known.entries.iter() {
                 if let Ok(key) = std::str::from_utf8(key) {
                     content.set(key, Some(value));
                 } else if let Some((&TABLE_STAMP, key)) = key.split_first()

@@ -29,19 +29,19 @@ pub(crate) fn convert(hub: &Hub, journal: &Journal, state: &StoreState) {
         journal.store().note(draft);
     };
     for (queue, known) in state.queues().filter(|(_, known)| &*known.name == SESSION_ROWS) {
-        for (key, entry) in &known.entries {
+        for (key, entry) in known.entries.iter() {
             let (Ok(key), Some((stamp, _))) = (std::str::from_utf8(key), Stamp::read(entry)) else { continue };
             cluster.put_session_row(key, entry.get(HEAD_BYTES..).filter(|value| !value.is_empty()), stamp);
         }
         remove(Change::Drop(queue));
     }
     for (queue, known) in state.queues().filter(|(_, known)| &*known.name == RETAINED) {
-        for (key, entry) in &known.entries {
+        for (key, entry) in known.entries.iter() {
             let topic = key.strip_prefix(DELETED).and_then(|topic| std::str::from_utf8(topic).ok());
             let Some((topic, (stamp, _))) = topic.zip(Stamp::read(entry)) else { continue };
             // No acknowledgement depends on the confirmation.
             let _ = cluster.retain(&Forwarded { message: deletion_of(topic), qos: 0, retain: true }, stamp);
-            remove(Change::Remove { queue, key: key.clone() });
+            remove(Change::Remove { queue, key: key.into() });
         }
     }
 }

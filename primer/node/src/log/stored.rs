@@ -81,7 +81,7 @@ impl FoundBatches {
     pub(super) fn restore(mut self, state: &StoreState) -> Restored {
         let mut restored = Restored::default();
         for (queue, known) in state.queues() {
-            let value = |key: &[u8]| known.entries.get(key).map_or(&[][..], |value| value);
+            let value = |key: &[u8]| known.entries.get(key).unwrap_or_default();
             if *known.name == *COMMON {
                 restored.places.common = Some(queue);
                 restored.identity = Identity::decode(value(IDENTITY)).ok().filter(|identity| identity.life != 0);

@@ -129,7 +129,7 @@ fn restore_one(
     // Groups may have settled messages that never reached the disk. A new message at such a position would be lost for
     // those groups at the next start.
     let of_groups = groups.iter().map(|(_, _, group)| {
-        let options = group.entries.get(record::OPTIONS).and_then(|value| record::read_options(value));
+        let options = group.entries.get(record::OPTIONS).and_then(record::read_options);
         group.next_free().max(options.map_or(0, |(_, from)| from))
     });
     let next = messages.last().map_or(0, |last| last.stub.position.0 + 1).max(known.next_free());
@@ -141,13 +141,11 @@ fn restore_one(
         // Settled positions and first position of each group.
         let mut progress: BTreeMap<GroupId, (&QueueState, u64)> = BTreeMap::new();
         for (queue, name, group) in groups {
-            let options = group.entries.get(record::OPTIONS).and_then(|value| record::read_options(value));
+            let options = group.entries.get(record::OPTIONS).and_then(record::read_options);
             let (options, from) = options.unwrap_or_default();
             if let Some((added, _)) = state.machine.add_group(name, options, false) {
                 kept.groups.insert(added, queue);
-                if let Some((since, has_worked)) =
-                    group.entries.get(record::IDLE).and_then(|value| record::read_idle(value))
-                {
+                if let Some((since, has_worked)) = group.entries.get(record::IDLE).and_then(record::read_idle) {
                     // A wall clock that is ahead must not end a group with its messages.
                     let since_ms = since + inner.clock.doubtful_off_ms();
                     if since_ms != since {
@@ -175,7 +173,7 @@ fn restore_one(
             });
         }
         state.machine.skip_to(Position(next));
-        for (key, value) in &known.entries {
+        for (key, value) in known.entries.iter() {
             if let Some((&record::ID, id)) = key.split_first()
                 && let Some((until_unix_ms, position)) = record::read_id(value)
                 && key.len() > 1
@@ -184,14 +182,14 @@ fn restore_one(
                 if !is_here && (position >= next || known.holds(position)) {
                     // The message never reached the disk and was not acknowledged. Its publisher may send it again, and
                     // another message may get its position.
-                    state.draft.change(Change::Remove { queue: kept_id, key: key.clone() });
+                    state.draft.change(Change::Remove { queue: kept_id, key: key.into() });
                     continue;
                 }
                 let until_ms = now_ms.saturating_add(until_unix_ms.saturating_sub(steady_ms));
                 state.machine.restore_id(until_ms, id, Position(position));
             }
         }
-        if known.entries.contains_key(record::PAUSED) {
+        if known.entries.get(record::PAUSED).is_some() {
             state.machine.pause();
         }
         state.kept = Some(Box::new(kept));
@@ -213,7 +211,7 @@ fn found_replica(
 ) -> Option<Box<FoundReplica>> {
     let dots: BTreeMap<_, _> = messages.iter().filter_map(|found| Some((found.stub.position.0, found.dot?))).collect();
     let finished = dots.iter().filter(|(at, _)| is_gone(Position(**at))).map(|(_, dot)| *dot).collect();
-    let entry = known.entries.get(record::REPLICA).cloned();
+    let entry = known.entries.get(record::REPLICA).map(Box::from);
     (entry.is_some() || !dots.is_empty())
         .then(|| Box::new(FoundReplica { dots, finished, entry: entry.unwrap_or_default() }))
 }
