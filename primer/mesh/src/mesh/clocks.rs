@@ -60,10 +60,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Returns the stamp for a new value of the host that was due at `time_ms`, before the start. Returns `None` once
-    /// another node has been heard, which may have later values.
+    /// the rows of other nodes have arrived, which may have later values.
     #[must_use]
     pub fn past_stamp(&self, now_ms: u64, key: &[u8], time_ms: u64) -> Option<Stamp> {
-        (!self.has_heard_time).then(|| self.feed.past_stamp(now_ms, &host_key(key), time_ms))
+        let may_lack_rows = !self.has_heard_time || !self.has_merged && self.has_backlog();
+        may_lack_rows.then(|| self.feed.past_stamp(now_ms, &host_key(key), time_ms))
     }
 
     /// Returns true if all members have answered without a break for [`WHOLE_MS`], and so have all older rows.

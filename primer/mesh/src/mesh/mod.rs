@@ -236,6 +236,8 @@ pub struct Mesh<V, C> {
     jumped_since_ms: Option<u64>,
     /// True once another node has told its cluster time.
     has_heard_time: bool,
+    /// True once the rows of the other nodes have arrived, for the first time since the start.
+    has_merged: bool,
     /// Number of the last switch to another path.
     switches: u64,
     next_turn_ms: u64,
@@ -290,6 +292,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             agreed_wall_clock: None,
             jumped_since_ms: None,
             has_heard_time: false,
+            has_merged: false,
             switches: 0,
             next_turn_ms: now_ms,
             next_times_ms: now_ms,

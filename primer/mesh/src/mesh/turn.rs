@@ -47,6 +47,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.send(node, Frame::Beat { heard, misses, times, is_slow });
             self.dial_if_silent(now_ms, node);
         }
+        self.has_merged |= self.has_heard_time && !self.has_backlog();
         self.gossip(now_ms);
         self.dial_seeds(now_ms);
         self.close_unused(now_ms);

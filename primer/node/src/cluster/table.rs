@@ -65,8 +65,8 @@ impl Cluster {
         self.0.state.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
     }
 
-    /// Returns the stamp for a retained will from the store. A node that has heard no other one since its start dates
-    /// the will by the end of its last process, because the client may have gone on elsewhere.
+    /// Returns the stamp for a retained will from the store. A node that lacks the rows of the others since its start
+    /// dates the will by the end of its last process, because the client may have gone on elsewhere.
     #[must_use]
     pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
         let ended_ms = self.0.clock.last_cluster_ms().map(|last_ms| last_ms + WILL_AFTER_COMMIT_MS);

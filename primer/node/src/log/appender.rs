@@ -259,6 +259,7 @@ impl Appender {
     /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
     /// far; `None` without a cluster. The outbox is on one disk only, so the other nodes have to keep their copies of a
     /// will or a delayed message until then. The wait ends after a second, and at once if the log is out of reach.
+    /// It ends with a refusal if the records are left on a disk that has failed.
     ///
     /// Callers share a confirmation, and only one of them may [wait](Confirmation::wait) for it.
     #[must_use]
@@ -274,10 +275,14 @@ impl Appender {
         Some(Arc::clone(confirmation))
     }
 
-    async fn await_forwarding(self: Arc<Self>, node: Node, _forwarding: ConfirmOnDrop) {
+    async fn await_forwarding(self: Arc<Self>, node: Node, forwarding: ConfirmOnDrop) {
         sleep(RETRY).await; // the wills of one failed switch share a wait
         self.next_forwarding.lock().take();
-        outbox::await_empty(&node, &self, BEAT).await;
+        let is_forwarded = outbox::await_empty(&node, &self, BEAT).await;
+        let failure = node.backend().journal().and_then(|journal| journal.takes_writes().err());
+        if let Some(why) = failure.filter(|_| !is_forwarded) {
+            forwarding.0.confirm(Err(why));
+        }
     }
 
     pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {

@@ -261,3 +261,15 @@ fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
 fn a_will_that_waits_at_two_nodes_is_published_by_one() {
     replay_seed(213_143);
 }
+
+/// The node had heard the others, and not their rows. The stored will of a client that had moved on got a new stamp.
+#[test]
+fn a_will_from_an_old_image_loses_against_rows_that_are_still_on_their_way() {
+    replay_seed(225_570);
+}
+
+/// The will was in the outbox of the log when that disk failed, and the other nodes were told that it was published.
+#[test]
+fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
+    replay_seed(226_486);
+}
