@@ -190,10 +190,14 @@ impl Clock {
     /// process are right as they are. The time is negative if the clock was ahead at the start.
     pub fn newly_missed_ms(&self, counted_ms: &mut i64) -> Option<i64> {
         let boot = self.shared.boot.lock().filter(|_| self.now_ms() <= SETTING_MS_MAX)?;
-        // The time of the cluster can only confirm the own clock: the last stamp may have the error of that clock.
         let WallTime::Agreed(agreed_ms) = self.wall_time() else { return None };
-        let own_ms = Some(wall_ms()).filter(|own_ms| own_ms.abs_diff(agreed_ms) < CLOCKS_APART_MS)?;
-        let really_off_ms = off_ms(boot.last, own_ms.saturating_sub(self.now_ms()));
+        // The last stamp may have the error of the own clock. The time of the cluster therefore adds no time to the
+        // pause. It can take time back, which at worst lets a message live longer by the length of the pause.
+        let is_own_late = agreed_ms >= wall_ms().saturating_add(CLOCKS_APART_MS);
+        if is_own_late {
+            return None;
+        }
+        let really_off_ms = off_ms(boot.last, agreed_ms.saturating_sub(self.now_ms()));
         let missed_ms = really_off_ms.cast_signed() - off_ms(boot.last, boot.wall_ms).cast_signed();
         let new_ms = missed_ms - *counted_ms;
         let was_ahead = missed_ms <= -CLOCKS_APART_MS.cast_signed();
@@ -433,6 +437,16 @@ mod tests {
         let clock = Clock::start();
         let last = stamp(1000, wall_ms());
         *clock.shared.boot.lock() = Some(Boot { last, wall_ms: last.wall_ms + 2 * HOUR_MS });
+        assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
+    }
+
+    /// Regression: until somebody set its clock, the home of a queue ended messages hours early for all nodes.
+    #[test]
+    fn the_other_nodes_correct_the_pause_of_a_clock_that_is_ahead() {
+        let clock = Clock::start();
+        let true_ms = wall_ms() - 2 * HOUR_MS;
+        clock.go_on_from(stamp(1000, true_ms));
+        clock.set_wall_time(Some(WallTime::Agreed(true_ms)));
         assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
     }
 
