@@ -54,11 +54,13 @@ pub(crate) enum Reason {
     /// The node's disk took no writes, so only other nodes have what was published at it. It was cut off before it had
     /// fetched these messages, and its clients got newer ones first.
     OwnMessagesElsewhere,
-    /// The node has closed connections, because it has stopped or because its disk has failed.
+    /// The node has closed connections, because it drains or has stopped, or because its disk has failed.
     ConnectionsEnded,
     /// The node is off for good. The others cannot tell that from a cut, behind which clients may be connected, and
     /// keep expired sessions for longer than a run lasts. `stories::merges` checks that these sessions end.
     MayHaveClients,
+    /// Other nodes need not list the node: they may not have met it yet, or were told to forget it.
+    NoMember,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +88,9 @@ impl Exemptions {
                         all.add(Reason::TimeUnknown, node, steps);
                     }
                 }
+                Fault::Joins => all.add(Reason::NoMember, node, 0..schedule.end()),
+                Fault::Drains => all.add(Reason::ConnectionsEnded, node, spell.steps.start..u64::MAX),
+                Fault::Forgotten => all.add(Reason::NoMember, node, spell.steps.start..u64::MAX),
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
                 }
@@ -101,6 +106,9 @@ impl Exemptions {
             }
             if spell.fault == Fault::NeverReturns {
                 all.add(Reason::MayHaveClients, node, spell.steps_off());
+                if schedule.has_join() {
+                    all.add(Reason::NoMember, node, schedule.end() - SECOND..u64::MAX);
+                }
             }
             let Some(steps) = until_recovered(spell) else { continue };
             // The only copy of a message can be at any other node, so every split counts.
@@ -175,8 +183,8 @@ fn stops_writing(fault: Fault) -> bool {
 /// Returns the time in which a spell can keep nodes from copying, with the recovery; `None` if it cannot.
 fn until_recovered(spell: &Spell) -> Option<Range<u64>> {
     let hindered = match spell.fault {
-        Fault::JumpsTo(_) => return None,
-        Fault::Reset | Fault::NeverReturns => spell.steps.start..spell.steps.start,
+        Fault::JumpsTo(_) | Fault::Forgotten => return None,
+        Fault::Reset | Fault::NeverReturns | Fault::Joins | Fault::Drains => spell.steps.start..spell.steps.start,
         Fault::BootsWith(_) | Fault::OldImage => spell.steps_off(),
         _ => spell.steps.clone(),
     };

@@ -1,10 +1,14 @@
 //! Puts the faults of a schedule into effect. The state of each machine follows from the spells that are in force, so
 //! spells may overlap in any way.
 
+use primer::cluster::Peer;
+use primer_harness::wire::{self, Version};
+use serde_json::{Value, json};
+
 use crate::{
     schedule::{Fault, Schedule, Spell, WrongTime},
     sim::{self, Error, Folder, What},
-    world::World,
+    world::{Connection, World, request},
 };
 
 /// Steps before a power cut in which the disk finishes nothing, so that commits are under way.
@@ -26,11 +30,13 @@ pub(crate) struct Nemesis<'s> {
     conditions: Vec<Condition>,
     /// Image that a disk is going to go back to.
     image: Option<Folder>,
+    /// Connections of operators, who do not wait for their answers.
+    operators: Vec<Connection>,
 }
 
 impl<'s> Nemesis<'s> {
     pub(crate) fn new(schedule: &'s Schedule) -> Self {
-        Self { schedule, conditions: vec![Condition::default(); schedule.nodes], image: None }
+        Self { schedule, conditions: vec![Condition::default(); schedule.nodes], image: None, operators: Vec::new() }
     }
 
     /// Brings the world into the state of its present step.
@@ -52,6 +58,9 @@ impl<'s> Nemesis<'s> {
             if condition != before {
                 self.change(world, at, before);
             }
+            if !world.machines[at].is_in_service {
+                world.machines[at].is_in_service = has_joined(world, at);
+            }
         }
     }
 
@@ -60,7 +69,23 @@ impl<'s> Nemesis<'s> {
         match spell.fault {
             Fault::Reset => world.network.lock().reset(spell.node),
             Fault::OldImage => self.image = Some(world.machines[spell.node].disk.snapshot()),
+            Fault::Joins => {
+                assert_eq!(world.add_machine(), spell.node);
+                world.machines[spell.node].is_in_service = false;
+            }
+            Fault::Drains => self.command(world, spell.node, json!({"command": "drain"})),
+            Fault::Forgotten => {
+                let forget = json!({"command": "forget", "node": format!("node{}", spell.node)});
+                self.command(world, (spell.node + 1) % world.machines.len(), forget);
+            }
             _ => {}
+        }
+    }
+
+    fn command(&mut self, world: &World, at: usize, command: Value) {
+        if let Some(mut operator) = world.dial(at, wire::connect(Version::V5, "")) {
+            operator.send(&request("cluster", &[command]));
+            self.operators.push(operator);
         }
     }
 
@@ -117,6 +142,13 @@ impl<'s> Nemesis<'s> {
             if condition.is_asleep { process.fall_asleep() } else { process.wake_up() }
         }
     }
+}
+
+/// Returns true once the status of a new node says `connected`. Until then it is a lone broker, and an operator sends
+/// no clients there.
+fn has_joined(world: &World, at: usize) -> bool {
+    let is_connected = |peer: &Peer| peer.is_steady() && peer.link.as_ref().is_some_and(|link| !link.is_syncing);
+    world.running().contains(&at) && world.with(at, |node| node.cluster().unwrap().peers().iter().any(is_connected))
 }
 
 fn set_disk(disk: &sim::SimDisk, fault: Option<Fault>, after: u64) {

@@ -17,7 +17,7 @@ use crate::{
     nemesis::Nemesis,
     schedule::{BEGIN, Fault, Schedule, Workload},
     survey::Survey,
-    world::{Observers, PATIENCE, SECOND, World},
+    world::{Observers, PATIENCE, SECOND, World, software::LOG},
 };
 
 /// Longest pause of a bridge whose connection the other side of a split has taken, in steps (docs/guides/bridges.md).
@@ -56,7 +56,7 @@ fn record_panics() {
 }
 
 fn play(schedule: &Schedule, observers: Observers) -> Violations {
-    let levels = vec![FEATURE_LEVEL; schedule.nodes];
+    let levels = vec![FEATURE_LEVEL; schedule.nodes - usize::from(schedule.has_join())];
     let world = &mut World::start_with(schedule.seed, &levels, schedule.workloads.clone(), observers);
     let mut load = Load::begin(world);
     assert!(world.steps < BEGIN, "the load is set up before the first fault");
@@ -74,6 +74,9 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
         return [("answers", format!("node{at} does not start"))].into();
     }
     promote_without_majority(world);
+    if schedule.has_join() {
+        finish_replacing(schedule, world, &mut load);
+    }
     settle(world, &mut load, &Exemptions::of(schedule))
 }
 
@@ -89,9 +92,28 @@ fn promote_without_majority(world: &mut World) {
     }
 }
 
+/// Does what the guide tells an operator who has added a node, and has lost the disk of another one: forgets a node
+/// that is gone, and lets the log go on if its voters or its replicas were lost with the disk.
+fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
+    world.await_whole();
+    world.machines.iter_mut().for_each(|machine| machine.is_in_service = true);
+    let Some(loss) = schedule.spells.iter().find(|spell| spell.fault.loses_disk()) else { return };
+    let at = world.all().find(|at| *at != loss.node).expect("a cluster has another node");
+    load.rest(world, 5 * SECOND);
+    if loss.fault == Fault::NeverReturns {
+        world.command(at, "cluster", &json!({"command": "forget", "node": world.machines[loss.node].id.to_string()}));
+    }
+    load.rest(world, 10 * SECOND);
+    // The node refuses these while enough voters answer, and a replica does.
+    let response = world.command(at, "cluster", &json!({"command": "promote", "accept_loss": true}));
+    world.note(format!("an operator asks for a promotion: {response}"));
+    let response = world.command(at, "log", &json!({"command": "forceClose", "name": LOG, "accept_loss": true}));
+    world.note(format!("an operator asks for a new range of the log: {response}"));
+}
+
 /// Does what hurts most around the start of each fault.
 fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
-    for spell in &schedule.spells {
+    for spell in schedule.spells.iter().filter(|spell| spell.fault != Fault::Joins) {
         let start = spell.steps.start;
         if world.has(Workload::Wills) && world.steps + SECOND / 4 == start {
             load.wills.add_mortals(world, &mut load.numbers, spell.node);

@@ -18,6 +18,9 @@ const RESTART: u64 = SECOND / 4;
 /// but rarely do, and most failures are among these.
 const CROWDED_FROM: u64 = 1_000_000;
 
+/// First seed of the schedules in which a node joins, or departs, or both.
+pub(crate) const CHANGING_FROM: u64 = 2_000_000;
+
 /// Bytes in a step at 1 Mbit/s.
 const MEGABIT: usize = 1250;
 
@@ -117,6 +120,12 @@ pub(crate) enum Fault {
     BootsWith(WrongTime),
     /// The clock of the running node jumps, and is corrected at the end of the spell.
     JumpsTo(WrongTime),
+    /// The node, which is the last one, comes into being at the start of the spell.
+    Joins,
+    /// An operator lets the node drain.
+    Drains,
+    /// An operator tells another node to forget this one.
+    Forgotten,
 }
 
 impl Fault {
@@ -217,6 +226,14 @@ impl Spell {
         faults.iter().map(|fault| Self { fault: *fault, node, steps: BEGIN + SECOND / 2..end }).collect()
     }
 
+    /// Returns the steps of an operator who takes a node away, and does not wait for the end of its draining.
+    fn departure(dice: &mut Dice, node: usize, start: u64) -> [Self; 3] {
+        let off = start + dice.within(SECOND..8 * SECOND);
+        let forgotten = off + dice.within(4 * SECOND..8 * SECOND);
+        let spell = |fault, start| Self { fault, node, steps: start..start + SECOND };
+        [spell(Fault::Drains, start), spell(Fault::NeverReturns, off), spell(Fault::Forgotten, forgotten)]
+    }
+
     pub(crate) fn hits(&self, node: usize) -> bool {
         self.node == node || self.fault == Fault::Blackout
     }
@@ -247,7 +264,9 @@ impl Schedule {
     /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
     pub(crate) fn of(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "schedule");
-        let (node_counts, fault_counts): (&[usize], &[usize]) = if seed < CROWDED_FROM {
+        let (node_counts, fault_counts): (&[usize], &[usize]) = if seed >= CHANGING_FROM {
+            (&[2, 2, 3, 3, 3, 4, 4, 5], &[0, 1, 1, 2, 2, 2, 3, 3])
+        } else if seed < CROWDED_FROM {
             (
                 &[1, 2, 2, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5, 6, 7],
                 &[0, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5],
@@ -278,7 +297,31 @@ impl Schedule {
             let lasting = Spell::lasting(&mut dice, first.node, schedule.end() + 4 * SECOND);
             schedule.spells.extend(lasting);
         }
+        if seed >= CHANGING_FROM {
+            schedule.change_members(&mut dice);
+        }
         schedule
+    }
+
+    /// Adds a join, a departure or both, at any time of the other faults.
+    fn change_members(&mut self, dice: &mut Dice) {
+        let during_faults = BEGIN + SECOND..self.end();
+        let departs = dice.one_in(2) && !self.spells.iter().any(|spell| spell.fault.loses_disk());
+        if departs {
+            let node = dice.index(self.nodes);
+            let start = dice.within(during_faults.clone());
+            self.spells.extend(Spell::departure(dice, node, start));
+        }
+        if !departs || dice.one_in(2) {
+            let start = dice.within(during_faults);
+            self.spells.push(Spell { fault: Fault::Joins, node: self.nodes, steps: start..start + 3 * SECOND });
+            self.nodes += 1;
+        }
+    }
+
+    /// Returns true if the last node joins during the run.
+    pub(crate) fn has_join(&self) -> bool {
+        self.spells.iter().any(|spell| spell.fault == Fault::Joins)
     }
 
     /// Returns the step at which the load ends.
@@ -325,7 +368,7 @@ impl Schedule {
             });
         }
         // A cluster stays a cluster: a single node has other promises.
-        if self.nodes > 2 {
+        if self.nodes > 2 && !self.has_join() {
             add(&Self::remove_last_node);
         }
         for (index, Spell { steps, .. }) in self.spells.iter().enumerate() {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::{
     run::run,
-    schedule::{Fault, Schedule},
+    schedule::{CHANGING_FROM, Fault, Schedule},
     story,
     world::{
         Observers, USUAL_WORKLOADS,
@@ -128,6 +128,14 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
     });
     let failures: Vec<String> = results.into_values().flatten().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn nodes_join_and_depart_under_faults() {
+    let seeds = CHANGING_FROM..CHANGING_FROM + number_from("PRIMER_SEEDS").unwrap_or(24);
+    let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
+    results.retain(|_, violations| !violations.is_empty());
+    assert!(results.is_empty(), "`cargo xtask sim --seed N` replays one of these: {results:#?}");
 }
 
 /// Hash tables have other keys in each run, and tokio has other random numbers, so a dependence on either shows here.

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::{Evidence, Verdict};
 use crate::{
+    exemptions::Reason,
     load::watchers::{LOOK, Look, Said, Watcher},
     world::{SECOND, seconds},
 };
@@ -20,7 +21,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     for from in 0..watchers.len() {
         for to in (0..watchers.len()).filter(|to| *to != from) {
             beats_pass(watchers, from, to)?;
-            stays_listed(&watchers[from], from, to)?;
+            stays_listed(evidence, from, to)?;
         }
     }
     long_waits_show(evidence)
@@ -57,8 +58,10 @@ fn beats_pass(watchers: &[Watcher], from: usize, to: usize) -> Verdict {
     Ok(())
 }
 
-fn stays_listed(watcher: &Watcher, at: usize, other: usize) -> Verdict {
-    let lacks = |look: &Look| !look.listed.contains_key(&other);
+fn stays_listed(evidence: &Evidence<'_>, at: usize, other: usize) -> Verdict {
+    let watcher = &evidence.load.watchers[at];
+    let is_member = |node, look: &Look| !evidence.exemptions.covers(Reason::NoMember, node, look.step);
+    let lacks = |look: &Look| !look.listed.contains_key(&other) && is_member(at, look) && is_member(other, look);
     for Look { step, .. } in watcher.looks.iter().filter(|look| lacks(look)) {
         if looks(watcher, *step..=step + DELAY).is_some_and(|all| all.iter().all(lacks)) {
             return Err(format!("the status at node{at} does not list node{other} for 10 s from {}", seconds(*step)));

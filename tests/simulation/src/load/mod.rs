@@ -75,7 +75,7 @@ impl Load {
             devices: world.has(Workload::Devices).then(|| Devices::new(world.seed)),
             visitors: world.has(Workload::Expiry).then(|| Visitors::begin(world)),
             late_messages: Vec::new(),
-            watchers: world.all().map(|_| Watcher::default()).collect(),
+            watchers: Vec::new(),
             bulk: Client::default(),
         };
         world.run(SECOND / 2);
@@ -147,6 +147,7 @@ impl Load {
         if let Some(devices) = &mut self.devices {
             devices.receive(world);
         }
+        self.watchers.resize_with(world.machines.len(), Watcher::default);
         for (at, watcher) in self.watchers.iter_mut().enumerate() {
             watcher.receive(world, at);
         }

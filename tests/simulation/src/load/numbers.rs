@@ -79,12 +79,12 @@ pub(crate) struct Publishers {
 
 impl Publishers {
     pub(crate) fn new(world: &World) -> Self {
-        let by_node = world.all().map(|_| Publisher::default()).collect();
-        Self { dice: Dice::new(world.seed, "publishers"), by_node, connections: 0 }
+        Self { dice: Dice::new(world.seed, "publishers"), by_node: Vec::new(), connections: 0 }
     }
 
     /// Publishes about six messages a second in all, or a hundred while `is_busy`.
     pub(crate) fn act(&mut self, world: &World, numbers: &mut Numbers, is_busy: bool) {
+        self.by_node.resize_with(world.machines.len(), Publisher::default);
         let nodes = self.by_node.len() as u64;
         for at in world.all() {
             if self.dice.one_in(if is_busy { nodes } else { 16 * nodes }) {

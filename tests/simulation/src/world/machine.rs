@@ -39,6 +39,8 @@ pub(crate) struct Machine {
     pub(crate) short: Short,
     /// Users and their rights, from the next start on; `None` lets everybody do everything.
     pub(crate) access: Option<Access>,
+    /// False while no client knows the address of the machine.
+    pub(crate) is_in_service: bool,
     pub(crate) process: Option<Process>,
     does_disk_hang: Arc<AtomicBool>,
     dice: Dice,
@@ -68,6 +70,7 @@ impl Machine {
             level,
             short: Short::Accept,
             access: None,
+            is_in_service: true,
             process: None,
             does_disk_hang: Arc::default(),
         };

@@ -333,7 +333,7 @@ impl World {
     /// Gives a connection to the broker of a machine; `None` if no broker runs there.
     fn serve(&self, at: usize, stream: DuplexStream) -> Option<()> {
         let machine = if at == REMOTE { &self.remote } else { &self.machines[at] };
-        let process = machine.process.as_ref()?;
+        let process = machine.process.as_ref().filter(|_| machine.is_in_service)?;
         let broker = process.broker.as_ref()?;
         process.enter(|| broker.serve_stream(stream, ([127, 0, 0, 1], 1).into()));
         Some(())
