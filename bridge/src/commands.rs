@@ -183,7 +183,10 @@ async fn retry(bridge: &Bridge, takes_letters: bool) -> usize {
     let mut moved = 0;
     for lane in lanes.iter().filter(|_| takes_letters) {
         if let Some(letters) = bridge.broker.node().find_queue(&format!("$dead/{}", lane.queue.name())) {
-            moved += letters.move_to(Some(&lane.queue), usize::MAX).await.moved;
+            match letters.move_to(Some(&lane.queue), usize::MAX).await {
+                Ok(done) => moved += done.moved,
+                Err(error) => tracing::warn!("Dead letters of a bridge may not have returned: {error}"),
+            }
         }
     }
     moved

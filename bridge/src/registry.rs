@@ -289,7 +289,7 @@ impl Registry {
             if state.running.contains_key(&name) {
                 return; // created again meanwhile
             }
-            for lane in lanes.iter().filter(|lane| lane.queue.info().messages == 0) {
+            for lane in lanes.iter().filter(|lane| lane.queue.is_surely_empty()) {
                 // Another node may have deleted the queue already.
                 let _ = node.delete_queue(lane.queue.name());
             }

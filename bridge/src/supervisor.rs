@@ -145,7 +145,7 @@ impl Supervisor {
     pub(crate) fn tidy_lanes(&mut self) -> bool {
         let lanes = self.orders().lanes;
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
-        for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.info().messages == 0) {
+        for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.is_surely_empty()) {
             // Another node may have deleted the queue already.
             let _ = self.bridge.broker.node().delete_queue(lane.queue.name());
         }

@@ -225,6 +225,8 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         let mut state = session.lock();
         state.machine.give_back();
         state.queue.give_back();
+        state.durable.iter_mut().for_each(|durable| durable.give_back());
+        state.retire(hub);
         state.mark_age(now_ms);
         state.watch_grant(hub);
         // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges

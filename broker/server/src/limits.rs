@@ -252,6 +252,9 @@ pub(crate) const WEBSOCKET_IDLE_READS_MAX: usize = 8;
 /// Bytes charged for the replica of a session in a cluster, with its rows.
 pub(crate) const REPLICA_BYTES: usize = 1024;
 
+/// Maximum bytes of the messages in a bundle of copies. A larger one would save no work, and delay the first answer.
+pub(crate) const BUNDLE_BYTES_MAX: usize = 16 << 10;
+
 /// Bytes charged for the identifier of each message of a replica.
 pub(crate) const DOT_BYTES: usize = 48;
 

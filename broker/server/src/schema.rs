@@ -200,6 +200,11 @@ pub fn filter_key(whole: &str) -> Box<[u8]> {
     [&[FILTER], whole.as_bytes()].concat().into()
 }
 
+/// Returns the key of the row about a subscription, in a cluster.
+pub(crate) fn subscription_key(client_id: &str, whole: &str) -> String {
+    format!("{client_id}\0{whole}")
+}
+
 /// Encodes the value of a subscription.
 #[must_use]
 pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {

@@ -175,7 +175,7 @@ fn unbind(node: &Node, queue: &Queue) {
             return;
         }
     }
-    if queue.info().messages == 0
+    if queue.is_surely_empty()
         && let Err(error) = node.delete_queue(queue.name())
     {
         tracing::debug!(queue = queue.name(), %error, "the queue of a rule that is gone is gone already");

@@ -86,6 +86,7 @@ impl ApiError {
         } else if begins(&[
             "it was done, and the disk",
             "the log is out of reach",
+            "the queue is out of reach",
             "the broker is stopping",
             "the change is in effect",
         ]) {

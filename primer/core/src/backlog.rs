@@ -343,6 +343,12 @@ impl<T: Item> Backlog<T> {
         give_back(&mut self.entries, IDLE_CAPACITY_MAX);
     }
 
+    /// Returns the limits of the queue.
+    #[must_use]
+    pub const fn bounds(&self) -> &Arc<Bounds> {
+        &self.bounds
+    }
+
     /// Returns the dropped messages since the last call.
     pub fn take_dropped(&mut self) -> Dropped {
         self.dropped.take().map(|dropped| *dropped).unwrap_or_default()

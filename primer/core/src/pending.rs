@@ -54,11 +54,6 @@ impl<C: Copy + Ord, T> Pending<C, T> {
         let (commit, value) = self.waiting.pop_front()?;
         Some(Decided { commit, value, result })
     }
-
-    /// Removes all values. Their commits are not affected.
-    pub fn clear(&mut self) {
-        self.waiting.clear();
-    }
 }
 
 /// A value whose commit has ended.

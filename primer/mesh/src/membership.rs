@@ -49,6 +49,8 @@ pub struct ObservedMember {
     pub has_queues: bool,
     /// True if the version of the node expects every node to hold every message of a queue.
     pub expects_all_copies: bool,
+    /// True if the version of the node takes [bundles](crate::replica::wire::Addressees::more_payloads) of copies.
+    pub takes_bundles: bool,
     /// True if sessions at the node may belong to users.
     pub has_users: bool,
     /// Part of the node in logs; `None` until its life is durable, and for an older version.
@@ -211,6 +213,20 @@ impl Membership {
     #[must_use]
     pub const fn absent_dealers(&self) -> usize {
         self.absent_dealers
+    }
+
+    /// Returns true if a node answers that would hold a queue with `copies` copies if all members answered.
+    #[must_use]
+    pub fn reaches_holder(&self, queue: &str, copies: usize) -> bool {
+        let able = self.members.iter().filter(|member| !member.is_witness);
+        // After a start, the zones of absent members are unknown, so any of them may be the holders.
+        let is_unknown = |member: &ObservedMember| !member.is_steady && !member.has_queues;
+        if able.clone().any(is_unknown) {
+            return able.filter(|member| !member.is_steady && !member.candidate.is_program).count() < copies;
+        }
+        let all = View { nodes: able.map(|member| member.candidate.clone()).collect(), ..View::default() };
+        let holders = all.choose(queue, None, copies);
+        holders.is_empty() || holders.iter().any(|node| self.queues.get(*node).is_some())
     }
 
     /// Returns true in the last moments of a node in its cluster. The node is then alone in its view of the queues.

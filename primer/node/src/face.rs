@@ -2,8 +2,8 @@
 //! program that only embeds queues does not need this module.
 //!
 //! A face has subscribers of its own ([`Face`]), offers messages to queues ([`Offering`]), and keeps the data of its
-//! protocol in a [`Plane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes each publish before
-//! it is routed.
+//! protocol in a [`Plane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes each publish
+//! before it is routed.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! Fixed limits, not configurable.
 
+use std::time::Duration;
+
 pub use crate::{
     message::MESSAGE_BYTES_MAX,
     table::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
@@ -8,3 +10,7 @@ pub use crate::{
 /// Share of the disk limit above which a node prefers other nodes for copies, in percent. Further copies would make the
 /// store evict messages.
 pub const COPIES_DISK_PERCENT: u64 = 60;
+
+/// Time in which the home of a queue has to answer another node. Covers a take-over, and a page from a slow disk. A
+/// move may take longer once it has begun.
+pub const QUERY_PATIENCE: Duration = Duration::from_secs(15);

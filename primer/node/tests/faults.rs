@@ -175,7 +175,7 @@ async fn what_cannot_be_moved_stays_where_it_was() {
     let latest = Definition { overflow: Full::DropOldest, ..Definition::default() };
     let latest = node.create_queue("latest", latest).unwrap();
     while latest.push(vec![b'x'; 60_000]).await.is_ok() {}
-    let moved = jobs.move_to(Some(&later), 20).await;
+    let moved = jobs.move_to(Some(&later), 20).await.unwrap();
     assert_eq!((moved.moved, moved.refused), (0, 20));
     assert_eq!((jobs.info().messages, later.info().messages), (pushed, 0));
     node.sync().await;

@@ -355,7 +355,7 @@ async fn errors_speak_of_what_is_there() {
 }
 
 /// Returns the number of public methods of `Node` in the files below a folder.
-fn methods_of_node(folder: &std::path::Path) -> usize {
+fn methods_of_node(folder: &Path) -> usize {
     let in_file = |source: String| {
         let blocks = source.split("\nimpl Node {").skip(1).filter_map(|rest| rest.split("\n}\n").next());
         blocks.map(|block| block.matches("\n    pub ").count()).sum()

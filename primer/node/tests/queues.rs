@@ -99,7 +99,7 @@ async fn what_fails_too_often_or_is_rejected_goes_to_the_dead_letters_and_back()
         [("bad", "rejected", 1, "jobs", "default"), ("poison", "max_deliveries", 3, "jobs", "default")]
     );
     assert_eq!(jobs.info().counts.dead, 2);
-    let moved = dead.move_to(None, 10).await;
+    let moved = dead.move_to(None, 10).await.unwrap();
     assert_eq!((moved.moved, moved.refused, dead.info().messages), (2, 0, 0));
     let back = next(&mut worker).await;
     assert_eq!((back.attempt(), back.dead_letter()), (1, None));
@@ -235,7 +235,7 @@ async fn pause_purge_delete() {
     assert!(worker.try_next().is_none());
     jobs.resume();
     let held = next(&mut worker).await;
-    assert_eq!(jobs.purge().await, 2, "what a consumer has stays");
+    assert_eq!(jobs.purge().await.unwrap(), 2, "what a consumer has stays");
     held.ack().unwrap();
     push(&jobs, ["d"]).await;
     assert_eq!(node.delete_queue("jobs").unwrap(), 1);
@@ -387,7 +387,7 @@ async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
     assert_eq!(seen.dead_letter().unwrap().reason, "rejected");
     assert_eq!(seen.reject_reason(), Some("no such article: pumps"));
 
-    assert_eq!(dead.move_to(None, usize::MAX).await.moved, 1, "back to its queue");
+    assert_eq!(dead.move_to(None, usize::MAX).await.unwrap().moved, 1, "back to its queue");
     let again = worker.next().await.unwrap();
     assert_eq!((again.text(), again.reject_reason()), (Some("7 pumps"), None), "it is no dead letter now");
     again.nack(Duration::ZERO).unwrap(); // the only attempt

@@ -150,7 +150,7 @@ async fn dead_letters_definitions_pauses_delays_and_identifiers_last() {
     let page = dead.browse(&Browse { messages_max: 9, ..Browse::default() }).await;
     let letter = page.messages[0].envelope.dead_letter().unwrap();
     assert_eq!((page.messages.len(), letter.reason, &*letter.queue, letter.deliveries), (1, "rejected", "jobs", 1));
-    assert_eq!(dead.move_to(None, 10).await.moved, 1);
+    assert_eq!(dead.move_to(None, 10).await.unwrap().moved, 1);
     jobs.resume();
     let all = take(&jobs, "default", 3).await;
     let mut seen = texts(&all);

@@ -148,7 +148,7 @@ impl Session {
         let start = out.len();
         let session_present = proof.into_token().session_present;
         self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Link::new(terms, options));
+        self.link = Some(Box::new(Link::new(terms, options)));
         let properties = if terms.version.is_v5() { announce(terms, options, greeting) } else { PropertiesBuf::new() };
         let packet = Packet::ConnAck(ConnAck {
             session_present: session_present && terms.version != Version::V31,
@@ -186,7 +186,7 @@ impl Session {
             server_keep_alive: false,
         };
         self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Link { tells_no_match: false, ..Link::new(&terms, options) });
+        self.link = Some(Box::new(Link { tells_no_match: false, ..Link::new(&terms, options) }));
     }
 }
 

@@ -76,7 +76,7 @@ pub enum Step<'a> {
 /// Protocol state of one client's session, across its connections.
 #[derive(Debug, Default)]
 pub struct Session {
-    link: Option<Link>,
+    link: Option<Box<Link>>,
     /// Number of connections so far. Distinguishes answers to earlier connections from answers to the present one.
     epoch: u32,
     inbound: Inbound,

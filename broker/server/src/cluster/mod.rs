@@ -98,8 +98,8 @@ fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder<R::Answer>))
     });
 }
 
-/// Prepares the node for its cluster, before the first subscription. [`Backend::run_cluster`](primer::face::Backend::run_cluster)
-/// connects to the other nodes.
+/// Prepares the node for its cluster, before the first subscription.
+/// [`Backend::run_cluster`](primer::face::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(hub) else { return Ok(()) };
     if restored::holds_cluster(&hub.plane.node) {

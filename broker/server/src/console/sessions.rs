@@ -24,7 +24,7 @@ use crate::{
     session::{
         SessionState, SharedSession, end,
         log_feed::{LogFeed, Selection},
-        state::replay::Replay,
+        replays::Replay,
         stored_subscription, subscribe, subscription_rights,
     },
 };
@@ -51,6 +51,8 @@ pub struct SessionInfo {
     pub is_connected: bool,
     /// True if the session is on the disk.
     pub is_durable: bool,
+    /// True if other nodes hold the session, and this node only passes messages on to them.
+    pub is_stub: bool,
     /// Beginning of the connection.
     pub connected_unix_ms: Option<u64>,
     /// End of the connection.
@@ -330,7 +332,8 @@ impl Console {
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.home())),
             is_connected: foreign.map_or(state.is_connected(), |replica| replica.ownership.gone_at_ms().is_none()),
-            is_durable: state.durable.is_some(),
+            is_durable: state.is_durable(&self.hub),
+            is_stub: state.is_stub(),
             connected_unix_ms: visit.map(|visit| visit.connected_at_ms),
             disconnected_unix_ms: visit.filter(|_| !state.is_connected()).map(|visit| visit.left_at_ms),
             level: visit.map(|visit| visit.level),

@@ -144,7 +144,7 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
         let members = found.groups().flat_map(|(_, group)| group.members().values());
         let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
         way.is_stored |=
-            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().durable.is_some());
+            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().is_durable(hub));
     });
     way
 }

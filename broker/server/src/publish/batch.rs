@@ -7,11 +7,7 @@
 mod burst;
 mod frames;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    task::Waker,
-};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, task::Waker};
 
 use primer::{
     cluster::{
@@ -123,8 +119,16 @@ struct Elsewhere {
     acks: Vec<(u32, PendingAck)>,
     /// Confirmation until which the publisher is not read.
     pause: Option<Arc<Confirmation>>,
-    /// Sessions that get a publication of the current burst, by publication and holder.
-    addressed: BTreeMap<(usize, NodeId), Vec<Addressee>>,
+    addressings: Vec<Addressing>,
+}
+
+/// Consecutive publications of the current burst that one session gets at one holder.
+#[derive(Debug)]
+pub(crate) struct Addressing {
+    pub(crate) node: NodeId,
+    pub(crate) indexes: Range<usize>,
+    /// The session, with the number of the first publication.
+    pub(crate) addressee: Addressee,
 }
 
 /// A publication on its way to the store.
@@ -303,18 +307,18 @@ impl<'b> Batch<'b> {
         self.awaiting.push(ack);
     }
 
-    /// Names another node as a holder of a publication of the current burst.
-    pub(crate) fn address(&mut self, index: usize, node: NodeId, addressee: Addressee) {
-        self.elsewhere.get_or_insert_default().addressed.entry((index, node)).or_default().push(addressee);
+    /// Names another node as a holder of consecutive publications of the current burst.
+    pub(crate) fn address(&mut self, indexes: Range<usize>, node: NodeId, addressee: Addressee) {
+        self.elsewhere.get_or_insert_default().addressings.push(Addressing { node, indexes, addressee });
     }
 
     /// Returns true if a publication of the current burst has holders at other nodes.
     pub(crate) fn has_addressed(&self) -> bool {
-        self.elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.addressed.is_empty())
+        self.elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.addressings.is_empty())
     }
 
-    pub(crate) fn take_addressed(&mut self) -> BTreeMap<(usize, NodeId), Vec<Addressee>> {
-        self.elsewhere.as_mut().map(|elsewhere| std::mem::take(&mut elsewhere.addressed)).unwrap_or_default()
+    pub(crate) fn take_addressed(&mut self) -> Vec<Addressing> {
+        self.elsewhere.as_mut().map(|elsewhere| std::mem::take(&mut elsewhere.addressings)).unwrap_or_default()
     }
 
     /// Records the result of a publish to other nodes.

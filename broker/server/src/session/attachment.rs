@@ -72,6 +72,16 @@ pub(crate) struct Contenders {
     pub(crate) waiting: BTreeSet<u64>,
 }
 
+impl Contenders {
+    /// Ends the wait of a connection.
+    pub(crate) fn leave(&mut self, accepted: u64) {
+        self.waiting.remove(&accepted);
+        if self.waiting.is_empty() {
+            self.waiting = BTreeSet::new(); // an emptied set keeps a node of 100 bytes
+        }
+    }
+}
+
 impl Attachment {
     pub(crate) const fn connected(&self) -> Option<&Connected> {
         if let Self::Connected(connected) = self { Some(connected) } else { None }

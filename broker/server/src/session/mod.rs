@@ -20,6 +20,7 @@ mod outgoing;
 pub(crate) mod party;
 pub(crate) mod registry;
 pub(crate) mod relief;
+pub(crate) mod replays;
 pub(crate) mod replica;
 pub(crate) mod state;
 pub(crate) mod stored_subscription;

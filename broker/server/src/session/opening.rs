@@ -10,7 +10,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::MutexGuard;
 use primer::{
     cluster::Confirmation,
     face::Journal,
@@ -32,8 +31,13 @@ use crate::{
     inspect::traffic::Visit,
     schema,
     session::{
-        SessionState, SharedSession, attachment::Attachment, delivery::Queued, end, keep_alive::KeepAliveCheck,
-        state::durable::Durable, will::Will,
+        SessionState, SharedSession,
+        attachment::Attachment,
+        delivery::Queued,
+        end,
+        keep_alive::KeepAliveCheck,
+        state::{durable::Durable, stub::SessionGuard},
+        will::Will,
     },
 };
 
@@ -106,7 +110,7 @@ impl<'c> Claim<'c> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.session.lock().contenders.waiting.remove(&self.accepted);
+        self.session.lock().contenders.leave(self.accepted);
         self.session.changed.notify_waiters();
     }
 }
@@ -294,7 +298,7 @@ impl Entering<'_> {
     /// Starts the connection and gives it the session. `guard` has to be the lock under which the session was found
     /// free. If the lock were released in between, two connections could get the session, and one of them would never
     /// get its CONNACK.
-    fn attach(&self, session: &Arc<SharedSession>, mut guard: MutexGuard<'_, SessionState>) {
+    fn attach(&self, session: &Arc<SharedSession>, mut guard: SessionGuard<'_>) {
         let Self { hub, identity, terms, will, greeting, arrival, .. } = *self;
         let now_ms = hub.plane.clock.now_ms();
         let state = &mut *guard;
@@ -339,6 +343,7 @@ fn store_opening(
     will: Option<&Will>,
 ) -> Option<CommitId> {
     let journal = hub.plane.journal()?;
+    state.ensure_stored(hub);
     if state.durable.is_none() && terms.session_expiry_s == 0 {
         state.will_queue = will.map(|will| keep_will(journal, identity, will));
         return None;

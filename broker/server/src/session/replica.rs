@@ -2,7 +2,7 @@
 
 use primer::cluster::{
     NodeId,
-    replica::{DotSet, Replica, exchanges::ExchangeReplica, ownership::Ownership},
+    replica::{Replica, exchanges::ExchangeReplica, ownership::Ownership},
 };
 
 use crate::{
@@ -22,21 +22,35 @@ pub(crate) struct SessionReplica {
     pub(crate) may_lack: bool,
     /// True while the session is in the list for the next turn.
     pub(crate) is_scheduled: bool,
+    /// True once a former holder has offered its knowledge to the present holders, in order to forget it.
+    pub(crate) is_retiring: bool,
     pub(crate) exchanges: ExchangeReplica,
 }
 
 impl SessionReplica {
-    /// Creates a replica whose home is the local node.
-    pub(crate) fn new(own: NodeId, actor: u64, note: ReplicaNote, done: DotSet) -> Self {
+    pub(crate) fn new(messages: Replica, note: ReplicaNote, ownership: Ownership) -> Self {
         Self {
-            messages: Replica::new(actor, done),
+            messages,
             note,
-            ownership: Ownership::new(own),
+            ownership,
             placed: None,
             is_scheduled: false,
+            is_retiring: false,
             may_lack: false,
             exchanges: ExchangeReplica::default(),
         }
+    }
+
+    /// Returns true if the local node gets the new messages of the session.
+    pub(crate) fn is_holder(&self) -> bool {
+        self.messages.holders().contains(&self.ownership.own())
+    }
+
+    /// Returns true if other nodes are the home and the holders, and the replica has nothing to do.
+    pub(crate) fn is_unused(&self) -> bool {
+        let is_elsewhere = !self.ownership.is_home() && self.placed.is_some() && !self.is_holder();
+        let is_at_rest = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
+        is_elsewhere && is_at_rest && self.messages.messages().len() == 0
     }
 
     /// Returns true if the holders are those of the present view and home.

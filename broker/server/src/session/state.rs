@@ -11,6 +11,7 @@
 //!
 //! Lock order: the routing table before a session. Two sessions are never locked together.
 
+mod ages;
 pub(crate) mod announcing;
 pub(crate) mod consuming;
 pub(crate) mod copy_intake;
@@ -22,6 +23,7 @@ mod pump;
 pub(crate) mod replay;
 mod replicated;
 mod rights;
+pub(crate) mod stub;
 
 use std::{
     collections::VecDeque,
@@ -32,7 +34,7 @@ use std::{
     task::Waker,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use primer::{
     cluster::Stamp,
     face::{Charge, SubscriberKey},
@@ -65,8 +67,13 @@ use crate::{
         keep_alive,
         lease::Leaving,
         party::Membership,
+        replays::Replays,
         replica::SessionReplica,
-        state::{consuming::Consuming, durable::Durable, replay::Replays},
+        state::{
+            consuming::Consuming,
+            durable::Durable,
+            stub::{Form, SessionGuard},
+        },
         will::{StoredWill, Will},
     },
 };
@@ -85,7 +92,7 @@ pub(crate) struct SharedSession {
     room: [AtomicUsize; 2],
     /// Time of the last input from the client, in the node's milliseconds.
     heard_at_ms: AtomicU64,
-    state: Mutex<SessionState>,
+    state: Mutex<Form>,
 }
 
 /// State of a session that its lock protects.
@@ -121,7 +128,7 @@ pub(crate) struct SessionState {
     pub(crate) session_expiry_s: u32,
     /// Time at which a disconnected session expires. Has no meaning while a client is connected.
     pub(crate) ends_at_ms: u64,
-    /// Stored part of the session; `None` if the session does not outlive the process.
+    /// Stored part of the session; `None` if the session does not outlive the process, or only in its rows.
     pub(crate) durable: Option<Box<Durable>>,
     /// Filters as the client wrote them, including share prefixes.
     pub(crate) subscriptions: Filters,
@@ -163,37 +170,7 @@ pub(crate) struct StoredRest {
 
 impl SharedSession {
     pub(crate) fn new(key: SubscriberKey, client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
-        let state = SessionState {
-            client_id: Arc::clone(&client_id),
-            machine: Session::default(),
-            queue,
-            outbox: Vec::new(),
-            attachment: Attachment::Free,
-            stage: Stage::New,
-            contenders: Contenders::default(),
-            claim: None,
-            replica: None,
-            reader: None,
-            is_restricted: false,
-            replays: Replays::default(),
-            receiving: None,
-            consuming: None,
-            will: None,
-            will_queue: None,
-            will_due_ms: 0,
-            session_expiry_s: 0,
-            ends_at_ms: 0,
-            durable: None,
-            subscriptions: Filters::default(),
-            subscription_bytes: 0,
-            connection: 0,
-            charge: Charge::default(),
-            membership: Membership::default(),
-            traffic: Traffic::default(),
-            visit: None,
-            marks: None,
-            ages: None,
-        };
+        let state = Box::new(SessionState::new(Arc::clone(&client_id), queue));
         Self {
             key,
             client_id,
@@ -201,7 +178,7 @@ impl SharedSession {
             is_online: AtomicBool::new(false),
             room: Default::default(),
             heard_at_ms: AtomicU64::new(0),
-            state: Mutex::new(state),
+            state: Mutex::new(Form::Whole(state)),
         }
     }
 
@@ -238,8 +215,9 @@ impl SharedSession {
         self.heard_at_ms.store(at_ms, Ordering::Relaxed);
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, SessionState> {
-        self.state.lock()
+    #[inline]
+    pub(crate) fn lock(&self) -> SessionGuard<'_> {
+        SessionGuard::new(self.state.lock(), &self.client_id)
     }
 
     /// Waits until `is_so` returns true. The state is checked whenever `changed` is notified.
@@ -264,10 +242,11 @@ impl SharedSession {
         which: impl ExactSizeIterator<Item = usize> + Clone,
         mut answer: impl FnMut(usize, Delivered),
     ) {
-        let mut state = self.lock();
+        let mut guard = self.lock();
+        let state = &mut *guard;
         let is_subscriber = if wish.is_direct { !state.has_ended() } else { state.takes(hub, burst.first().topic) };
         if !is_subscriber {
-            drop(state);
+            drop(guard);
             which.for_each(|index| answer(index, Delivered::Gone)); // as if the client had not subscribed
             return;
         }
@@ -283,12 +262,46 @@ impl SharedSession {
         } else {
             state.enqueue(hub, batch, &Wish { qos, ..*wish }, burst, which, &mut answer);
         }
-        self.note_room(&state);
+        self.note_room(state);
         state.touch(hub, &mut batch.wakers);
     }
 }
 
 impl SessionState {
+    fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+        Self {
+            client_id,
+            machine: Session::default(),
+            queue,
+            outbox: Vec::new(),
+            attachment: Attachment::Free,
+            stage: Stage::New,
+            contenders: Contenders::default(),
+            claim: None,
+            replica: None,
+            reader: None,
+            is_restricted: false,
+            replays: Replays::default(),
+            receiving: None,
+            consuming: None,
+            will: None,
+            will_queue: None,
+            will_due_ms: 0,
+            session_expiry_s: 0,
+            ends_at_ms: 0,
+            durable: None,
+            subscriptions: Filters::default(),
+            subscription_bytes: 0,
+            connection: 0,
+            charge: Charge::default(),
+            membership: Membership::default(),
+            traffic: Traffic::default(),
+            visit: None,
+            marks: None,
+            ages: None,
+        }
+    }
+
     /// Provides a buffer for output. A connection whose socket is full gets none, because it might hold the
     /// buffer for long.
     pub(crate) fn ensure_buffer(&mut self) {
@@ -309,20 +322,6 @@ impl SessionState {
         } else if self.queue.memory() + self.outbox.len() > self.charge.bytes() + UNACCOUNTED_BYTES_MAX {
             self.account(hub);
         }
-    }
-
-    /// Records the time for [`oldest_ms`](Self::oldest_ms).
-    pub(crate) fn mark_age(&mut self, now_ms: u64) {
-        if self.queue.is_empty() {
-            self.ages = None;
-        } else {
-            self.ages.get_or_insert_default().mark(now_ms, self.queue.floor().0, self.queue.next_position().0);
-        }
-    }
-
-    /// Returns a lower bound for the age of the oldest message, in milliseconds.
-    pub(crate) fn oldest_ms(&self, now_ms: u64) -> Option<u64> {
-        self.ages.as_ref()?.age_ms(now_ms, self.queue.floor().0)
     }
 
     /// Records the bytes that the connection has taken and not written, and whether its socket is full.
@@ -516,6 +515,7 @@ impl SessionState {
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
             durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
             durable.note(journal);
+            durable.give_back();
         }
         self.account(hub);
     }

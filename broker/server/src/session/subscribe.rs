@@ -33,7 +33,8 @@ use crate::{
         SessionState, SharedSession, Subscription, browse,
         feed::Unserved,
         held_suback::HeldSuback,
-        state::{announcing::route_cost, consuming::NewFeed, replay::Replay},
+        replays::Replay,
+        state::{announcing::route_cost, consuming::NewFeed},
         subscription_rights::{is_routed, reading, split},
     },
 };

@@ -224,6 +224,20 @@ mod tests {
         sent
     }
 
+    /// Regression: a program took queues, only to hand them on to a broker, which repeated jobs.
+    #[test]
+    fn a_program_leaves_a_vacant_queue_to_a_broker() {
+        let candidate = |node| Candidate { node: NodeId(node), is_program: node == 0, ..Candidate::default() };
+        let view = View { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..View::default() };
+        for name in (0..20).map(|number| format!("queue-{number}")) {
+            let mut replicas = [1, 2, 3].map(Replica::new);
+            (0..2).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1]));
+            talk(&mut replicas, [0, 1]);
+            replicas[0].elect(0, &view, &name, false);
+            assert_eq!(replicas[0].summary().home.holder(), None);
+        }
+    }
+
     /// Regression: the last message of a dead node had waited on its way, and came after the survivors had compared
     /// their queues. It never reached the home (seeds 217311 and 222169 of the simulator of brokers).
     #[test]

@@ -25,7 +25,8 @@ impl<W> QueueReplica<W> {
         let view =
             if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
         let home = self.summary.home;
-        let successor = view.successor(name).and_then(|node| view.get(node));
+        // A program may end at any moment, so brokers come first, as among the holders.
+        let successor = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
         let present = home.holder().and_then(|node| view.get(node));
         let absent_ms = self.absent.filter(|(known, _)| *known == home).map_or(now_ms, |(_, since_ms)| since_ms);
         self.absent = present.is_none().then_some((home, absent_ms));
@@ -47,7 +48,9 @@ impl<W> QueueReplica<W> {
         let next = match self.resigned_ms {
             Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
             None if is_vacant && self.is_agreed(now_ms) => {
-                Some(view.own).filter(|own| successor.is_none_or(|one| one.node == *own))
+                // A broker of feature level 3 ranks programs like brokers, and may be waiting for this one.
+                let is_left_to_own = view.successor(name) == Some(view.own) && now_ms >= absent_ms + 2 * LOST_MS;
+                Some(view.own).filter(|own| is_left_to_own || successor.is_none_or(|one| one.node == *own))
             }
             None => None,
         };

@@ -93,6 +93,14 @@ impl DotSet {
         if first.number > last {
             return;
         }
+        // Most dots continue the last run of their actor.
+        if let Some((start, end)) = self.runs.range_mut(..=first.with(u64::MAX)).next_back()
+            && start.actor == first.actor
+            && end.checked_add(1) == Some(first.number)
+        {
+            *end = last;
+            return;
+        }
         while let Some((start, end)) = self.run_up_to(first.with(last.saturating_add(1)))
             && end.saturating_add(1) >= first.number
         {
@@ -183,7 +191,11 @@ impl DotSet {
 
     /// Returns the last run of the same actor that begins at `dot` or earlier.
     pub(super) fn run_up_to(&self, dot: Dot) -> Option<(Dot, u64)> {
-        self.runs.range(dot.with(0)..=dot).next_back().map(|(first, last)| (*first, *last))
+        let (first, last) = match self.runs.last_key_value()? {
+            newest if *newest.0 <= dot => newest, // spares most messages the search
+            _ => self.runs.range(..=dot).next_back()?,
+        };
+        (first.actor == dot.actor).then_some((*first, *last))
     }
 }
 

@@ -25,7 +25,7 @@ use super::{
 use crate::limits::SETTLED_ORPHANS_MAX;
 
 /// Knowledge of one node about the exchanges that a client has had with other nodes and earlier processes.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct ExchangeReplica {
     /// Exchanges of a later connection at another node.
     later: Option<Box<Exchanges>>,
@@ -48,7 +48,7 @@ pub struct ExchangeReplica {
 
 /// Claim and version of the exchanges that were restored from the disk. The disk may be an old image, and a former
 /// follower may be outdated too, so each higher version is taken.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 struct Restored {
     claim_ms: u64,
     /// Highest version that the disk or a report has brought.
@@ -81,6 +81,12 @@ impl ExchangeReplica {
             adopted => replica.resume(adopted.unwrap_or_default()),
         }
         replica
+    }
+
+    /// Returns true if the node has heard of no exchange.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        *self == Self::default()
     }
 
     /// Returns the latest known exchanges for a report. `open` are the local ones, with their orphans. `steady_ms` is

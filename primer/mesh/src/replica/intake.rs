@@ -103,7 +103,7 @@ pub struct Holding {
     pub is_partial: bool,
     /// True if the answer has to wait for the store.
     pub awaits_store: bool,
-    /// Number of sessions that had the message already.
+    /// Number of copies that the sessions had already.
     pub known: u64,
 }
 

@@ -20,6 +20,7 @@ pub mod ownership;
 mod report;
 mod send_order;
 mod sending;
+mod stub;
 pub mod take_over;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub use self::{
     dots::{Dot, DotSet, new_actor},
     report::{Purpose, Report},
     send_order::in_sending_order,
+    stub::ReplicaStub,
     view::{Candidate, View},
 };
 use crate::{

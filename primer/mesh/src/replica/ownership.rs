@@ -13,7 +13,7 @@ use super::{View, claim, wire::SessionRow};
 use crate::id::{NodeId, Stamp};
 
 /// Knowledge of one node about the home and the connection of a persistent session.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Ownership {
     own: NodeId,
     home: NodeId,
@@ -167,6 +167,12 @@ impl Ownership {
     #[must_use]
     pub const fn home(&self) -> NodeId {
         self.home
+    }
+
+    /// Returns the local node.
+    #[must_use]
+    pub const fn own(&self) -> NodeId {
+        self.own
     }
 
     /// Returns true if the local node is the home.

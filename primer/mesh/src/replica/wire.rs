@@ -3,6 +3,7 @@
 
 pub use prost::Message;
 
+use primer_core::row::Reader;
 use prost::{
     DecodeError,
     bytes::{Buf, BufMut},
@@ -50,6 +51,26 @@ pub struct Addressees {
     /// True if the receiver has fetched the message.
     #[prost(bool, tag = "2")]
     pub is_repair: bool,
+    /// Payloads of further messages with the same topic, properties and expiry, each after its length (LEB128). They
+    /// have the next numbers in each session. With the first message they are a *bundle*, which gets one answer.
+    #[prost(bytes = "vec", tag = "3")]
+    pub more_payloads: Vec<u8>,
+}
+
+impl Addressees {
+    /// Returns the payloads of the further messages; `None` if their encoding is invalid, or longer than `bytes_max`.
+    #[must_use]
+    pub fn read_more_payloads(&self, bytes_max: usize) -> Option<Vec<&[u8]>> {
+        if self.more_payloads.len() > bytes_max {
+            return None;
+        }
+        let mut reader = Reader(&self.more_payloads);
+        let mut payloads = Vec::new();
+        while !reader.0.is_empty() {
+            payloads.push(reader.bytes()?);
+        }
+        Some(payloads)
+    }
 }
 
 /// Session that gets a message.

@@ -97,15 +97,16 @@ pub struct Member {
     pub logs: Option<LogMember>,
 }
 
-/// Features of this version: 0 replicates sessions, 1 also queues, 2 takes one message for several share groups, and 3
-/// passes on the rows and messages of other nodes, and keeps a queue on `copies` nodes. Two nodes use the features that
-/// both have.
-pub const FEATURE_LEVEL: u32 = 3;
+/// Features of this version: 0 replicates sessions, 1 also queues, 2 takes one message for several share groups, 3
+/// passes on the rows and messages of other nodes, and keeps a queue on `copies` nodes, and 4 takes bundles of copies.
+/// Two nodes use the features that both have.
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Common {
-    Member(Member),
+    /// In a box, because each row takes the room of the largest variant.
+    Member(Box<Member>),
     Retained(Forwarded),
     /// Value of a component; see [`CommonValues`](super::CommonValues).
     Text(Box<[u8]>),
@@ -118,7 +119,8 @@ pub(crate) enum Common {
 impl RowValue for Common {
     fn bytes(&self) -> usize {
         match self {
-            Self::Member(Member { name, zone, addresses, version, .. }) => {
+            Self::Member(member) => {
+                let Member { name, zone, addresses, version, .. } = &**member;
                 name.len() + zone.len() + version.len() + addresses.iter().map(String::len).sum::<usize>()
             }
             Self::Retained(forwarded) => forwarded.message.len(),
@@ -260,11 +262,11 @@ mod tests {
 
     #[test]
     fn values_of_newer_versions_are_passed_on() {
-        let member = Common::Member(Member { name: "kitchen".into(), ..Member::default() });
+        let member = Common::Member(Box::new(Member { name: "kitchen".into(), ..Member::default() }));
         assert_eq!(round_trip(&member, 0), member);
         let newer = Common::decode(0, b"zwhatever").unwrap();
         assert_eq!(round_trip(&newer, 0), newer);
-        assert_eq!(Common::decode(0, b"m{}"), Some(Common::Member(Member::default())), "new fields may be missing");
+        assert_eq!(Common::decode(0, b"m{}"), Some(Common::Member(Box::default())), "new fields may be missing");
         assert_eq!(Common::decode(0, b"m{"), None);
     }
 

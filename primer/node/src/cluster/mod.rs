@@ -159,7 +159,7 @@ impl Cluster {
 
     /// Adds a member from the store.
     pub(crate) fn remember(&self, node: NodeId, member: Member) {
-        self.0.act_now(|state, now_ms| state.mesh.remember(now_ms, node, Common::Member(member)));
+        self.0.act_now(|state, now_ms| state.mesh.remember(now_ms, node, Common::Member(Box::new(member))));
     }
 
     /// Removes a member from the store that has left while this node was off.

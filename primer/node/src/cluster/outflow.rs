@@ -249,14 +249,13 @@ mod tests {
     };
 
     use super::*;
-    use crate::cluster::Member;
 
     /// Regression: retained messages at QoS 0 filled the memory if they came faster than a slow link took them.
     #[test]
     fn the_bytes_that_wait_for_a_slow_connection_are_bounded() {
         let origin = Origin { node: NodeId(1), term: 1 };
         let id = ConnectionId(1);
-        let mesh = Mesh::new(0, origin, Common::Member(Member::default()), 0);
+        let mesh = Mesh::new(0, origin, Common::Member(Box::default()), 0);
         let sending = Sending { now_ms: 0, mesh: &mesh, share: None };
         let mut outflow = Outflow::default();
         outflow.links.insert(id, Link::default());

@@ -146,7 +146,7 @@ impl State {
     pub(super) fn new(unix_ms: u64, origin: Origin, member: Member, seeds: usize) -> Self {
         let learns_addresses = member.addresses.is_empty();
         Self {
-            mesh: Mesh::new(unix_ms, origin, Common::Member(member), seeds),
+            mesh: Mesh::new(unix_ms, origin, Common::Member(Box::new(member)), seeds),
             outflow: Outflow::default(),
             next_link: 0,
             dialling: BTreeMap::new(),
@@ -402,7 +402,8 @@ impl State {
             return Vec::new(); // other nodes may not have answered yet
         }
         let own = self.mesh.node();
-        let Some(Common::Member(Member { name, addresses, .. })) = self.mesh.member(own) else { return Vec::new() };
+        let Some(Common::Member(member)) = self.mesh.member(own) else { return Vec::new() };
+        let Member { name, addresses, .. } = &**member;
         let is_predecessor = |node: &NodeId| match self.mesh.member(*node) {
             Some(Common::Member(other)) => {
                 other.name == *name && other.addresses.iter().any(|address| addresses.contains(address))
@@ -439,7 +440,9 @@ impl State {
             } else if !is_slow && self.slow.remove(&node) && presence == Presence::Steady {
                 tracing::info!("Messages to and from {} pass in time again", self.name_of(node));
             }
-            if presence != Presence::Steady || skew == self.skews.get(&node).copied() {
+            // The warning waits for the name of a new node, which comes after its time.
+            let is_named = self.mesh.member(node).is_some();
+            if presence != Presence::Steady || !is_named || skew == self.skews.get(&node).copied() {
                 continue;
             }
             let name = self.name_of(node);
@@ -469,7 +472,7 @@ impl State {
     pub(super) fn peers(&self, now_ms: u64) -> Vec<Peer> {
         let peer = |id, term, link| {
             let member = match self.mesh.member(id) {
-                Some(Common::Member(member)) => member.clone(),
+                Some(Common::Member(member)) => Member::clone(member),
                 _ => Member::default(),
             };
             Peer { id, term, member, link, copy_at: self.copies.get(&id).map(|(host, _)| host.clone()) }
@@ -482,7 +485,7 @@ impl State {
     /// Returns the name of a node for people.
     pub(super) fn name_of(&self, node: NodeId) -> String {
         match self.mesh.member(node) {
-            Some(Common::Member(Member { name, .. })) if !name.is_empty() => format!("node {name} ({node})"),
+            Some(Common::Member(member)) if !member.name.is_empty() => format!("node {} ({node})", member.name),
             _ => format!("node {node}"),
         }
     }

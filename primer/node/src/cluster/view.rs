@@ -71,6 +71,7 @@ fn observed(peer: Peer) -> ObservedMember {
         is_witness: member.is_witness,
         has_queues: member.level >= 1,
         expects_all_copies: member.level < 3,
+        takes_bundles: member.level >= 4,
         has_users: member.has_users,
         logs: member.logs,
     }

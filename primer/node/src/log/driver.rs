@@ -60,10 +60,8 @@ impl Driver {
     pub(super) fn new(node: &Node, restored: Restored) -> Box<Self> {
         let Restored { identity, standing, generations, replicas, places } = restored;
         let logs = Arc::clone(node.logs());
-        let disk = node
-            .backend()
-            .journal()
-            .map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
+        let journal = node.inner.journal();
+        let disk = journal.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
         let names = disk.list().unwrap_or_default();
         let mut shared = BTreeMap::new();
         for id in
@@ -88,7 +86,7 @@ impl Driver {
         let mut lives = lives::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = lives.identity.must_reconcile);
         lives.own.is_stuck = lives.identity.must_reconcile;
-        if standing.voter.decided.rank.is_shared && node.backend().journal().is_some_and(|journal| journal.is_damaged) {
+        if standing.voter.decided.rank.is_shared && node.inner.journal().is_some_and(|journal| journal.is_damaged) {
             lives.renew(random());
         }
         let machine = LogNode::new(logs.clock.now_ms(), lives.own.life, lives.own.start, standing, replicas);
@@ -173,7 +171,7 @@ impl Driver {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = node.backend().journal()?.options.sync == Sync::Never
+        let is_lazy = node.inner.journal()?.options.sync == Sync::Never
             || self.shared.get(log)?.state.lock().definition.sync == Keeping::Never;
         let may_wait = is_lazy
             && node.cluster().is_none()
@@ -337,7 +335,7 @@ impl Driver {
             writes.deleted.extend(abandoned);
         }
 
-        if let Some(journal) = node.backend().journal() {
+        if let Some(journal) = node.inner.journal() {
             // A node without logs writes nothing, and has a new life at each start.
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
             let identity = (has_logs && std::mem::take(&mut self.lives.has_changed)).then_some(&self.lives.identity);

@@ -13,6 +13,7 @@ use primer_core::{
 };
 use tokio::sync::oneshot;
 
+use super::at_home::AtHome;
 use super::{Envelope, Queue, item::Shared, reading::read};
 use crate::journal::Want;
 
@@ -108,11 +109,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Queue {
     /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
-    /// those of the home, or of this node while the home does not answer.
+    /// those of the home, or of this node if no home answers.
     pub async fn browse(&self, browse: &Browse) -> Page {
         match self.browse_at_home(browse).await {
-            Some(page) => page,
-            None => self.browse_here(browse).await,
+            AtHome::Answered(page) => page,
+            AtHome::Here | AtHome::Unanswered => self.browse_here(browse).await,
         }
     }
 

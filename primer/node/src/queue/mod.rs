@@ -1,5 +1,6 @@
 //! Queues and groups for use by a program. [`primer_core::queue`] contains the state machine and defines the semantics.
 
+mod at_home;
 mod browse;
 pub(crate) mod cluster;
 mod consumer;
@@ -31,6 +32,7 @@ use primer_core::{
     queue::{Counts, GroupFigures, GroupOptions},
 };
 
+use self::at_home::AtHome;
 use crate::{
     cluster::{Confirmation, NodeId},
     definition::{Definition, DefinitionError},
@@ -264,8 +266,23 @@ impl Queue {
     }
 
     /// Removes all messages that no consumer holds and returns their number.
-    pub async fn purge(&self) -> usize {
-        self.purge_at_home().await.unwrap_or_else(|| self.purge_here())
+    ///
+    /// # Errors
+    /// Fails in a cluster if other nodes hold the messages, and do not answer.
+    pub async fn purge(&self) -> Result<usize, QueueError> {
+        match self.purge_at_home().await {
+            AtHome::Answered(count) => Ok(count),
+            AtHome::Here => Ok(self.purge_here()),
+            AtHome::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
+        }
+    }
+
+    /// Returns true if the queue has no message at any node that holds it. Unlike the count of [`info`](Self::info),
+    /// this is false while the local node cannot know: just after its start, or while it is cut off from all holders.
+    #[must_use]
+    pub fn is_surely_empty(&self) -> bool {
+        let state = self.shared_queue.state.lock();
+        state.messages() == 0 && state.knows_all_messages(&self.node.inner)
     }
 
     fn purge_here(&self) -> usize {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use primer_core::queue::{Left, Position, name};
 use tokio::task::JoinHandle;
 
-use super::{Browse, BrowseFrom, Queue, Seen, effects::PushInDraft, item::Wishes};
+use super::{Browse, BrowseFrom, Queue, QueueError, Seen, at_home::AtHome, effects::PushInDraft, item::Wishes};
 use crate::{
     cluster::Confirmation,
     drops::reason_of,
@@ -23,7 +23,7 @@ use crate::{
 /// # let node = primer::Node::builder().start().await?;
 /// let jobs = node.queue("jobs")?;
 /// jobs.push("a").await?;
-/// let moved = jobs.move_to(Some(&node.queue("later")?), 100).await;
+/// let moved = jobs.move_to(Some(&node.queue("later")?), 100).await?;
 /// assert_eq!((moved.moved, moved.refused), (1, 0));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -55,10 +55,14 @@ impl Queue {
     ///
     /// The home moves the messages, because only it knows which ones consumers hold. A move to a
     /// [local](crate::Definition::local) queue therefore fills the one at the home.
-    pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Moved {
+    ///
+    /// # Errors
+    /// Fails in a cluster if the home does not answer. It may have moved some of the messages, or all.
+    pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Result<Moved, QueueError> {
         match self.move_at_home(target, messages_max).await {
-            Some(moved) => moved,
-            None => self.move_here(target, messages_max).await,
+            AtHome::Answered(moved) => Ok(moved),
+            AtHome::Here => Ok(self.move_here(target, messages_max).await),
+            AtHome::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
         }
     }
 

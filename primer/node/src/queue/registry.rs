@@ -57,6 +57,12 @@ pub enum QueueError {
     /// The queue does not exist.
     #[error("there is no queue {0:?}")]
     Unknown(String),
+    /// In a cluster, the home of the queue has not answered.
+    #[error(
+        "the queue is out of reach: the node that holds {0:?} has not answered, and may have done a part of the \
+             work. See `primer cluster status`, then look at the queue"
+    )]
+    OutOfReach(String),
     /// The node has reached the maximum number of queues.
     #[error("the node has {0} queues and takes no more")]
     TooMany(usize),

@@ -66,7 +66,10 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
 
             json!({"name": name, "messages": messages})
         }
-        Command::PurgeQueue { name } => json!({"name": name, "messages": existing(node, &name)?.purge().await}),
+        Command::PurgeQueue { name } => {
+            let messages = existing(node, &name)?.purge().await.map_err(|error| error.to_string())?;
+            json!({"name": name, "messages": messages})
+        }
         Command::PauseQueue { name } => {
             existing(node, &name)?.pause();
             json!({"name": name, "is_paused": true})
@@ -154,7 +157,7 @@ async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) ->
                 name::DEAD
             ));
         }
-        return Ok(source.move_to(None, max).await);
+        return source.move_to(None, max).await.map_err(|error| error.to_string());
     };
     if to == from {
         return Err(format!("`to` and `from` are the same queue: {from:?}"));
@@ -162,7 +165,8 @@ async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) ->
     if !node.backend().knows_queue(to) {
         return Err(QueueError::Unknown(to.to_owned()).to_string());
     }
-    Ok(source.move_to(Some(&node.queue(to).map_err(|error| error.to_string())?), max).await)
+    let target = node.queue(to).map_err(|error| error.to_string())?;
+    source.move_to(Some(&target), max).await.map_err(|error| error.to_string())
 }
 
 async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, room: usize) -> Result<Value, String> {

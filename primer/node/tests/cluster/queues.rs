@@ -41,7 +41,7 @@ async fn verdicts_reach_the_home_and_dead_letters_move_back() {
     drop(slow);
     let dead = away.node().dead_letters("jobs").unwrap();
     until("the message has moved", || (away.info().messages, dead.info().messages) == (0, 1)).await;
-    assert_eq!(dead.move_to(None, 9).await.moved, 1);
+    assert_eq!(dead.move_to(None, 9).await.unwrap().moved, 1);
     assert_eq!(next(&mut worker).await.header("primer-reason"), Some("no paint"));
     until("the letter is gone", || home.node().dead_letters("jobs").unwrap().info().messages == 0).await;
 }
@@ -54,7 +54,7 @@ async fn a_move_ends_only_when_the_other_node_has_let_the_messages_go() {
     let later = away.node().create_queue("later", Definition::default()).unwrap();
     away.push_all(&["1".into(), "2".into(), "3".into()]).await;
     assert_eq!(home.info().messages, 3);
-    assert_eq!(away.move_to(Some(&later), 2).await.moved, 2);
+    assert_eq!(away.move_to(Some(&later), 2).await.unwrap().moved, 2);
     away.known_everywhere().unwrap().wait().await.unwrap();
     assert_eq!(home.info().messages, 1);
 }

@@ -13,6 +13,7 @@ mod outages;
 mod placement;
 mod schedules;
 mod sickness;
+mod stubs;
 mod take_overs;
 mod upgrade;
 mod wills;

@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use primer::{
     Browse, Copies, Definition, GroupOptions, Message, Node, Queue,
     cluster::{FEATURE_LEVEL, Short},
-    error::{PushError, Refused},
+    error::{PushError, QueueError, Refused},
     info::QueueInfo,
 };
 use serde_json::json;
@@ -301,4 +301,57 @@ fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
     world.run(2 * SECOND);
     push(world, holders[0], 3_000..3_001);
     assert!(messages_at(world, &holders)[1] < 3_000, "the holder is still behind");
+}
+
+/// Regression: the purge removed only the messages of the node that was asked, and reported success.
+#[test]
+fn a_purge_waits_for_the_next_home() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..20);
+    world.run(SECOND);
+    world.cut_power(holders[0]);
+    let asked = *others.last().unwrap();
+    assert_eq!(at_node(world, asked, async |queue| queue.purge().await), Ok(20));
+    assert!(drain(world, asked).is_empty());
+}
+
+/// Regression: the answer was that no message has moved.
+#[test]
+fn a_move_whose_home_falls_silent_says_so() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..20);
+    world.cut_off(holders[0]);
+    let moved = at_node(world, others[0], async |queue| queue.move_to(None, 20).await);
+    assert_eq!(moved, Err(QueueError::OutOfReach(JOBS.to_owned())));
+}
+
+/// Regression: bridges and rules deleted a former queue that looked empty, and its holders lost the group.
+#[test]
+fn a_queue_is_not_taken_for_empty_after_a_start_or_without_its_holders() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    let is_empty = |world: &World| world.with(others[0], |node| node.queue(JOBS).unwrap().is_surely_empty());
+    push(world, holders[0], 0..5);
+    world.kill(others[0]);
+    world.cut_off(others[0]);
+    world.boot(others[0]);
+    assert_eq!(world.within(SETTLED, |world| is_empty(world).then_some(())), None);
+    world.heal();
+    assert_eq!(world.within(SETTLED, |world| is_empty(world).then_some(())), None);
+
+    assert_eq!(drain(world, others[0]).len(), 5);
+    assert!(is_empty(world));
+}
+
+#[test]
+fn a_purge_without_any_holder_is_an_error() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..5);
+    world.cut_off(others[0]);
+    world.run(SETTLED);
+    let purged = at_node(world, others[0], async |queue| queue.purge().await);
+    assert_eq!(purged, Err(QueueError::OutOfReach(JOBS.to_owned())));
 }

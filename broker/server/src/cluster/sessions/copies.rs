@@ -1,9 +1,13 @@
 //! Messages for replicated sessions, on their way from the publisher's node to the holders.
 //!
+//! A follower gets the messages of a burst in *bundles*, each with one frame and one answer.
+//!
 //! The publisher waits for all holders. If a holder falls silent or has no room, the publisher's node holds the message
 //! instead, and offers it until the holders have it. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
     task::{Wake, Waker},
 };
@@ -24,13 +28,15 @@ use primer::{
 use primer_core::{
     commit::{Durable as _, Refused},
     message::Message,
+    row::Writer,
 };
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     cluster::retained,
     hub::Hub,
-    publish::batch::{Batch, Burst, Publication},
+    limits::BUNDLE_BYTES_MAX,
+    publish::batch::{Addressing, Batch, Burst, Publication},
     schema::{self, Ids},
     session::{
         delivery::{Delivered, Wish},
@@ -41,36 +47,104 @@ use crate::{
 /// Sends the publications of a burst to the holders that the sessions have [named](Batch::address).
 #[cold]
 pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
-    let addressed = batch.take_addressed();
-    let (Some(cluster), Some(hub)) = (hub.plane.node.cluster(), hub.me()) else { return };
-    let short = batch.short(&hub, burst.first().topic);
-    for ((index, node), all) in addressed {
-        let message = batch.own_message(burst, index);
-        let addressees = Addressees { all, is_repair: false };
-        let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
-        let hub = Arc::clone(&hub);
-        let settled = Confirmation::of(1);
-        answer(index, batch.elsewhere(Receivers::Awaited(Arc::clone(&settled))));
-        sent.then(move |answer| {
-            let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
-            if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
-                let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
-                hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
+    let addressings = batch.take_addressed();
+    let Some(hub) = hub.me() else { return };
+    for ((node, start), (end, all)) in cut_at_borders(addressings) {
+        // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
+        let may_refuse =
+            || all.iter().any(|one| one.is_first) || batch.short(&hub, burst.first().topic) == Short::Reject;
+        let is_bundled = end - start > 1 && !may_refuse() && takes_bundles(&hub, node);
+        let mut index = start;
+        while index < end {
+            let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
+            let all = all.iter().map(|one| later(one, index - start)).collect();
+            let addressees = Addressees { all, is_repair: false, more_payloads };
+            let message = batch.own_message(burst, index);
+            let settled = send_bundle(&hub, batch, node, message, addressees);
+            if let Delivered::Elsewhere(number) = batch.elsewhere(Receivers::Awaited(settled)) {
+                (index..index + count).for_each(|index| answer(index, Delivered::Elsewhere(number)));
             }
-            match reaction {
-                Reaction::Confirm => settled.confirm(Ok(())),
-                Reaction::Withdraw(why) => {
-                    withdraw(&hub, node, &addressees);
-                    settled.confirm(Err(why));
-                }
-                Reaction::Reject => {
-                    hub.plane.drops.add(Reason::TooFewCopies, 1);
-                    settled.confirm(Err(Refused::TooFewCopies));
-                }
-                Reaction::StandIn => stand_in(&hub, &message, addressees, short, settled),
-            }
-        });
+            index += count;
+        }
     }
+}
+
+/// Cuts the ranges for each node at all their borders, so that no publication goes to a node twice. Returns the end
+/// and the sessions of each piece, by its node and its start.
+fn cut_at_borders(addressings: Vec<Addressing>) -> BTreeMap<(NodeId, usize), (usize, Vec<Addressee>)> {
+    let borders: BTreeSet<(NodeId, usize)> =
+        addressings.iter().flat_map(|one| [(one.node, one.indexes.start), (one.node, one.indexes.end)]).collect();
+    let mut pieces = BTreeMap::new();
+    for Addressing { node, indexes, addressee } in addressings {
+        let own = borders.range((node, indexes.start)..=(node, indexes.end)).map(|(_, index)| *index);
+        for (start, end) in own.clone().zip(own.skip(1)) {
+            let (_, all) = pieces.entry((node, start)).or_insert((end, Vec::new()));
+            all.push(later(&addressee, start - indexes.start));
+        }
+    }
+    pieces
+}
+
+/// Returns the addressee of the message that comes `count` messages later.
+fn later(addressee: &Addressee, count: usize) -> Addressee {
+    Addressee { number: addressee.number + count as u64, ..addressee.clone() }
+}
+
+fn takes_bundles(hub: &Hub, node: NodeId) -> bool {
+    hub.replication.membership().members().iter().any(|member| member.candidate.node == node && member.takes_bundles)
+}
+
+/// Returns the number of publications in the bundle that begins with the first of `indexes`, and the further payloads.
+fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) {
+    let first = burst.get(indexes.start);
+    let mut payloads = Writer::default();
+    let mut count = 1;
+    for next in indexes.skip(1).map(|index| burst.get(index)) {
+        let is_alike = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;
+        // Each message counts whole, because the receiver stores topic and properties with each.
+        if !is_alike || (count + 1) * first.len().max(next.len()) > BUNDLE_BYTES_MAX {
+            break;
+        }
+        payloads.bytes(next.payload);
+        count += 1;
+    }
+    (count, payloads.0)
+}
+
+/// Sends a message or a bundle. Returns the confirmation that their publishers wait for.
+fn send_bundle(
+    hub: &Arc<Hub>,
+    batch: &mut Batch<'_>,
+    node: NodeId,
+    message: Message,
+    addressees: Addressees,
+) -> Arc<Confirmation> {
+    let Some(cluster) = hub.plane.node.cluster() else { return Confirmation::of(0) };
+    let short = batch.short(hub, message.topic());
+    let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
+    let hub = Arc::clone(hub);
+    let confirmation = Confirmation::of(1);
+    let settled = Arc::clone(&confirmation);
+    sent.then(move |answer| {
+        let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
+        if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
+            let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
+            hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
+        }
+        match reaction {
+            Reaction::Confirm => settled.confirm(Ok(())),
+            Reaction::Withdraw(why) => {
+                withdraw(&hub, node, &addressees);
+                settled.confirm(Err(why));
+            }
+            Reaction::Reject => {
+                hub.plane.drops.add(Reason::TooFewCopies, 1);
+                settled.confirm(Err(Refused::TooFewCopies));
+            }
+            Reaction::StandIn => stand_in(&hub, &message, addressees, short, settled),
+        }
+    });
+    confirmation
 }
 
 /// Lets the first holder end a refused message at the followers, which have accepted it.
@@ -97,7 +171,7 @@ fn stand_in(
 ) {
     addressees.all.retain(Addressee::needs_copy);
     let mut batch = Batch::begin(hub);
-    let holding = hold_all(hub, &mut batch, message, &addressees.all, Supply::Repaired, true);
+    let holding = hold_all(hub, &mut batch, message, &addressees, Supply::Repaired, true);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if holding.awaits_copies(short) {
@@ -138,59 +212,89 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
 
 /// Holds a message of another node for the sessions that the node has named.
 pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
-    let Ok(Addressees { all, is_repair }) = Addressees::decode(addressees) else {
+    let Ok(addressees) = Addressees::decode(addressees) else {
         return Holding { is_partial: true, ..Holding::default() };
     };
+    let is_repair = addressees.is_repair;
     let is_merging = hub.replication.membership().is_merging(batch.now_ms);
     let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
-    let mut holding = hold_all(hub, batch, message, &all, supply, false);
+    let mut holding = hold_all(hub, batch, message, &addressees, supply, false);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding
 }
 
-/// Holds a message for each addressed session. `stands_in` is true at the publisher's node, in place of a holder.
-///
-/// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may be
-/// the one that lacks the latest row, so the sender keeps the message.
+/// Holds a message, or a bundle, for each addressed session. `stands_in` is true at the publisher's node, in place of a
+/// holder.
 fn hold_all(
     hub: &Hub,
     batch: &mut Batch<'_>,
     message: &Message,
-    addressees: &[Addressee],
+    addressees: &Addressees,
     supply: Supply,
     stands_in: bool,
 ) -> Holding {
-    let was_retained = addressees.iter().any(|one| schema::was_retained(&one.note));
-    let publication = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
-    let burst = Burst::one(&publication);
-    let mut holding = Holding::default();
-    // The sender may not know yet that the disk has failed, and will hold the message itself.
-    let may_decide = stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
+    let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
+    // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
+    let bytes_max = if was_retained { 0 } else { 2 * BUNDLE_BYTES_MAX };
+    let Some(more) = addressees.read_more_payloads(bytes_max) else {
+        return Holding { is_partial: true, ..Holding::default() };
+    };
+    let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
+    let further = more.into_iter().map(|payload| Publication { payload, ..first });
+    let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
+    let burst = Burst::new(&publications).expect("a bundle has a first message");
     batch.next_burst();
-    let is_unqueued_value = was_retained && addressees.iter().any(|one| !one.needs_copy());
+    let is_unqueued_value = was_retained && addressees.all.iter().any(|one| !one.needs_copy());
     if is_unqueued_value {
-        hub.replication.before_retained(&[Recipient::Unqueued], message.topic());
+        hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
     }
-    for one in addressees {
+    let mut intake = BundleIntake { hub, burst, supply, stands_in, holding: Holding::default() };
+    addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
+    if is_unqueued_value {
+        retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], first.topic, first.payload);
+    }
+    batch.store(hub, burst);
+    intake.holding
+}
+
+/// Bundle of messages at a holder, with the result so far.
+struct BundleIntake<'r> {
+    hub: &'r Hub,
+    burst: Burst<'r, 'r>,
+    supply: Supply,
+    stands_in: bool,
+    holding: Holding,
+}
+
+impl BundleIntake<'_> {
+    /// Holds the messages for one session.
+    ///
+    /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
+    /// be the one that lacks the latest row, so the sender keeps the messages.
+    fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
+        let Self { hub, burst, supply, stands_in, ref mut holding } = *self;
+        let topic = burst.first().topic;
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
             holding.is_partial |= one.needs_copy();
-            continue;
+            return;
         };
         if schema::has_many_ids(&one.note) {
-            note.ids = Ids::from_slice(&ids_of(hub, &session, message.topic()));
+            note.ids = Ids::from_slice(&ids_of(hub, &session, topic));
         }
         let ids = note.ids.as_slice();
         let share = note.share.as_ref();
         let wish = Wish { qos: note.qos, retain: note.retain, ids, share, is_direct: false };
-        let dot = Dot { actor: one.actor, number: one.number };
-        let is_first = one.is_first && may_decide;
+        let dot_of = |index: usize| Dot { actor: one.actor, number: one.number.saturating_add(index as u64) };
+        // The sender may not know yet that the disk has failed, and will hold the message itself.
+        let may_decide = || stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
+        let is_first = one.is_first && may_decide();
         let mut state = session.lock();
         state.place(hub);
         let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
             holding.is_partial |= one.needs_copy();
-            continue;
+            return;
         };
-        holding.known += u64::from(replica.messages.has_seen(dot));
+        holding.known += (0..burst.len()).filter(|index| replica.messages.has_seen(dot_of(*index))).count() as u64;
         if stands_in {
             replica.messages.offer(batch.now_ms);
         } else if one.needs_copy() && supply.is_new() {
@@ -203,25 +307,20 @@ fn hold_all(
         let supply = if is_stale { Supply::Stale } else { supply };
         state.ensure_buffer();
         if one.needs_copy() {
-            match state.hold(hub, batch, &Held { burst, index: 0, wish, dot, supply, is_first }) {
-                Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
-                Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
-                Delivered::Stored => {
-                    holding.awaits_store |= is_first || hub.options.cluster.syncs_copies(message.topic());
+            let needs_sync = is_first || hub.options.cluster.syncs_copies(topic);
+            for index in 0..burst.len() {
+                match state.hold(hub, batch, &Held { burst, index, wish, dot: dot_of(index), supply, is_first }) {
+                    Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
+                    Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
+                    Delivered::Stored => holding.awaits_store |= needs_sync,
+                    _ => {}
                 }
-                _ => {}
             }
-        } else if !state.is_restricted || state.may_read(hub, message.topic()) {
-            state.send_now(hub, batch, &wish, burst, 0..1);
+        } else if !state.is_restricted || state.may_read(hub, topic) {
+            state.send_now(hub, batch, &wish, burst, 0..burst.len());
         }
         state.schedule(hub);
         session.note_room(&state);
         state.touch(hub, &mut batch.wakers);
     }
-    if is_unqueued_value {
-        let Publication { topic, payload, .. } = publication;
-        retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], topic, payload);
-    }
-    batch.store(hub, burst);
-    holding
 }

@@ -65,7 +65,12 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let client_id = report.client_id.clone();
         let epoch = report.epoch;
         let all = vec![Addressee { client_id, epoch, actor, number, note, ..Addressee::default() }];
-        last = Some(cluster.send_copy(to, message, &Addressees { all, is_repair: true }, &mut wakers));
+        last = Some(cluster.send_copy(
+            to,
+            message,
+            &Addressees { all, is_repair: true, ..Addressees::default() },
+            &mut wakers,
+        ));
     }
     hub.replication.charge_links(bytes);
     wakers.into_iter().for_each(Waker::wake);

@@ -13,15 +13,13 @@ use primer::cluster::{
 };
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 
-use super::rows::{Rows, key_of, subscription_row};
+use super::rows::{Rows, subscription_row};
 use crate::{
     cluster::client_ids,
     hub::{Hub, Timer},
     limits::SWEEP_PAUSE_MS,
-    schema,
-    session::{
-        SessionState, SharedSession, attachment::Stage, end, state::durable::Durable, stored_subscription, will::Will,
-    },
+    schema::{self, subscription_key},
+    session::{SessionState, SharedSession, attachment::Stage, end, stored_subscription, will::Will},
 };
 
 /// Carries out rows that other nodes have changed.
@@ -162,9 +160,6 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     state.offer_orphans(hub); // the connection may have ended after the last report
     let is_new = state.replica.is_none();
     if is_new {
-        if let Some(journal) = hub.plane.journal().filter(|_| state.durable.is_none()) {
-            state.durable = Some(Box::new(Durable::define(journal, session)));
-        }
         state.replicate(hub, None, DotSet::default(), |_| None);
         state.stage = Stage::Established;
     }
@@ -216,7 +211,7 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
 
 /// Carries out the rows of all subscriptions of a session.
 pub(super) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
-    let prefix = key_of(&session.client_id, "");
+    let prefix = subscription_key(&session.client_id, "");
     let mut all = session.lock().subscriptions.all();
     all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
     all.sort_unstable();
@@ -232,7 +227,7 @@ fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
         return; // the replica is about to be discarded
     }
     let hub = rows.hub;
-    let key = key_of(&session.client_id, whole);
+    let key = subscription_key(&session.client_id, whole);
     let row = rows.cluster.session_row(&key);
     let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
     let own = stored_subscription::get(hub, session, whole);

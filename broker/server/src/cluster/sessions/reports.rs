@@ -76,6 +76,11 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     let session = hub.registry.get(&whole.client_id)?;
     let mut state = session.lock();
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
+    // Each move of a client asks all nodes. A stub has nothing to say, and needs nothing until it becomes a holder.
+    if matches!(report.purpose, Purpose::Ask(_)) && state.is_stub() {
+        return None;
+    }
+    state.ensure_stored(hub);
     let mut exchanges = whole.exchanges.clone().unwrap_or_default();
     let orphans = std::mem::take(&mut exchanges.orphans);
     let has_new_orphans = state.learn_exchanges(hub, exchanges);

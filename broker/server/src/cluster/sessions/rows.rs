@@ -20,7 +20,7 @@ use primer::cluster::{
 
 use crate::{
     hub::Hub,
-    schema,
+    schema::{self, subscription_key},
     session::{SessionState, SharedSession},
 };
 
@@ -30,11 +30,6 @@ pub(crate) struct Rows<'h> {
     pub(super) cluster: &'h Cluster,
     pub(super) own: NodeId,
     _order: ReentrantMutexGuard<'h, ()>,
-}
-
-/// Returns the key of a subscription.
-pub(super) fn key_of(client_id: &str, whole: &str) -> String {
-    format!("{client_id}\0{whole}")
 }
 
 impl<'h> Rows<'h> {
@@ -122,7 +117,7 @@ impl<'h> Rows<'h> {
         let keys: Vec<_> = consuming
             .take_moved()
             .into_iter()
-            .map(|(whole, value)| (key_of(&session.client_id, &whole), value))
+            .map(|(whole, value)| (subscription_key(&session.client_id, &whole), value))
             .collect();
         drop(state);
         for (key, value) in keys {
@@ -155,7 +150,7 @@ impl<'h> Rows<'h> {
             let will_only = SessionRow { is_persistent: false, is_connected: true, ..row };
             self.revise(client_id, Some(&will_only.encode_to_vec()), stamp);
         }
-        for key in self.cluster.session_keys(&key_of(client_id, "")) {
+        for key in self.cluster.session_keys(&subscription_key(client_id, "")) {
             self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
         }
     }
@@ -170,7 +165,7 @@ impl<'h> Rows<'h> {
         let epoch = session.lock().replica.as_ref()?.note.epoch;
         let mut keys = Vec::new();
         for (whole, value) in changes {
-            let key = key_of(&session.client_id, whole);
+            let key = subscription_key(&session.client_id, whole);
             let value = value.map(|value| subscription_row(epoch, &value));
             if self.must_record(&key, value.as_deref()) {
                 self.write(&key, value.as_deref(), self.cluster.next_claim(&key));

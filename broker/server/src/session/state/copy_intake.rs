@@ -1,11 +1,11 @@
 //! Delivery to a replicated session. The publisher's node numbers each message and chooses its holders. Each holder
 //! adds the message to its own queue. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use primer::{
     cluster::{
-        Receivers, Short,
+        NodeId, Receivers, Short,
         replica::{
             Dot, Supply,
             intake::{Arrival, DiskHealth, Intake, Storage},
@@ -40,6 +40,31 @@ pub(crate) struct Held<'h> {
     pub(crate) supply: Supply,
     /// True if the local node decides about the message by the overflow policy. Other holders only need room.
     pub(crate) is_first: bool,
+}
+
+/// Consecutive publications with consecutive dots, for one other holder.
+#[derive(Debug)]
+struct Bundle {
+    node: NodeId,
+    indexes: Range<usize>,
+    first: Dot,
+    /// True if the node decides about the messages.
+    is_first: bool,
+}
+
+impl Bundle {
+    /// Adds a bundle of one publication to the last bundle for the same node, or else to the list.
+    fn add_to(self, bundles: &mut Vec<Self>) {
+        match bundles.iter_mut().rfind(|bundle| bundle.node == self.node).filter(|last| self.continues(last)) {
+            Some(last) => last.indexes.end = self.indexes.end,
+            None => bundles.push(self),
+        }
+    }
+
+    fn continues(&self, last: &Self) -> bool {
+        let next_number = last.first.number + last.indexes.len() as u64;
+        self.indexes.start == last.indexes.end && self.first.number == next_number && self.is_first == last.is_first
+    }
 }
 
 impl SessionState {
@@ -77,9 +102,10 @@ impl SessionState {
         let (epoch, placement) = self.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
         let addressee =
             Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
+        let mut bundles = Vec::new();
         for index in which {
             if is_kept(wish.qos) {
-                let delivered = self.copy(hub, batch, burst, index, wish, &addressee);
+                let delivered = self.copy(hub, batch, burst, index, wish, &mut bundles);
                 let is_short = self
                     .replica
                     .as_ref()
@@ -94,17 +120,20 @@ impl SessionState {
                 answer(index, delivered);
             } else if let Some(replica) = &self.replica {
                 if replica.ownership.gone_at_ms().is_none() {
-                    batch.address(index, replica.ownership.home(), addressee.clone());
+                    batch.address(index..index + 1, replica.ownership.home(), addressee.clone());
                 } else {
                     self.count_drops(hub, Reason::Offline, 1);
                 }
                 answer(index, Delivered::Live);
             }
         }
+        for Bundle { node, indexes, first: Dot { actor, number }, is_first } in bundles {
+            batch.address(indexes, node, Addressee { actor, number, is_first, ..addressee.clone() });
+        }
         true
     }
 
-    /// Numbers a message, holds a copy if the local node is a holder, and addresses it to the other holders.
+    /// Numbers a message, holds a copy if the local node is a holder, and adds it to the bundles of the other holders.
     fn copy(
         &mut self,
         hub: &Hub,
@@ -112,7 +141,7 @@ impl SessionState {
         burst: Burst<'_, '_>,
         index: usize,
         wish: Wish<'_>,
-        addressee: &Addressee,
+        bundles: &mut Vec<Bundle>,
     ) -> Delivered {
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else {
             return Delivered::Gone;
@@ -150,15 +179,15 @@ impl SessionState {
         }
         hub.counters.short.add(u64::from(message.counts_as_short()));
         for node in message.holders.into_iter().filter(|node| *node != own) {
-            let Dot { actor, number } = dot;
-            let is_first = message.first == Some(node);
-            batch.address(index, node, Addressee { actor, number, is_first, ..addressee.clone() });
+            Bundle { node, indexes: index..index + 1, first: dot, is_first: message.first == Some(node) }
+                .add_to(bundles);
         }
         delivered
     }
 
     /// Adds a message to the queue, unless the message is held or done.
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
+        self.ensure_stored(hub);
         let arrival = Arrival { dot: held.dot, supply: held.supply, is_first: held.is_first };
         let short = || hub.options.cluster.short(held.burst.first().topic);
         let storage = arrival.storage(self.disk_health(hub), self.is_connected(), short);
@@ -173,6 +202,7 @@ impl SessionState {
             self.remove_all(&[replaced]);
         }
         let Some(replica) = &mut self.replica else { return Delivered::Gone };
+        replica.is_retiring = false;
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
         let may_lack = held.supply != Supply::Spare && std::mem::take(&mut replica.may_lack);

@@ -151,6 +151,11 @@ impl Durable {
         self.changes.drain(..).for_each(|change| draft.change(change));
     }
 
+    /// Releases the memory of submitted changes.
+    pub(crate) fn give_back(&mut self) {
+        self.changes.shrink_to_fit();
+    }
+
     /// Holds packets back until the commit is durable.
     pub(crate) fn hold(&mut self, commit: CommitId, bytes: Vec<u8>) {
         if !bytes.is_empty() {
@@ -213,7 +218,7 @@ impl Durable {
     /// Drops the packets that were held for a connection when the connection ends.
     pub(crate) fn detach(&mut self) {
         self.unsettled = self.held.last().or(self.unsettled);
-        self.held.clear();
+        self.held = Pending::default();
         self.held_bytes = 0;
         self.waiting_for = None;
     }

@@ -7,7 +7,7 @@ use primer::{
             Dot, DotSet, Purpose, Replica, Report,
             intake::DiskHealth,
             new_actor,
-            ownership::Moving,
+            ownership::{Moving, Ownership},
             wire::{Message as _, Runs, SessionReport},
         },
     },
@@ -52,7 +52,7 @@ impl SessionState {
             self.queue.positions().for_each(|position| done.remove(first(position.0)));
             store_done(&mut self.durable, note.first_actor, &done, true);
         }
-        let mut replica = SessionReplica::new(cluster.node(), actor(), note, done);
+        let mut replica = SessionReplica::new(Replica::new(actor(), done), note, Ownership::new(cluster.node()));
         let dot = |position: u64| dot_of(position).unwrap_or(first(position));
         let is_leased =
             |position: &Position| matches!(self.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })));
@@ -88,8 +88,15 @@ impl SessionState {
         let has_just_come = replica.ownership.is_home() && before.is_none_or(|(_, former)| former != home);
         replica.may_lack |= !has_just_come;
         replica.messages.place(&hub.replication.view(), &self.client_id, home);
+        replica.is_retiring = false;
         if replica.exchanges.has_exactly_once() {
             replica.messages.offer(0); // a new follower lacks the exchanges, and so may a home that has restarted
+        }
+        // A node that starts, or is cut off, is the holder of all sessions for a moment. That is not worth a write.
+        let membership = hub.replication.membership();
+        let is_for_a_moment = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
+        if replica.ownership.is_home() || replica.is_holder() && !is_for_a_moment {
+            self.ensure_stored(hub);
         }
         self.offer_orphans(hub);
         self.schedule(hub);

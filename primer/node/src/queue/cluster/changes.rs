@@ -247,15 +247,12 @@ impl QueueState {
     /// Takes over the present view, and notes a cut.
     pub(super) fn place(&mut self, inner: &Inner, now_ms: u64) {
         let holders = self.holders(inner);
-        if let Some(replicated) = &mut self.replicated
-            && let Some(view) = inner.queue_view()
-            && (!Arc::ptr_eq(&view, &replicated.view) || holders != replicated.holders)
-        {
-            replicated.place(now_ms, view, holders);
+        let Some((replicated, cluster)) = self.replicated.as_mut().zip(inner.cluster()) else { return };
+        let membership = cluster.membership();
+        if !Arc::ptr_eq(membership.queues(), &replicated.view) || holders != replicated.holders {
+            replicated.place(now_ms, Arc::clone(membership.queues()), holders);
         }
-        if let Some((replicated, cluster)) = self.replicated.as_mut().zip(inner.cluster()) {
-            replicated.replica.note_cut(now_ms, cluster.membership().absent_dealers());
-        }
+        replicated.replica.note_cut(now_ms, membership.absent_dealers());
     }
 
     /// Returns true while consumers hold messages that the local node has dealt, or messages move to another queue.

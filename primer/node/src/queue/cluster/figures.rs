@@ -5,9 +5,10 @@ use std::time::SystemTime;
 use primer_core::queue::{GroupFigures, Occupancy, Overflow, Queue};
 use primer_mesh::queue::wire::{self, Figures};
 
-use super::queries::count;
+use super::{queries::count, replicated::Replicated};
 use crate::{
     clock::time_of,
+    inner::Inner,
     queue::{item::Shared, shared_queue::QueueState},
 };
 
@@ -33,6 +34,19 @@ impl QueueState {
     /// Returns the number of messages in the whole cluster.
     pub(crate) fn messages(&self) -> usize {
         self.figures_at_home().map_or(0, |figures| count(figures.messages.total)).max(self.machine.len())
+    }
+
+    /// Returns true if [`messages`](Self::messages) rests on the word of a holder.
+    pub(crate) fn knows_all_messages(&self, inner: &Inner) -> bool {
+        let Some(cluster) = inner.cluster().filter(|one| !one.has_ended() && !self.definition.local) else {
+            return true;
+        };
+        let now_ms = inner.clock.now_ms();
+        self.replicated.as_deref().is_some_and(|replicated @ Replicated { replica, view, .. }| {
+            let has_home = replica.summary().home.holder().is_some_and(|home| view.get(home).is_some());
+            let is_in_step = replica.is_agreed(now_ms) && !replica.is_behind() && cluster.is_awake(now_ms);
+            has_home && is_in_step && replicated.reaches_holder(cluster)
+        })
     }
 
     /// Returns the bytes of these messages.

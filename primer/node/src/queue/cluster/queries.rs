@@ -9,23 +9,28 @@ use std::{
 use primer_core::queue::{Position, Standing};
 use primer_mesh::limits::WINDOW_BYTES_MAX;
 use prost::Message as _;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     copies,
     query_wire::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+    replicated::Replicated,
     replicator::Replicator,
 };
 use crate::{
     clock::{time_of, unix_ms_of},
-    cluster::{NodeId, Responder},
+    cluster::{Cluster, NodeId, Responder},
     inner::Inner,
+    limits::QUERY_PATIENCE,
     node::Node,
-    queue::{Browse, BrowseFrom, Envelope, Moved, Page, Queue, Seen},
+    queue::{Browse, BrowseFrom, Envelope, Moved, Page, Queue, Seen, at_home::AtHome},
     system::random,
 };
 
-/// Pause between two checks that the home is still there. A move can take minutes, so no time limit fits.
+/// Pause between two checks that the home is still there.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Query that is forgotten when nobody waits for it any more.
@@ -69,49 +74,79 @@ async fn reply_to(node: Weak<Inner>, query: Query) {
 }
 
 impl Queue {
-    /// Returns a page of the home's messages; `None` if no other node is the home, or if the home does not answer.
-    pub(in crate::queue) async fn browse_at_home(&self, browse: &Browse) -> Option<Page> {
-        let Reply { messages, next, unreadable, .. } = self.ask_home(Operation::Browse(browse.into())).await?;
-        let now_ms = self.node.inner.clock.now_ms();
-        let messages = messages.iter().filter_map(|one| one.to_seen(now_ms)).collect();
-        Some(Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable) })
+    /// Returns a page of the home's messages.
+    pub(in crate::queue) async fn browse_at_home(&self, browse: &Browse) -> AtHome<Page> {
+        self.ask_home(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
+            let now_ms = self.node.inner.clock.now_ms();
+            let messages = messages.iter().filter_map(|one| one.to_seen(now_ms)).collect();
+            Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable) }
+        })
     }
 
-    /// Lets the home purge the queue; `None` if the local node has to do that.
-    pub(in crate::queue) async fn purge_at_home(&self) -> Option<usize> {
-        Some(count(self.ask_home(Operation::Purge(())).await?.removed))
+    /// Lets the home purge the queue.
+    pub(in crate::queue) async fn purge_at_home(&self) -> AtHome<usize> {
+        self.ask_home(Operation::Purge(())).await.map(|reply| count(reply.removed))
     }
 
-    /// Lets the home move messages; `None` if the local node has to do that.
-    pub(in crate::queue) async fn move_at_home(&self, target: Option<&Self>, messages_max: usize) -> Option<Moved> {
+    /// Lets the home move messages.
+    pub(in crate::queue) async fn move_at_home(&self, target: Option<&Self>, messages_max: usize) -> AtHome<Moved> {
         let target = target.map(|target| target.name().to_owned());
-        let reply = self.ask_home(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await?;
-        Some(Moved { moved: count(reply.removed), refused: count(reply.refused), unreadable: count(reply.unreadable) })
+        self.ask_home(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(|reply| {
+            let Reply { removed, refused, unreadable, .. } = reply;
+            Moved { moved: count(removed), refused: count(refused), unreadable: count(unreadable) }
+        })
     }
 
-    async fn ask_home(&self, operation: Operation) -> Option<Reply> {
+    /// Asks the home, or waits for the next one if the local node lacks messages.
+    async fn ask_home(&self, operation: Operation) -> AtHome<Reply> {
         let inner = &self.node.inner;
-        let cluster = inner.cluster().filter(|_| inner.replicator.is_on())?;
-        let home = self.shared_queue.state.lock().replicated.as_ref()?.replica.summary().home.holder();
-        let home = home.filter(|home| *home != cluster.node())?;
-        let steady_since_ms = || Some(inner.queue_view()?.get(home)?.steady_since_ms);
-        let at_first = steady_since_ms()?;
-
-        let asked = Asked { replicator: &inner.replicator, number: random() };
-        let (asker, mut reply) = oneshot::channel();
-        inner.replicator.askers.lock().insert(asked.number, asker);
-        let queue = self.name().to_owned();
-        let is_move = matches!(operation, Operation::Move(_));
-        cluster
-            .ask(home, &Query { from: cluster.node().0, number: asked.number, queue, operation: Some(operation) })
-            .await?;
-        while steady_since_ms() == Some(at_first) && !cluster.has_ended() {
-            if let Ok(reply) = timeout(LOOK_PAUSE, &mut reply).await {
-                return reply.ok();
+        let deadline = Instant::now() + QUERY_PATIENCE;
+        while Instant::now() < deadline {
+            let Some(cluster) = inner.cluster().filter(|_| inner.replicator.is_on()) else { return AtHome::Here };
+            let (home, has_all) = {
+                let state = self.shared_queue.state.lock();
+                let Some(replicated) = &state.replicated else { return AtHome::Here };
+                if !replicated.reaches_holder(cluster) {
+                    return AtHome::Unanswered;
+                }
+                let Replicated { replica, .. } = &**replicated;
+                let has_all = replicated.is_holder() && replica.outline().is_none() && !replica.is_behind();
+                (replica.summary().home.holder(), has_all)
+            };
+            let Some(home) = home.filter(|home| *home != cluster.node()) else { return AtHome::Here };
+            match self.ask(cluster, home, operation.clone(), deadline).await {
+                Some(outcome) => return outcome,
+                None if has_all => return AtHome::Here,
+                None => sleep(LOOK_PAUSE).await,
             }
         }
-        // The home may still be moving the messages, and a second move would double them.
-        is_move.then(Reply::default)
+        AtHome::Unanswered
+    }
+
+    /// Asks one node. Returns `None` if that node is silent, and it does no harm to ask another one.
+    async fn ask(&self, cluster: &Cluster, to: NodeId, operation: Operation, end: Instant) -> Option<AtHome<Reply>> {
+        let since_ms = self.steady_since_ms(to)?;
+        let is_move = matches!(operation, Operation::Move(_));
+        let is_purge = matches!(operation, Operation::Purge(()));
+        let replicator = &self.node.inner.replicator;
+        let asked = Asked { replicator, number: random() };
+        let (asker, mut reply) = oneshot::channel();
+        replicator.askers.lock().insert(asked.number, asker);
+        let queue = self.name().to_owned();
+        let query = Query { from: cluster.node().0, number: asked.number, queue, operation: Some(operation) };
+        let has_begun = cluster.ask(to, &query).await.is_some();
+        let is_in_time = || is_move || Instant::now() < end;
+        while has_begun && is_in_time() && self.steady_since_ms(to) == Some(since_ms) && !cluster.has_ended() {
+            if let Ok(reply) = timeout(LOOK_PAUSE, &mut reply).await {
+                return Some(reply.map_or(AtHome::Unanswered, AtHome::Answered));
+            }
+        }
+        // A second move would double messages, and a second purge would remove those that have come since the first.
+        (is_move || is_purge && has_begun).then_some(AtHome::Unanswered)
+    }
+
+    fn steady_since_ms(&self, node: NodeId) -> Option<u64> {
+        Some(self.node.inner.queue_view()?.get(node)?.steady_since_ms)
     }
 
     async fn carry_out(&self, operation: Operation) -> Reply {

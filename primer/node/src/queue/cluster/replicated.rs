@@ -15,7 +15,7 @@ use primer_storage::CommitId;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
-    cluster::Confirmation,
+    cluster::{Cluster, Confirmation},
     queue::{
         inbox::{Inbox, Parcel},
         item::Item,
@@ -172,6 +172,12 @@ impl Replicated {
     /// Returns true if the local node gets all messages.
     pub(crate) fn is_holder(&self) -> bool {
         self.replica.is_holder(self.view.own)
+    }
+
+    /// Returns false while all nodes are silent that should hold the queue. They may have messages that nobody here
+    /// knows of.
+    pub(super) fn reaches_holder(&self, cluster: &Cluster) -> bool {
+        cluster.membership().reaches_holder(&self.name, self.holders.max(self.view.copies))
     }
 
     /// Records that a local consumer has come, has gone, or has another credit.

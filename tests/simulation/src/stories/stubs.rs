@@ -1,0 +1,143 @@
+//! Nodes that have the messages of a persistent session, and nodes that keep only a stub.
+
+use std::ops::Range;
+
+use primer::cluster::FEATURE_LEVEL;
+use primer_harness::wire::{self, Packet, Version, prop};
+
+use crate::{
+    load::persistent,
+    world::{Observers, SECOND, World},
+};
+
+const PUMP: &str = "pump";
+
+/// Time after the return of a node in which former holders have retired.
+const RETIRED: u64 = 80 * SECOND;
+
+/// Returns five nodes with a session whose client has left node 0.
+fn five_nodes() -> World {
+    let mut world = World::start_with(0, &[FEATURE_LEVEL; 5], [].into(), Observers::default());
+    world.run(5 * SECOND);
+    world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
+    world.run(SECOND);
+    world
+}
+
+/// Returns the running nodes that have only a stub of the session.
+fn stubs(world: &World) -> Vec<usize> {
+    let console = |at: usize| world.process(at).broker.as_ref().unwrap().console();
+    let has_stub = |at: &usize| world.with(*at, |_| console(*at).session(PUMP).unwrap().is_stub);
+    world.running().into_iter().filter(has_stub).collect()
+}
+
+#[track_caller]
+fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
+    let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
+    for number in numbers {
+        publisher.send(&wire::publish(Version::V5, "orders", number.to_string().as_bytes()).qos(1, 1).build());
+        assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0), "for {number}");
+    }
+}
+
+/// Connects the client, and acknowledges messages until none comes for 5 seconds.
+fn receive(world: &mut World, at: usize) -> Vec<u16> {
+    let mut pump = world.connect(at, persistent(PUMP), &[]);
+    let mut numbers = Vec::new();
+    while let Some(Packet::Publish(message)) = world.within(5 * SECOND, |_| pump.next()) {
+        numbers.push(message.text().parse().unwrap());
+        pump.send(&wire::puback(message.pid.unwrap()));
+    }
+    numbers
+}
+
+#[test]
+fn three_of_five_nodes_keep_a_stub_and_pass_their_messages_on_in_order() {
+    let world = &mut five_nodes();
+    let before = stubs(world);
+    assert_eq!(before.len(), 3);
+    publish(world, before[0], 0..10);
+    publish(world, before[1], 10..20);
+    publish(world, before[0], 20..30);
+    assert_eq!(stubs(world), before);
+
+    assert_eq!(receive(world, before[0]), Vec::from_iter(0..30));
+    assert!(!stubs(world).is_empty(), "the move has asked all nodes, and some have had no part in it");
+}
+
+#[test]
+fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
+    let world = &mut five_nodes();
+    let alone = stubs(world)[0];
+    world.all().for_each(|at| world.cut_power_losing_unsynced(at));
+    world.boot(alone);
+    world.run(10 * SECOND);
+    publish(world, alone, 0..10);
+    world.cut_power_losing_unsynced(alone);
+
+    world.all().for_each(|at| world.boot(at));
+    world.await_whole();
+    assert_eq!(receive(world, 0), Vec::from_iter(0..10));
+}
+
+#[test]
+fn a_start_makes_no_node_a_holder() {
+    let world = &mut five_nodes();
+    let before = stubs(world);
+    world.kill(before[0]);
+    world.boot(before[0]);
+    world.run(10 * SECOND);
+    assert_eq!(stubs(world), before);
+}
+
+#[test]
+fn former_holders_become_stubs_and_go_on_with_the_order_of_their_publishers() {
+    let world = &mut five_nodes();
+    let before = stubs(world);
+    let follower = (1..5).find(|at| !before.contains(at)).unwrap();
+    world.cut_power(follower);
+    world.run(5 * SECOND);
+    publish(world, before[0], 0..10);
+    assert!(stubs(world).len() < 3);
+    world.boot(follower);
+    assert_eq!(receive(world, 0), Vec::from_iter(0..10));
+    world.run(RETIRED);
+    assert_eq!(stubs(world), before);
+
+    publish(world, before[0], 10..20);
+    world.kill(before[1]);
+    world.boot(before[1]);
+    world.cut_power(0);
+    world.run(10 * SECOND);
+    assert_eq!(receive(world, before[0]), Vec::from_iter(10..20));
+}
+
+/// A burst travels in bundles, which end where the properties differ or the bytes are too many. Older nodes take none.
+#[test]
+fn the_follower_has_each_message_of_a_burst() {
+    for follower_level in [FEATURE_LEVEL, 3] {
+        let world = &mut World::start_with(0, &[FEATURE_LEVEL, follower_level], [].into(), Observers::default());
+        world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
+        let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+        let packet = |number: u16| {
+            let width = if number > 60 { 3_000 } else { 0 };
+            let props = [prop::content_type(if number % 20 < 3 { "rare" } else { "usual" })];
+            wire::publish(Version::V5, "orders", format!("{number:0width$}").as_bytes())
+                .props(&props)
+                .qos(1, number)
+                .build()
+        };
+        publisher.send(&(1..=80).flat_map(packet).collect::<Vec<u8>>());
+        (1..=80).for_each(|_| assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0)));
+        world.cut_power(0);
+        world.run(5 * SECOND);
+
+        let mut pump = world.connect(1, persistent(PUMP), &[]);
+        for number in 1..=80_u16 {
+            let Packet::Publish(message) = world.until("a message", |_| pump.next()) else { panic!("no message") };
+            let is_rare = message.props.contains(&prop::content_type("rare"));
+            assert_eq!((message.text().parse(), is_rare), (Ok(number), number % 20 < 3));
+            pump.send(&wire::puback(message.pid.unwrap()));
+        }
+    }
+}
