@@ -5,6 +5,9 @@
 //!
 //! The node itself finds that out, from the first frame of a peer. Until then it [keeps](Generations::is_vouched_by)
 //! its batches, its votes and its generation from that peer, because they may belong to a history that has lost.
+//!
+//! A new node knows nothing of the disk, and its first frame proves nothing. It would pass an old history on to the
+//! nodes that know better, so it has to wait until one of these has answered, or until their lives have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +29,8 @@ pub struct Generations {
     others: BTreeMap<Life, Generation>,
     /// Nodes that have sent this process a frame, and knew of no later generation.
     vouchers: BTreeSet<Life>,
+    /// True once a node has vouched that had seen this disk before.
+    is_recognized: bool,
 }
 
 impl Generations {
@@ -37,7 +42,7 @@ impl Generations {
         earlier.drain(..earlier.len().saturating_sub(STARTS_MAX));
         let others = stored.others.iter().map(|seen| (seen.life, seen.generation)).collect();
         let own = Generation { start, commits: stored.commits };
-        Self { own, is_stored: false, is_untold: false, earlier, others, vouchers: BTreeSet::new() }
+        Self { own, earlier, others, ..Self::default() }
     }
 
     /// Handles the generations in a frame: that of the sender, and that of the local disk as the sender knows it.
@@ -47,6 +52,7 @@ impl Generations {
             return false;
         }
         self.vouchers.insert(from);
+        self.is_recognized |= known.is_some();
         if let Some(theirs) = theirs {
             let seen = self.others.entry(from).or_default();
             *seen = theirs.max(*seen); // links repeat old frames
@@ -86,10 +92,12 @@ impl Generations {
         &self.earlier
     }
 
-    /// Returns true once a node has shown that it knows no later state of the local disk.
+    /// Returns true once a node has shown that it knows no later state of the local disk. If the node knows no state
+    /// at all, the nodes that may know one have to be heard first.
     #[must_use]
     pub fn is_vouched_by(&self, life: Life) -> bool {
-        self.vouchers.contains(&life)
+        let has_heard_all = || self.others.keys().all(|other| self.vouchers.contains(other));
+        self.vouchers.contains(&life) && (self.is_recognized || has_heard_all())
     }
 
     /// Returns the own generation for a frame to a node.
@@ -148,6 +156,24 @@ mod tests {
         assert_eq!(process.own_for(PEER), None);
         process.advance();
         assert_eq!(process.own_for(PEER), Some(Generation { start: 10, commits: 1 }));
+    }
+
+    /// Regression: the only voter started on an old image, and a node that joined carried its directory to the others.
+    #[test]
+    fn a_new_node_vouches_only_after_a_node_that_has_seen_the_disk() {
+        const NEW: Life = 8;
+        let mut first = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
+        first.handle(PEER, Some(Generation { start: 1, commits: 1 }), None);
+        first.advance();
+        let mut second = restart(&first, 20);
+        assert!(second.handle(NEW, None, None));
+        assert!(!second.is_vouched_by(NEW));
+
+        let mut bereft = second.clone();
+        bereft.forget(&[PEER]);
+        assert!(bereft.is_vouched_by(NEW));
+        assert!(second.handle(PEER, None, Some(first.own)));
+        assert!(second.is_vouched_by(NEW));
     }
 
     #[test]
