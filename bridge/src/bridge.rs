@@ -3,7 +3,11 @@
 use std::{
     collections::BTreeMap,
     pin::Pin,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -24,7 +28,7 @@ use tokio::{
 
 use crate::{
     lanes::LaneSpec,
-    limits::ECHOES,
+    limits::{ECHOES, REPLAY_PAUSE, REPLAY_PAUSE_MAX, REPLAY_SMALL_MAX},
     plan::Plan,
     status::{BridgeCounters, Phase},
 };
@@ -33,6 +37,10 @@ use crate::{
 pub(crate) const TABLE: &str = "$bridges";
 
 const CLIENT_ID: &str = "client_id";
+/// Part of the lasting state: true once the bridge has been connected.
+const MET: &str = "met";
+/// Part of the lasting state: the time at which the remote has last lost the session, in seconds since 1970.
+const LOST: &str = "lost";
 
 /// Function that opens a byte stream to a server.
 pub type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
@@ -96,8 +104,22 @@ pub(crate) struct Bridge {
     pub(crate) echoes: Mutex<Recent<u32>>,
     /// True if an operator has asked for the retained messages of the remote.
     pub(crate) wants_replay: AtomicBool,
+    /// True if the remote may have lost the retained messages of this broker.
+    pub(crate) remote_lacks_retained: AtomicBool,
+    /// True if the supervisor has to put all retained messages into the outbox again.
+    pub(crate) wants_copy: AtomicBool,
+    /// Earliest time for that.
+    pub(crate) copy_at: Mutex<Option<Instant>>,
+    /// True if this broker has a further bridge to a broker, by which a message could return or arrive twice.
+    pub(crate) has_sibling: AtomicBool,
     /// Wakes the supervisor.
     changed: Arc<Notify>,
+}
+
+/// Returns the pause after a replay of so many retained messages, in either direction; `None` after a small one.
+pub(crate) fn pause_after(topics: usize) -> Option<Duration> {
+    let pause = REPLAY_PAUSE.saturating_mul(topics.try_into().unwrap_or(u32::MAX));
+    (topics >= REPLAY_SMALL_MAX).then_some(pause.min(REPLAY_PAUSE_MAX))
 }
 
 impl Bridge {
@@ -113,6 +135,10 @@ impl Bridge {
             links: Mutex::default(),
             echoes: Mutex::new(Recent::new(ECHOES.0, ECHOES.1)),
             wants_replay: AtomicBool::new(false),
+            remote_lacks_retained: AtomicBool::new(false),
+            wants_copy: AtomicBool::new(false),
+            copy_at: Mutex::default(),
+            has_sibling: AtomicBool::new(false),
             changed,
         }
     }
@@ -130,6 +156,36 @@ impl Bridge {
     pub(crate) fn share_client_id(&self, plan: &Plan) {
         if self.broker.node().cluster().is_some() && plan.definition.client_id.is_none() {
             self.remember(CLIENT_ID, &Some(self.client_id(plan, 0)));
+        }
+    }
+
+    /// Notes a new connection, and with it whether the remote may lack retained messages of this broker. It may if it
+    /// has lost the session, or if `may_have_gone_back`: mosquitto starts from its last snapshot after a crash, with
+    /// the session and with old values.
+    pub(crate) fn note_session(&self, is_lost: bool, may_have_gone_back: bool) {
+        if !self.recall::<bool>(MET) {
+            return;
+        }
+        self.remote_lacks_retained.fetch_or(is_lost || may_have_gone_back, Ordering::Relaxed);
+        if is_lost {
+            self.remember(LOST, &(self.broker.node().backend().clock().unix_ms() / 1000));
+        }
+    }
+
+    pub(crate) fn note_connection(&self) {
+        self.remember(MET, &true);
+    }
+
+    pub(crate) fn session_lost_unix_s(&self) -> u64 {
+        self.recall(LOST)
+    }
+
+    /// Has the retained messages sent again if the remote may lack them. Call this once the remote's own have arrived,
+    /// so that an old value of this broker does not replace a newer one there.
+    pub(crate) fn restore_remote(&self) {
+        if self.remote_lacks_retained.swap(false, Ordering::Relaxed) {
+            self.wants_copy.store(true, Ordering::Relaxed);
+            self.changed.notify_one();
         }
     }
 

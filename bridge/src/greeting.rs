@@ -3,7 +3,7 @@
 use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use primer_broker::bridging::{BrokerName, VIA};
-use primer_dial::{Link, Server};
+use primer_dial::{Link, Server, deflate, tls};
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
@@ -21,8 +21,9 @@ use crate::{
     bridge::Bridge,
     cloud::{self, Cloud},
     definition::MqttVersion,
+    endpoint::Endpoint,
     limits::{WINDOW_MAX, WINDOW_V3, WINDOW_V5},
-    plan::{Endpoint, Plan, qos_of},
+    plan::{Plan, qos_of},
 };
 
 /// Maximum length of CONNACK, and of a password.
@@ -56,6 +57,8 @@ pub(crate) struct RemoteTerms {
     pub(crate) packet_bytes_max: usize,
     pub(crate) aliases_max: u16,
     pub(crate) keep_alive: Duration,
+    /// True if the bridge compresses its packets.
+    pub(crate) is_compressed: bool,
 }
 
 /// Connection that the remote has accepted.
@@ -80,16 +83,22 @@ pub(crate) struct Caller<'c> {
 enum Rebuff {
     /// The remote has refused the version.
     Version(String),
-    /// The remote has closed the connection without CONNACK, as some brokers do for an unknown version.
+    /// The remote has closed the connection or stays silent, as some brokers do for an unknown version.
     Closed(String),
     Other(String),
 }
 
-/// Opens a stream. Reads the certificates each time, so that renewed ones count.
+/// Opens a stream.
 pub(crate) async fn dial(server: Server) -> Result<Link, String> {
-    let read = primer::system::spawn_blocking(move || primer_dial::tls::config(&server).map(|tls| (server, tls)));
-    let (server, tls) = read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))?;
-    primer_dial::open(&server, tls.as_ref()).await.map_err(|error| in_keys(&error.to_string()))
+    let config = tls_config(&server).await?;
+    primer_dial::open(&server, config.as_ref()).await.map_err(|error| in_keys(&error.to_string()))
+}
+
+/// Reads the certificates, for each connection anew, so that renewed ones count. Returns `None` without TLS.
+pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, String> {
+    let server = server.clone();
+    let read = primer::system::spawn_blocking(move || tls::config(&server));
+    read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))
 }
 
 /// Replaces the options of `primer pub` in an error with the keys of a bridge.
@@ -192,20 +201,29 @@ impl Caller<'_> {
                 if stream.read_buf(&mut input).await.map_err(closed)? == 0 {
                     return Err(closed(std::io::ErrorKind::UnexpectedEof.into()));
                 }
-                if let Some((terms, len)) = self.read_connack(&input, dialect)? {
-                    return Ok((terms, input.split_off(len)));
+                let is_compressed = self.offers_compression(dialect.version) && input[0] == deflate::ACCEPTANCE;
+                let skipped = usize::from(is_compressed);
+                if let Some((terms, len)) = self.read_connack(&input[skipped..], dialect)? {
+                    return Ok((RemoteTerms { is_compressed, ..terms }, input.split_off(skipped + len)));
                 }
             }
         };
         let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_PATIENCE);
         let silent = |_| {
-            Rebuff::Other(format!(
+            Rebuff::Closed(format!(
                 "the remote accepts the connection, and sends no CONNACK in {} s",
                 patience.as_secs()
             ))
         };
         let (terms, rest) = timeout(patience, exchange).await.map_err(silent)??;
+        if terms.is_compressed {
+            stream = Box::new(deflate::Deflating::new(stream));
+        }
         Ok(Opened { stream, rest, terms })
+    }
+
+    fn offers_compression(self, version: Version) -> bool {
+        self.plan.definition.compress && version.is_v5() && self.endpoint.cloud.takes_user_properties
     }
 
     fn keep_alive_s(self) -> u16 {
@@ -232,8 +250,10 @@ impl Caller<'_> {
             Some(Property::ReceiveMaximum(window(plan, version))),
             Some(Property::TopicAliasMaximum(definition.topic_alias_maximum)),
             cloud.takes_user_properties.then_some(Property::UserProperty(VIA, name.as_str())),
+            self.offers_compression(version).then_some(Property::UserProperty(deflate::OFFER.0, deflate::OFFER.1)),
         ];
         properties.extend(all.into_iter().flatten().filter(|_| version.is_v5()));
+        let notify_topic = plan.notify_topic(client_id).filter(|_| has_will && definition.notify_remote);
         let will = |topic| Will {
             qos: QoS::AtLeastOnce,
             retain: definition.retain,
@@ -247,7 +267,7 @@ impl Caller<'_> {
             clean_start: !keeps_session,
             keep_alive: self.keep_alive_s(),
             client_id,
-            will: definition.notify.as_deref().filter(|_| has_will).map(will),
+            will: notify_topic.as_deref().map(will),
             username: username.as_deref(),
             password: password.as_deref().map(str::as_bytes),
             properties: properties.as_properties(),
@@ -321,6 +341,7 @@ impl Caller<'_> {
             packet_bytes_max: definition.max_packet_size.map_or(usize::MAX, |size| size.bytes()).min(packet_bytes_max),
             aliases_max: told.topic_alias_maximum().unwrap_or(0).min(definition.topic_alias_maximum),
             keep_alive: Duration::from_secs(told.server_keep_alive().unwrap_or(self.keep_alive_s()).into()),
+            is_compressed: false,
         })
     }
 }
@@ -362,6 +383,7 @@ impl std::fmt::Display for RemoteTerms {
         let all = [
             (packet_bytes_max < 1 << 28).then(|| format!("packets of {packet_bytes_max} bytes")),
             (!self.retains).then(|| "no retained messages".to_owned()),
+            self.is_compressed.then(|| "compressed".to_owned()),
             self.is_resumed.then(|| "session resumed".to_owned()),
             (!self.name.is_foreign()).then(|| format!("the Primer {}", self.name.as_str())),
             (!self.cloud.name.is_empty()).then(|| format!("limits of {}", self.cloud.name)),

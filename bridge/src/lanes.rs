@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::{
     definition::{Overflow, Size, Time},
     limits::{LIVE_BYTES, OUTBOX_BYTES, PARTS_MAX, REFUSAL_PAUSE, STUB_BYTES},
-    plan::{LIVE, Plan},
+    plan::{LIVE, Plan, RETAINED},
 };
 
 /// Names of the group of one connection, and of the group of several connections, which keeps each topic in order.
@@ -73,6 +73,8 @@ pub(crate) fn prepare(
     let mut routes = Vec::new();
     for route in &plan.out {
         let lane = lane_of(plan.lane_of(route))?;
+        let keeps_state = lane.is_live && plan.is_mqtt();
+        let retained = keeps_state.then(|| lane_of((Some(RETAINED), lane.priority))).transpose()?;
         let mapping = &route.mapping;
         routes.push(OutletRoute {
             filter: mapping.topic.clone(),
@@ -80,6 +82,7 @@ pub(crate) fn prepare(
             queue: lane.queue,
             ttl_ms: mapping.ttl.map(Time::ms),
             is_live_only: lane.is_live,
+            retained_queue: retained.map(|lane| lane.queue),
             is_live_first: mapping.live_first.unwrap_or(plan.definition.live_first),
         });
     }
@@ -118,7 +121,8 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
         let bytes_max = queued.bytes_max.min(LIVE_BYTES);
         return Definition { bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
     }
-    Definition { sync, copies, short, copy_sync, ..queued }
+    let overflow = if lane == Some(RETAINED) { Full::DropOldest } else { queued.overflow };
+    Definition { overflow, sync, copies, short, copy_sync, ..queued }
 }
 
 fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {

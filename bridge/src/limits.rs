@@ -63,13 +63,34 @@ pub(crate) const ECHOES: (usize, u64) = (200_000, 30_000);
 pub(crate) const REPLAY_SILENCE: Duration = Duration::from_secs(2);
 /// Maximum number of topics that are compared in one replay.
 pub(crate) const REPLAY_TOPICS_MAX: usize = 1 << 20;
+/// Number of retained messages from which a replay is large, and a foreign broker may have cut it short.
+pub(crate) const REPLAY_SMALL_MAX: usize = 100;
+/// Number of retained messages at QoS 1 that mosquitto sends without its queue, which may be very short.
+pub(crate) const REPLAY_UNQUEUED_MAX: usize = 20;
+/// Pause before the next replay for each topic of a large one, and the longest pause. A link that comes and goes would
+/// otherwise spend its time and its megabytes on unchanged messages.
+pub(crate) const REPLAY_PAUSE: Duration = Duration::from_millis(60);
+pub(crate) const REPLAY_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Longest time for which one direction of a two-way bridge waits for the backlog of the other direction.
 pub(crate) const PRECEDENCE: Duration = Duration::from_secs(10);
 /// Silence marking the end of the remote's backlog.
 pub(crate) const BACKLOG_SILENCE: Duration = Duration::from_millis(200);
 
-/// Default size of the body of a POST.
+/// Maximum number of messages in one write to a sink.
+pub(crate) const BATCH_MAX: usize = 10_000;
+/// Default number of messages in a POST, and in a write to PostgreSQL or Kafka.
+pub(crate) const BATCH_HTTP: usize = 100;
+pub(crate) const BATCH_BULK: usize = 5_000;
+/// Default size of the body of a POST, and of a write to PostgreSQL or Kafka. Kafka takes 1 MiB by default.
 pub(crate) const BODY_BYTES: usize = 1 << 20;
+/// Bytes that a record of Kafka has beyond its message: the key, the headers and the lengths.
+pub(crate) const RECORD_BYTES: usize = 200;
+/// Time for which the partitions of a topic are known, as `metadata.max.age.ms` in Kafka's own client.
+#[cfg(feature = "kafka")]
+pub(crate) const METADATA_AGE: Duration = Duration::from_secs(300);
+/// Maximum number of Kafka's topics whose partitions are known.
+#[cfg(feature = "kafka")]
+pub(crate) const TOPICS_MAX: usize = 4_096;
 /// Bytes of a response to read, and bytes to show.
 pub(crate) const RESPONSE_BYTES: (usize, usize) = (1 << 20, 200);
 /// Longest wait that Retry-After can ask for.

@@ -3,25 +3,27 @@
 use std::{borrow::Cow, ops::RangeInclusive, sync::OnceLock, time::Duration};
 
 use hyper::header::{HeaderName, HeaderValue};
-use primer_broker::cluster::is_host;
 use primer_core::{
     address::{CONTROL, LOG, QUEUE, STREAM, Target},
     limits::{PRIORITY_DEFAULT, PRIORITY_MAX},
     quantity::time_text,
     text, topic,
 };
-use primer_dial::{Server, Tls, url};
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     cloud::{self, Cloud},
-    definition::{BridgeDefinition, DefinitionError, Mapping, Time, shown_url},
-    limits::{MAPPINGS_MAX, PARTS_MAX, WINDOW_MAX},
+    columns::Table,
+    definition::{BridgeDefinition, DefinitionError, Mapping, Time, require, wrong},
+    endpoint::{Endpoint, Remote},
+    limits::{BATCH_MAX, MAPPINGS_MAX, PARTS_MAX, WINDOW_MAX},
     topic_map::TopicMap,
 };
 
 /// Name of the lane for mappings with QoS 0.
 pub(crate) const LIVE: &str = "live";
+/// Name of the lane for the retained messages of these mappings, which must not crowd acknowledged messages out.
+pub(crate) const RETAINED: &str = "live/retained";
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -32,19 +34,11 @@ pub(crate) struct Plan {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) out: Vec<Route>,
     pub(crate) inward: Vec<Route>,
+    /// Table of a bridge to PostgreSQL.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
+    pub(crate) table: Table,
     /// Routes of earlier definitions, for the messages that were collected under those definitions.
     former: OnceLock<Vec<Route>>,
-}
-
-/// One address of the remote.
-#[derive(Debug)]
-pub(crate) struct Endpoint {
-    /// URL without secrets.
-    pub(crate) shown: String,
-    pub(crate) server: Server,
-    pub(crate) cloud: Cloud,
-    /// Path and query of an HTTP remote; `None` for a broker.
-    pub(crate) http_target: Option<String>,
 }
 
 /// A valid mapping.
@@ -53,16 +47,11 @@ pub(crate) struct Route {
     pub(crate) mapping: Mapping,
     pub(crate) qos: QoS,
     map: TopicMap,
+    /// Map from the topic to the key of a record in Kafka.
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the keys are checked in every build"))]
+    pub(crate) key: TopicMap,
     /// True for a subscription to a queue or a log.
     is_queue: bool,
-}
-
-fn wrong(key: &'static str, why: impl Into<String>) -> DefinitionError {
-    DefinitionError { key, mapping: None, why: why.into() }
-}
-
-fn require(holds: bool, key: &'static str, why: impl Into<String>) -> Result<(), DefinitionError> {
-    if holds { Ok(()) } else { Err(wrong(key, why)) }
 }
 
 fn within(key: &'static str, time: Option<Time>, range: RangeInclusive<Duration>) -> Result<(), DefinitionError> {
@@ -95,8 +84,10 @@ impl Plan {
         let endpoints = addresses.iter().map(|one| Endpoint::new(one, &definition)).collect::<Result<_, _>>()?;
         let out = routes("out", &definition.out)?;
         let inward = routes("in", &definition.inward)?;
-        let plan = Self { definition, endpoints, out, inward, former: OnceLock::new() };
+        let table = Table::new(&definition)?;
+        let plan = Self { definition, endpoints, out, inward, table, former: OnceLock::new() };
         plan.check_lanes()?;
+        plan.check_kind()?;
         plan.endpoints.iter().try_for_each(|endpoint| plan.check_remote(endpoint))?;
         Ok(plan)
     }
@@ -108,14 +99,25 @@ impl Plan {
         self.out.iter().chain(former).map(|route| route.mapping.clone()).collect()
     }
 
-    pub(crate) fn is_http(&self) -> bool {
-        self.endpoints.first().is_some_and(|first| first.http_target.is_some())
+    /// Returns the first remote. All addresses are of its kind.
+    pub(crate) fn remote(&self) -> &Remote {
+        &self.endpoints[0].remote
     }
 
-    /// Returns true if the remote has to keep a session: for the messages to receive, or for exchanges at QoS 2.
+    pub(crate) fn is_mqtt(&self) -> bool {
+        matches!(self.remote(), Remote::Broker)
+    }
+
+    /// Returns true if the remote has to keep a session. The first connection has one for the messages to receive, and
+    /// because a lost session shows that the remote may have lost the retained messages. The others need one for QoS 2.
     pub(crate) fn keeps_session(&self, is_first: bool) -> bool {
-        let has_state = is_first && !self.inward.is_empty() || self.out.iter().any(|one| one.qos == QoS::ExactlyOnce);
+        let has_state = is_first || self.out.iter().any(|one| one.qos == QoS::ExactlyOnce);
         has_state && !self.definition.session_expiry.0.is_zero()
+    }
+
+    /// Returns the topic for the state of the bridge.
+    pub(crate) fn notify_topic(&self, client_id: &str) -> Option<String> {
+        Some(self.definition.notify.as_ref()?.replace("%c", &client_id.replace(['+', '#'], "_")))
     }
 
     /// Returns true if an open connection can go on under the other plan.
@@ -150,7 +152,7 @@ impl Plan {
         remote.starts_with('$') && self.route_out(name).is_some_and(|route| route.map.is_escape(remote))
     }
 
-    fn route_out(&self, name: &str) -> Option<&Route> {
+    pub(crate) fn route_out(&self, name: &str) -> Option<&Route> {
         self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name))
     }
 
@@ -200,11 +202,30 @@ impl Plan {
         Ok(())
     }
 
-    fn check_remote(&self, Endpoint { cloud, http_target, .. }: &Endpoint) -> Result<(), DefinitionError> {
+    /// Refuses the keys that have no meaning for this kind of remote.
+    fn check_kind(&self) -> Result<(), DefinitionError> {
+        let definition = &self.definition;
+        let kind = self.remote().kind();
+        let is_uniform = self.endpoints.iter().all(|one| one.remote.kind() == kind);
+        require(is_uniform, "address", "all addresses are brokers, or all are HTTP, PostgreSQL or Kafka")?;
+        require(self.is_mqtt() || self.inward.is_empty(), "in", format!("a bridge to {kind} only sends"))?;
+        let is_postgres = matches!(self.remote(), Remote::Postgres(_));
+        let is_kafka = matches!(self.remote(), Remote::Kafka { .. });
+        let has_keys = definition.out.iter().any(|one| one.key.is_some());
+        require(is_postgres || definition.table.is_none(), "table", "it is for an address postgres://")?;
+        require(is_postgres || definition.columns.is_empty(), "columns", "they are for an address postgres://")?;
+        require(is_kafka || definition.sasl.is_none(), "sasl", "it is for an address kafka://")?;
+        require(is_kafka || !has_keys, "out", "`key` is for an address kafka://")?;
+        require(!is_kafka || definition.proxy.is_none(), "proxy", "a bridge to Kafka connects directly")?;
+        require(!is_kafka || definition.bind.is_none(), "bind", "a bridge to Kafka leaves the address to the system")?;
+        require(definition.sasl.is_none() || definition.username.is_some(), "sasl", "it needs a `username`")?;
+        let why = "connections share the messages by topic, and would mix the order of a `key`: leave it at 1";
+        require(!has_keys || definition.connections == 1, "connections", why)
+    }
+
+    fn check_remote(&self, Endpoint { cloud, .. }: &Endpoint) -> Result<(), DefinitionError> {
         let definition = &self.definition;
         let name = cloud.name;
-        require(http_target.is_some() == self.is_http(), "address", "all addresses are brokers, or all are HTTP")?;
-        require(!self.is_http() || self.inward.is_empty(), "in", "a bridge to HTTP only sends")?;
         let why = format!("{name} takes {} filters", cloud.filters_max.1);
         require(self.inward.len() <= cloud.filters_max.1, "in", why)?;
         let fits = definition.client_id.as_ref().is_none_or(|id| id.len() <= cloud.client_id_bytes_max);
@@ -243,7 +264,8 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     let window = definition.receive_maximum.map(u64::from);
     require(window.is_none_or(|window| window > 0), "receive_maximum", format!("it is 1 to {WINDOW_MAX}"))?;
     require((1..=PARTS_MAX).contains(&definition.connections), "connections", format!("it is 1 to {PARTS_MAX}"))?;
-    require((1..=10_000).contains(&definition.batch), "batch", "it is 1 to 10,000")?;
+    let is_batch = definition.batch.is_none_or(|count| (1..=BATCH_MAX).contains(&count));
+    require(is_batch, "batch", format!("it is 1 to {BATCH_MAX}"))?;
     for (key, value) in [
         ("rate_bytes", definition.rate_bytes.map(|size| size.0)),
         ("max_packet_size", definition.max_packet_size.map(|size| size.0)),
@@ -278,83 +300,6 @@ fn check_texts(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-impl Endpoint {
-    fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
-        let shown = shown_url(address);
-        let fault = |why: &str| wrong("address", format!("{shown}: {why}"));
-        let has_tls_files = definition.cafile.is_some() || definition.capath.is_some() || definition.certfile.is_some();
-        let url = parse_url(address).map_err(|why| fault(&why))?;
-        let (is_tls, port) = match url.scheme.as_str() {
-            "mqtt" | "tcp" => (false, 1883),
-            "mqtts" | "ssl" => (true, 8883),
-            "ws" | "http" => (false, 80),
-            "wss" | "https" => (true, 443),
-            _ => return Err(fault("the schemes are mqtt, mqtts, ws, wss, http and https")),
-        };
-        if url.username.is_some() {
-            return Err(fault("give the login with `username` and `password`"));
-        } else if has_tls_files && !is_tls {
-            return Err(fault("the bridge has certificates, and this scheme has no TLS: write mqtts, wss or https"));
-        } else if !url.host.contains(':') && !is_host(&url.host) {
-            return Err(fault("it names no valid host"));
-        }
-        let is_http = url.scheme.starts_with("http");
-        let port = url.port.unwrap_or(port);
-        let cloud = if is_http { Cloud::NONE } else { Cloud::of(&url.host) };
-        let path = url.path.map(|path| format!("/{path}"));
-        if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {
-            return Err(fault("its path has characters that need percent-encoding"));
-        }
-        let websocket = url.scheme.starts_with("ws");
-        let alpn = (cloud == Cloud::AWS && port == 443 && !websocket).then(|| "x-amzn-mqtt-ca".to_owned());
-        let hub_path = (cloud == Cloud::IOT_HUB).then(|| "/$iothub/websocket".to_owned());
-        let server = Server {
-            host: Some(url.host),
-            port: Some(port),
-            bind: definition.bind,
-            websocket,
-            websocket_path: path.clone().or(hub_path),
-            proxy: definition.proxy.as_deref().map(proxy).transpose()?,
-            tls: Tls { is_off: !is_tls, alpn: definition.alpn.clone().or(alpn), ..tls(definition)? },
-            patience: Some((definition.ack_timeout.0 / 3).max(Duration::from_secs(2))),
-            dead_after: definition.dead_after.map(|time| time.0),
-            unix: None,
-        };
-        Ok(Self { shown, server, cloud, http_target: is_http.then(|| path.unwrap_or_else(|| "/".to_owned())) })
-    }
-}
-
-/// Parses a URL. The error never quotes a password.
-fn parse_url(text: &str) -> Result<url::Url, String> {
-    let advice = "it is no valid URL; percent-encode /, ? and @ in a password";
-    url::parse(text).map_err(|why| if text.contains('@') { advice.to_owned() } else { why })
-}
-
-fn proxy(text: &str) -> Result<url::Url, DefinitionError> {
-    let url = parse_url(text).map_err(|why| wrong("proxy", why))?;
-    require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "the schemes are http and socks5h")?;
-    Ok(url)
-}
-
-fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
-    let version = match definition.tls_version.as_deref().map(|text| text.trim_start_matches("tlsv")) {
-        None | Some("1.2") => None,
-        Some("1.3") => Some(13),
-        Some(_) => return Err(wrong("tls_version", "it is \"1.2\" or \"1.3\"")),
-    };
-    Ok(Tls {
-        cafile: definition.cafile.clone(),
-        capath: definition.capath.clone(),
-        os_certs: definition.tls_use_os_certs || definition.cafile.is_none() && definition.capath.is_none(),
-        cert: definition.certfile.clone(),
-        key: definition.keyfile.clone(),
-        insecure: definition.insecure,
-        version,
-        ciphers: definition.ciphers.clone(),
-        ..Tls::default()
-    })
-}
-
 fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, DefinitionError> {
     require(mappings.len() <= MAPPINGS_MAX, key, format!("a bridge has {MAPPINGS_MAX} of these at most"))?;
     let route =
@@ -385,6 +330,7 @@ impl Route {
                 !is_out && (local.starts_with(CONTROL) || Target::parse(local, u32::MAX).is_err()),
                 "a bridge cannot publish to this topic",
             ),
+            (!is_out && mapping.key.is_some(), "`key` is for `out`"),
             (mapping.qos > Some(2), "qos is 0, 1 or 2"),
             (mapping.qos == Some(0) && lane.is_some(), "with qos = 0 nothing waits in a lane"),
             (
@@ -402,7 +348,15 @@ impl Route {
         }
         // Messages of a queue or a log are mapped by the topics to which they were published.
         let map = TopicMap::new(if is_queue { "#" } else { filter }, to.as_deref())?;
-        Ok(Self { mapping: mapping.clone(), qos: qos_of(mapping.qos.unwrap_or(1)), map, is_queue })
+        let key = TopicMap::new(filter, mapping.key.as_deref())?;
+        Ok(Self { mapping: mapping.clone(), qos: qos_of(mapping.qos.unwrap_or(1)), map, key, is_queue })
+    }
+
+    /// Returns a local filter that covers the results, if the route copies retained messages to plain topics. A queue
+    /// must not get a retained message again at each connect, and a shared subscription brings none.
+    pub(crate) fn mirrored(&self) -> Option<&str> {
+        let is_plain = !self.is_queue && unshared(&self.mapping.topic) == self.mapping.topic;
+        Some(self.map.results()).filter(|results| is_plain && !results.starts_with('$'))
     }
 
     fn takes(&self, name: &str) -> bool {

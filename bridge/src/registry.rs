@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -186,6 +186,10 @@ impl Registry {
             }
         }
         if has_changed {
+            let brokers = state.running.values().filter(|one| one.supervisor.orders().plan.is_mqtt()).count();
+            for one in state.running.values() {
+                one.supervisor.bridge.has_sibling.store(brokers > 1, Ordering::Relaxed);
+            }
             self.around
                 .broker
                 .set_outlets(state.running.values().map(|one| Arc::clone(&one.supervisor.outlet)).collect());
@@ -193,7 +197,9 @@ impl Registry {
         for one in state.running.values_mut() {
             one.supervisor.tick(self.around.seed);
             one.report.tick(&one.supervisor);
-            if !one.supervisor.is_in_charge() {
+            if one.supervisor.is_in_charge() {
+                one.report.notify(&one.supervisor, one.supervisor.presence.is_connected);
+            } else {
                 one.report.forget_published();
             }
         }
@@ -272,6 +278,7 @@ impl Registry {
     /// Ends a bridge for good. Queues with messages stay.
     fn retire(&self, name: &str, Running { mut supervisor, mut report, .. }: Running) {
         tracing::info!("Bridge {name}: removed");
+        report.notify(&supervisor, false);
         report.publish(&self.around.broker, None);
         let tasks = supervisor.end(Wish::Remove);
         let lanes = supervisor.orders().lanes;

@@ -48,6 +48,8 @@ pub(crate) struct Report {
     /// Retained messages below `$SYS`, by topic.
     published: BTreeMap<String, String>,
     published_at: Instant,
+    /// Topic of `notify`, with the state that was last published there.
+    notified: Option<(String, bool)>,
 }
 
 impl Report {
@@ -55,7 +57,7 @@ impl Report {
         let now = Instant::now();
         let rates = BTreeMap::new();
         let published = BTreeMap::new();
-        Self { rates, sampled_at: now, connection: (false, now), published, published_at: now }
+        Self { rates, sampled_at: now, connection: (false, now), published, published_at: now, notified: None }
     }
 
     pub(crate) fn tick(&mut self, supervisor: &Supervisor) {
@@ -180,11 +182,9 @@ impl Report {
                 ("oldest", Some((status.oldest_ms.unwrap_or(0) / 1000).to_string())),
             ];
             // mosquitto has the client identifier in the topic, and people look for the name.
-            let names = [status.client_id.replace(['+', '#'], "_"), status.name.clone()];
+            let names = [&status.client_id, &status.name];
             let values = values.into_iter().filter_map(|(key, value)| Some((key, value?)));
-            values.flat_map(move |(key, value)| {
-                names.clone().map(|name| (format!("$SYS/broker/connection/{name}/{key}"), value.clone()))
-            })
+            values.flat_map(move |(key, value)| names.map(|name| (state_topic(name, key), value.clone())))
         });
         let before = std::mem::replace(&mut self.published, all.collect());
         before
@@ -197,10 +197,31 @@ impl Report {
         self.published_at = Instant::now();
     }
 
-    /// Leaves the topics below `$SYS` to another node.
+    /// Publishes a change of the state at this broker, under the topic of `notify`.
+    pub(crate) fn notify(&mut self, supervisor: &Supervisor, is_connected: bool) {
+        let bridge = &supervisor.bridge;
+        let plan = supervisor.orders().plan;
+        let client_id = bridge.client_id(&plan, 0);
+        let is_usual = |topic: &String| *topic == state_topic(&client_id, "state"); // `publish` has that one
+        let now = plan.notify_topic(&client_id).filter(|topic| !is_usual(topic)).map(|topic| (topic, is_connected));
+        if now == self.notified {
+            return;
+        }
+        if let Some((topic, _)) = &now {
+            bridge.broker.retain_as(&bridge.identity, topic, if is_connected { "1" } else { "0" });
+        }
+        self.notified = now;
+    }
+
+    /// Leaves the topics with the state to another node.
     pub(crate) fn forget_published(&mut self) {
+        self.notified = None;
         self.published.clear();
     }
+}
+
+fn state_topic(name: &str, key: &str) -> String {
+    format!("$SYS/broker/connection/{}/{key}", name.replace(['+', '#'], "_"))
 }
 
 /// Returns the mappings that the ACL keeps from working.

@@ -11,12 +11,12 @@ use tokio::{
 use crate::{
     bridge::{Bridge, LinkState, Orders, Wish},
     greeting::{Caller, Dialect, Opened},
-    http::Poster,
     lanes,
     limits::{DRAIN, FAILBACK},
     link::{Closing, Link, Memory},
     plan::Plan,
     redial::{Redial, Setback},
+    sink::Batcher,
     status::Phase,
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct Runner {
     dialects: Vec<Option<Dialect>>,
     /// Interval of the probes of the first address.
     failback: Duration,
-    /// [Slowness](Poster::slowness) of an HTTP remote.
+    /// [Slowness](Batcher::slowness) of a sink.
     slowness: u32,
 }
 
@@ -93,8 +93,8 @@ impl Runner {
             state.retry_at = None;
             state.address.clone_from(&endpoint.shown);
         });
-        if plan.is_http() {
-            return self.post(plan).await;
+        if !plan.is_mqtt() {
+            return self.write_batches(plan).await;
         }
         bridge.share_client_id(plan);
         let client_id = bridge.client_id(plan, self.index);
@@ -181,28 +181,28 @@ impl Runner {
         (end.filter(|_| !is_closing), first)
     }
 
-    /// Sends to an HTTP remote until a request fails.
-    async fn post(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
+    /// Sends to a sink until a write fails.
+    async fn write_batches(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
-        let mut poster = Poster::new(&bridge, self.index, &self.orders, self.redial.address, self.slowness);
+        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.slowness);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
-                    Change::Minor(_) => poster.follow(&self.orders),
-                    Change::Close(closing) => break poster.finish(closing).await,
+                    Change::Minor(_) => batcher.follow(&self.orders),
+                    Change::Close(closing) => break batcher.finish(closing).await,
                 },
-                failure = poster.run() => break Err(failure),
+                failure = batcher.run() => break Err(failure),
                 () = sleep_until(begun + 4 * FAILBACK.0), if is_stand_in => {
-                    self.redial.reset(); // a request is the only probe that HTTP has
-                    break poster.finish(Closing::soon()).await;
+                    self.redial.reset(); // a write is the only probe that a sink has
+                    break batcher.finish(Closing::soon()).await;
                 }
             }
         };
-        self.slowness = poster.slowness;
-        let setback = if poster.has_progress() { Setback::Interrupted } else { Setback::Failed };
+        self.slowness = batcher.slowness;
+        let setback = if batcher.has_progress() { Setback::Interrupted } else { Setback::Failed };
         result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, setback, least))
     }
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 
 use crate::{
-    bridge::{Bridge, Dialer, Orders, Wish},
+    bridge::{Bridge, Dialer, Orders, Wish, pause_after},
+    endpoint::Remote,
     lanes,
     limits::{HEAL_RETRIES, LANE_GRACE},
     plan::Plan,
@@ -172,8 +173,8 @@ impl Supervisor {
         if wish != before {
             self.bridge.orders.send_modify(|orders| orders.wish = wish);
         }
-        if !plan.is_http() {
-            self.retry_after_heal(); // an HTTP remote has no session, and may have asked for the pause
+        if plan.is_mqtt() {
+            self.retry_after_heal(); // a sink has no session, and may have asked for the pause
         }
         for index in 0..plan.definition.connections {
             let start = || tokio::spawn(Runner::new(&self.bridge, index, seed).run());
@@ -264,20 +265,29 @@ impl Supervisor {
         peers.iter().any(|peer| peer.link.is_some() && Some(&peer.member.name) == self.presence.node.as_ref())
     }
 
-    /// Puts the retained messages of each new mapping into the outbox, once.
+    /// Puts the retained messages of each new mapping into the outbox, and those of all mappings when a link asks.
     fn sync_new_mappings(&mut self) {
-        if self.is_synced || self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
+        if self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
+        let has_rested = self.bridge.copy_at.lock().is_none_or(|at| at <= Instant::now());
+        if has_rested && self.bridge.wants_copy.swap(false, Ordering::Relaxed) {
+            self.bridge.remember(SYNCED, &BTreeSet::<String>::new());
+            self.is_synced = false;
+        }
         let plan = self.orders().plan;
+        // A table or a log has each publish once, and a retained message is no new one.
+        let takes_state = matches!(plan.remote(), Remote::Broker | Remote::Http { .. });
+        if self.is_synced || !takes_state {
+            return;
+        }
         let known = self.bridge.recall::<BTreeSet<String>>(SYNCED);
         let mappings = plan
             .out
             .iter()
             .map(|route| format!("{} {}", route.mapping.topic, route.mapping.to.as_deref().unwrap_or_default()));
-        // A lane for QoS 0 takes nothing before the bridge is connected.
-        let can_take =
-            |route: &OutletRoute| !route.is_live_only || self.bridge.outlet.is_connected.load(Ordering::Relaxed);
+        let is_connected = self.bridge.outlet.is_connected.load(Ordering::Relaxed);
+        let can_take = |route: &OutletRoute| is_connected || route.lasting_queue(true).is_some();
         let all: Vec<(String, &OutletRoute)> = mappings.zip(&self.outlet.routes).collect();
         let is_new = |(name, route): &(String, &OutletRoute)| {
             !known.contains(name) && self.bridge.broker.may_have_retained(&route.filter)
@@ -294,7 +304,8 @@ impl Supervisor {
         let bridge = Arc::clone(&self.bridge);
         let outlet = Arc::clone(&self.outlet);
         self.syncing = Some(tokio::spawn(async move {
-            if copy_retained(&bridge, &outlet, new).await.is_some() {
+            if let Some(count) = copy_retained(&bridge, &outlet, new).await {
+                *bridge.copy_at.lock() = pause_after(count).map(|pause| Instant::now() + pause);
                 bridge.remember(SYNCED, &done);
             }
         }));

@@ -58,6 +58,11 @@ impl TopicMap {
         Ok(Self { filter: filter.to_owned(), to: Some(levels), results })
     }
 
+    /// Returns a filter that matches all results, and possibly more.
+    pub(crate) fn results(&self) -> &str {
+        &self.results
+    }
+
     pub(crate) fn matches(&self, name: &str) -> bool {
         topic::matches(&self.filter, name)
     }

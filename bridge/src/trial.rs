@@ -1,15 +1,20 @@
 //! Trial connection to each address of a bridge, with a sentence for each step. Disturbs neither the bridge's link nor
 //! its session.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use primer_dial::Server;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
     bridge::Bridge,
+    endpoint::Remote,
     greeting::{self, Caller},
-    plan::{Endpoint, Plan},
+    plan::Plan,
+    sink::Target,
     status::{Phase, TrialStep},
 };
 
@@ -19,10 +24,10 @@ const PATIENCE: Duration = Duration::from_secs(24);
 pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     let plan = bridge.orders.borrow().plan.clone();
     let mut steps = Vec::new();
-    for endpoint in &plan.endpoints {
+    for (address, endpoint) in plan.endpoints.iter().enumerate() {
         let mut texts = Vec::new();
         let until = Instant::now() + PATIENCE / plan.endpoints.len() as u32;
-        let tried = timeout_at(until, try_one(bridge, &plan, endpoint, &mut texts)).await;
+        let tried = timeout_at(until, try_one(bridge, &plan, address, &mut texts)).await;
         let fault = tried.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
         let all = texts.into_iter().map(|text| (true, text)).chain(fault.map(|text| (false, text)));
         steps.extend(all.map(|(is_fine, text)| TrialStep { address: endpoint.shown.clone(), is_fine, text }));
@@ -30,7 +35,8 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     steps
 }
 
-async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut Vec<String>) -> Result<(), String> {
+async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut Vec<String>) -> Result<(), String> {
+    let endpoint = &plan.endpoints[address];
     if greeting::password(plan).await?.is_some() {
         steps.push("the password is at hand".to_owned());
     }
@@ -45,7 +51,8 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
                 "the name is known, and the port answers"
             },
         )),
-        whole.is_tls().then(|| {
+        // PostgreSQL begins TLS inside its own protocol.
+        (whole.is_tls() && !matches!(endpoint.remote, Remote::Postgres(_))).then(|| {
             (Server { websocket: false, ..whole.clone() }, "TLS works, and the remote's certificate is trusted")
         }),
         whole.websocket.then(|| (whole.clone(), "the remote speaks WebSocket")),
@@ -55,9 +62,19 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
         (bridge.dialer)(server).await?;
         steps.push(format!("{text} ({} ms)", begun.elapsed().as_millis()));
     }
-    if plan.is_http() {
-        return Ok(());
-    }
+    let text = match endpoint.remote {
+        Remote::Broker => return try_broker(bridge, plan, address, steps).await,
+        Remote::Http { .. } => return Ok(()),
+        Remote::Postgres(_) => "the database accepts the login, and the table takes rows",
+        Remote::Kafka { .. } => "Kafka accepts the connection, and names its brokers",
+    };
+    Target { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: PATIENCE }.open().await?;
+    steps.push(text.to_owned());
+    Ok(())
+}
+
+async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Vec<String>) -> Result<(), String> {
+    let endpoint = &plan.endpoints[address];
     let live = bridge
         .links
         .lock()
@@ -70,6 +87,7 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
         || primer_broker::restored::holds_bridge(bridge.broker.node(), &bridge.name);
     let (client_id, keeps_session) =
         if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
+    let problems: Vec<String> = live.iter().flat_map(|link| link.problems.values().cloned()).collect();
     steps.push(match live {
         Some(link) => format!("the bridge is connected: {}", link.terms),
         None => {
@@ -77,11 +95,15 @@ async fn try_one(bridge: &Bridge, plan: &Plan, endpoint: &Endpoint, steps: &mut 
                 .connect(None)
                 .await?;
             let text = format!("the remote accepts {client_id:?}: {}", opened.terms);
+            if keeps_session {
+                // The bridge's own connection will find this session.
+                bridge.note_session(!opened.terms.is_resumed, false);
+            }
             opened.leave().await;
             text
         }
     });
     let rate = plan.definition.rate.or(endpoint.cloud.rate);
     steps.extend(rate.map(|rate| format!("the bridge sends {rate} messages a second at most")));
-    Ok(())
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }

@@ -65,15 +65,23 @@ fn listeners_and_who_they_let_in_are_taken_over() {
             "allow_anonymous true\nlistener 1883",
             "[access]\nallow_anonymous = true\n[listeners.tcp.1883]\nbind = \":1883\"",
         ),
-        ("listener 1883\npassword_file /p", "[access]\npassword_file = \"/p\"\n[listeners.tcp.1883]\nbind = \":1883\""),
-        ("listener 1883", "[access]\nallow_anonymous = false\n[listeners.tcp.1883]\nbind = \":1883\""),
+        (
+            "listener 1883\npassword_file /p",
+            "[access]\nallow_anonymous = false\npassword_file = \"/p\"\n[listeners.tcp.1883]\nbind = \":1883\"",
+        ),
+        ("listener 1883", "[access]\nallow_anonymous = false\n[listeners.tcp.1883]\nenabled = false\nbind = \":1883\""),
+        (
+            "allow_anonymous true\nport 1\nlistener 2\nbind_address 127.0.0.1",
+            "[access]\nallow_anonymous = true\n[listeners.tcp.default]\nbind = \"127.0.0.1:1\"\n\
+             [listeners.tcp.2]\nbind = \":2\"",
+        ),
         (
             "allow_anonymous true\nport 1884\nbind_address 127.0.0.1\nmax_connections 9",
             "[access]\nallow_anonymous = true\n[listeners.tcp.default]\nbind = \"127.0.0.1:1884\"\nmax_connections = 9",
         ),
         (
             "password_file /p\nlistener 1883\nuse_username_as_clientid true",
-            "[access]\npassword_file = \"/p\"\n[listeners.tcp.1883]\nbind = \":1883\"\n\
+            "[access]\nallow_anonymous = false\npassword_file = \"/p\"\n[listeners.tcp.1883]\nbind = \":1883\"\n\
              use_username_as_clientid = true",
         ),
         (
@@ -103,17 +111,16 @@ fn listeners_and_who_they_let_in_are_taken_over() {
              require_certificate true\nuse_identity_as_username true\ntls_version tlsv1.3",
             "[access]\nallow_anonymous = false\n[listeners.ssl.8883]\nbind = \":8883\"\ncertfile = \"/c\"\n\
              keyfile = \"/k\"\n\
-             cafile = \"/ca\"\ncrlfile = \"/crl\"\nrequire_certificate = true\nuse_identity_as_username = true\n\
-             tls_version = \"1.3\"",
+             cafile = \"/ca\"\ncrlfile = \"/crl\"\nuse_identity_as_username = true\ntls_version = \"1.3\"\n\
+             require_certificate = true",
         ),
         (
             "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\n\
              listener 8084\nprotocol websockets\n\
              certfile /c\nkeyfile /k\nallow_anonymous false\npassword_file /p",
-            "[access]\npassword_file = \"/p\"\n[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"\n\
-             allow_anonymous = true\n\
-             [listeners.wss.8084]\nbind = \":8084\"\npath = \"*\"\n\
-             certfile = \"/c\"\nkeyfile = \"/k\"\nallow_anonymous = false",
+            "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"\nown_access = true\nallow_anonymous = true\n\
+             [listeners.wss.8084]\nbind = \":8084\"\npath = \"*\"\ncertfile = \"/c\"\nkeyfile = \"/k\"\n\
+             password_file = \"/p\"\nown_access = true\nallow_anonymous = false",
         ),
     ]);
 }
@@ -122,25 +129,21 @@ fn listeners_and_who_they_let_in_are_taken_over() {
 fn what_has_no_counterpart_is_noted_with_its_line() {
     for (text, note) in [
         ("\nautosave_interval 60", "m.conf:2: autosave_interval: Primer writes each message"),
-        ("plugin /usr/lib/x.so\nplugin_opt_password secret", "m.conf:2: plugin_opt_password: plugins"),
+        ("plugin /usr/lib/x.so\nplugin_opt_password secret", "m.conf:1: plugin: Primer cannot load"),
         ("upgrade_outgoing_qos true", "m.conf:1: upgrade_outgoing_qos: messages are delivered at the lower"),
         ("log_dest file /var/log/m.log", "m.conf:1: log_dest: the log goes to stderr"),
         ("log_type warning", "m.conf:1: log_type: clients that are refused, and where"),
         ("persistence true", "m.conf:1: persistence: what mosquitto.db has is not taken over"),
-        ("listener 1883", "m.conf:1: allow_anonymous: mosquitto lets nobody in"),
+        ("listener 1883", "m.conf:1: listener: mosquitto 2 lets nobody in"),
         ("listener 1883 eth0.example", "m.conf:1: listener: `eth0.example` is no IP address; the listener is left out"),
         ("listener 1883\nmount_point a/", "m.conf:2: mount_point: topics cannot be moved"),
         ("listener 8883\ncafile /ca", "m.conf:2: cafile: the listener has no certificate and key"),
-        ("listener 8883\ncapath /ca", "m.conf:2: capath: a folder of authorities is not read"),
+        ("listener 8883\ncapath /ca", "m.conf:2: capath: no client has to show a certificate"),
         ("listener 80\nprotocol http_api", "m.conf:2: protocol: a listener that speaks http_api is not there"),
         ("listener 1883\nenable_proxy_protocol 2", "m.conf:2: enable_proxy_protocol: name your proxies"),
         ("listener 1\nlistener 2\nmax_qos 1", "m.conf:3: max_qos: mqtt.max_qos is for all listeners"),
         ("listener 8883\ncertfile c\nkeyfile /k", "m.conf:2: certfile: a relative path is taken from the folder"),
         ("listener 8883\ncertfile /c\nkeyfile /k\ntls_version tlsv1.1", "m.conf:4: tls_version: TLS 1.2 is the oldest"),
-        (
-            "per_listener_settings true\nlistener 1\npassword_file /a\nlistener 2\npassword_file /b",
-            "m.conf:5: password_file: one file is for all listeners, and it is another one",
-        ),
         ("max_queued_messages 100", "mosquitto drops the newest message, Primer the oldest"),
     ] {
         let notes = imported(text).1;
@@ -205,34 +208,57 @@ fn what_would_be_less_safe_is_off() {
         let tells_tls = text.contains("psk_") || text.contains("certfile") || text.contains("keyfile");
         assert!(!tells_tls || !toml.contains("listeners.tcp") && !toml.contains("listeners.ws."), "{toml}");
     }
-    let (toml, _) = imported("per_listener_settings true\nlistener 1\nacl_file /a\nlistener 2\nacl_file /b");
-    assert!(toml.contains("[listeners.tcp.1]\nbind") && toml.contains("[listeners.tcp.2]\nenabled = false"), "{toml}");
     for text in [
         format!("{TLS}capath /x"),
         format!("{TLS}psk_hint x\ntls_keyform pem"),
         "psk_file /p\nlistener 1883\nuse_identity_as_username false".to_owned(),
         "listener 1883 127.0.0.1\nbind_interface lo\nuse_username_as_clientid false".to_owned(),
     ] {
-        let (toml, _) = imported(&text);
+        let (toml, _) = imported(&format!("allow_anonymous true\n{text}"));
         assert!(!toml.contains("enabled"), "{text}\n{toml}");
     }
 }
 
 #[test]
-fn a_plugin_that_is_lost_lets_nobody_in() {
-    for plugin in ["auth_plugin /x.so", "plugin /x.so", "global_plugin /x.so", "plugin_load a /x.so"] {
+fn the_listeners_of_an_unknown_plugin_are_off() {
+    for plugin in ["auth_plugin /x.so", "plugin /x.so", "global_plugin /x.so"] {
         for rest in ["", "\nallow_anonymous true\nlistener 1883", "\npassword_file /p\nlistener 1883"] {
             let (toml, notes) = imported(&format!("{plugin}{rest}"));
-            assert!(toml.contains("[access]\nallow_anonymous = false"), "{plugin}{rest}: {toml}");
-            assert!(notes.contains("allow_anonymous: it is false, as a plugin decided who is let in"), "{notes}");
+            assert_eq!(toml.matches("]\nenabled = false").count(), toml.matches("[listeners.").count(), "{toml}");
+            assert!(toml.contains("[listeners.") && notes.contains("its listeners are off"), "{toml}\n{notes}");
         }
     }
-    let (toml, _) = imported("per_listener_settings true\nlistener 1883\nallow_anonymous true\nplugin /x.so");
-    assert!(!toml.contains("true"), "{toml}");
+    let each = "listener 1\nallow_anonymous true\nplugin /x.so\nlistener 2\nallow_anonymous true";
+    let (toml, _) = imported(&format!("per_listener_settings true\n{each}"));
+    assert!(toml.contains("[listeners.tcp.1]\nenabled = false") && toml.contains("[listeners.tcp.2]\nbind"), "{toml}");
+}
+
+/// Regression: both imports let anonymous clients in, which mosquitto refuses.
+#[test]
+fn included_files_have_the_order_and_the_listeners_that_they_have_in_mosquitto() {
+    let with = |main: &str, files: [(&str, &str); 2]| {
+        let machine = Imagined::default().folder("/d").file("/p", "").file("m.conf", &format!("{main}include_dir /d"));
+        let machine = files.iter().fold(machine, |machine, (name, text)| machine.file(name, text));
+        import(Path::new("m.conf"), &machine).unwrap()
+    };
+    let secure = ("/d/Security.conf", "allow_anonymous false\npassword_file /p");
+    let imported = with("", [("/d/default.conf", "listener 1\nallow_anonymous true"), secure]);
+    assert!(imported.toml.contains("allow_anonymous = false") && !imported.differs(), "{}", imported.toml);
+    let files = [("/d/a.conf", "listener 1\npassword_file /p"), ("/d/b.conf", "allow_anonymous true")];
+    let imported = with("per_listener_settings true\n", files);
+    assert!(!imported.toml.contains("allow_anonymous = true") && imported.differs(), "{}", imported.toml);
 }
 
 #[test]
-fn what_is_lost_comes_first() {
+fn go_auth_with_a_service_for_logins_becomes_the_hook() {
+    let options = "backends http\nhttp_register user\nhttp_host auth\nhttp_port 81\nhttp_getuser_uri /user";
+    let options: String = options.lines().flat_map(|line| ["\nauth_opt_", line]).collect();
+    let (toml, _) = imported(&format!("listener 1\nauth_plugin /go-auth.so{options}"));
+    assert!(toml.contains("url = \"http://auth:81/user\"") && !toml.contains("enabled"), "{toml}");
+}
+
+#[test]
+fn what_behaves_differently_comes_first() {
     let text = "autosave_interval 1\nmax_queued_messages 0\nlog_dest syslog\nconnection a\naddress h\nbridge_psk 00\n\
                 allow_zero_length_clientid false";
     let machine = Imagined::default().file("m.conf", text);
@@ -242,12 +268,11 @@ fn what_is_lost_comes_first() {
     assert_eq!(
         begun,
         [
-            "What is lost:",
+            "What behaves differently:",
             "bridge_psk",
             "allow_zero_length_clientid",
-            "What is other:",
+            "Good to know:",
             "max_queued_messages",
-            "connection",
             "What is not needed:",
             "autosave_interval",
             "log_dest"
@@ -286,7 +311,7 @@ password_file /etc/mosquitto/passwd
     let settings = machine.load(&Flags::default()).unwrap();
     let names: Vec<&str> = settings.broker.listeners.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(names, ["tcp:1883", "ssl:8883"]);
-    assert_eq!(settings.access.password_file.as_deref(), Some(Path::new("/etc/mosquitto/passwd")));
+    assert_eq!(settings.access.files.password_file.as_deref(), Some(Path::new("/etc/mosquitto/passwd")));
     assert!(!settings.access.allow_anonymous);
     assert_eq!(settings.broker.protocol.inflight_max, 40);
 }

@@ -40,7 +40,7 @@ const QUEUES: &str = "
 #bind = [\"plant/+/telemetry\"]
 #age_max = \"30d\"
 
-# Bridges to other brokers and to HTTP services, by their names; docs/guides/bridges.md has every key. (reload)
+# Bridges to brokers, HTTP, PostgreSQL and Kafka, by their names; docs/guides/bridges.md has every key. (reload)
 #[bridges.office]
 #address = \"mqtts://mqtt.example.com\"
 #[[bridges.office.out]]
@@ -152,6 +152,7 @@ mod tests {
         let names = [
             "passwords",
             "acl",
+            "dynamic-security.json",
             "api-keys",
             "issuer.pem",
             "jwks.json",

@@ -277,7 +277,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         .variable("OTHER__THING", "else");
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(binds(&settings), ["tcp:default 0.0.0.0:1", "ws:my_web 127.0.0.1:8083", "ws:my_web [::1]:8083?"]);
-    assert_eq!(settings.access.password_file.as_deref(), Some(Path::new("pw")));
+    assert_eq!(settings.access.files.password_file.as_deref(), Some(Path::new("pw")));
     assert_eq!(settings.access.users, [("ann".to_owned(), "1".to_owned()), ("bob".to_owned(), "2,3".to_owned())]);
     assert_eq!(settings.broker.node_name, "long");
     for (name, value, says) in [

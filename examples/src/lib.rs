@@ -4,10 +4,8 @@
 //! - `cluster`: three processes that share a queue and a log, and go on when one of them is killed;
 //! - `pubsub`: topics, wildcards, and a queue that records every message;
 //! - `chat`: a chat server on TCP that shows the latest lines to new guests;
-//! - `iot`: a gateway that receives readings from devices over MQTT and handles them in the program;
-//! - `postgres`, `kafka`: gateways that acknowledge a batch of readings only after PostgreSQL or Kafka has the batch.
+//! - `iot`: a gateway that receives readings from devices over MQTT and handles them in the program.
 //!
-//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run the first five. The last two need
-//! a server, and the feature of the same name.
+//! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run all of them.
 //!
 //! The folder `workers` has workers of a queue for other people's clients: Python, JavaScript and Node-RED.

@@ -27,11 +27,7 @@ const STEPS: &[Step] = &[
     Step { name: "conformance", repeat: "cargo xtask conformance", run: conformance::run },
     Step { name: "embeddable", repeat: "cargo xtask embeddable", run: embeddable::check },
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },
-    Step {
-        name: "clippy",
-        repeat: "cargo clippy --workspace --all-targets --features primer-examples/postgres,primer-examples/kafka",
-        run: clippy,
-    },
+    Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
 ];
 
 const TEST: Step = Step {
@@ -58,8 +54,7 @@ pub(crate) fn run(workspace: &Workspace, tests: Tests) -> Result<()> {
 }
 
 fn clippy(workspace: &Workspace) -> Result<()> {
-    let examples = "primer-examples/postgres,primer-examples/kafka";
-    cargo(workspace, &["clippy", "--workspace", "--all-targets", "--features", examples, "--", "-D", "warnings"])
+    cargo(workspace, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
 /// Checks licences, sources and banned crates of the dependencies, and known vulnerabilities if possible.

@@ -22,7 +22,8 @@ pub(crate) const HIDDEN: &str = "***";
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BridgeDefinition {
-    /// URLs of the remote: `mqtt`, `mqtts`, `ws`, `wss`, `http` or `https`. The first is wanted, the others stand in.
+    /// URLs of the remote: `mqtt`, `mqtts`, `ws`, `wss`, `http`, `https`, `postgres`, `kafka` or `kafkas`. The first is
+    /// wanted, the others stand in.
     pub address: Addresses,
     /// False for a bridge that neither connects nor collects messages. Default: true.
     pub enabled: bool,
@@ -76,8 +77,15 @@ pub struct BridgeDefinition {
     pub prefer_first: bool,
     /// Conditions for connecting only while messages wait.
     pub lazy: Option<Lazy>,
-    /// Topic at the remote for a retained `1` or `0`.
+    /// Topic for the state of the bridge, a retained `1` or `0`, here and at the remote. `%c` is the client identifier.
     pub notify: Option<String>,
+    /// False to publish `notify` only at this broker. Default: true.
+    pub notify_remote: bool,
+    /// True to send the user property `primer-via` always, and false to send it only to a Primer. Default: also to
+    /// other brokers, once a message could come back.
+    pub marks: Option<bool>,
+    /// False to send uncompressed packets to another Primer. Default: true.
+    pub compress: bool,
     /// Maximum number of messages a second and connection.
     pub rate: Option<f64>,
     /// Maximum number of bytes a second and connection.
@@ -106,12 +114,18 @@ pub struct BridgeDefinition {
     pub ttl: Option<Time>,
     /// True to send the messages of an outage after the later ones.
     pub live_first: bool,
-    /// Maximum number of messages in a POST. Default: 100.
-    pub batch: usize,
+    /// Maximum number of messages in one write. Default: 100 for HTTP, 5,000 for PostgreSQL and Kafka.
+    pub batch: Option<usize>,
     /// Form of the body of a POST.
     pub body: Body,
     /// Headers of each POST.
     pub headers: BTreeMap<String, String>,
+    /// Table in PostgreSQL, as `TABLE` or `SCHEMA.TABLE`. Default: `messages`.
+    pub table: Option<String>,
+    /// Columns of the table, each as `SOURCE` or `SOURCE::TYPE`. Default: time, topic and payload.
+    pub columns: BTreeMap<String, String>,
+    /// Mechanism of the login at Kafka. Default: `plain`.
+    pub sasl: Option<Sasl>,
     /// Topics to send.
     pub out: Vec<Mapping>,
     /// Topics to receive.
@@ -127,6 +141,8 @@ pub struct Mapping {
     pub topic: String,
     /// Pattern at the other side. Default: the same topic.
     pub to: Option<String>,
+    /// Pattern for the key of a record in Kafka. Default: the topic.
+    pub key: Option<String>,
     /// Filters of topics to leave out.
     #[serde(default)]
     pub except: Vec<String>,
@@ -184,6 +200,21 @@ pub enum Body {
     Payload,
 }
 
+/// Mechanism of SASL for Kafka.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Sasl {
+    /// RFC 4616.
+    #[default]
+    #[serde(rename = "plain", alias = "PLAIN")]
+    Plain,
+    /// RFC 7677.
+    #[serde(rename = "scram-sha-256", alias = "SCRAM-SHA-256")]
+    ScramSha256,
+    /// Like SCRAM-SHA-256, with SHA-512.
+    #[serde(rename = "scram-sha-512", alias = "SCRAM-SHA-512")]
+    ScramSha512,
+}
+
 /// Error of an invalid definition.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {why}")]
@@ -194,6 +225,14 @@ pub struct DefinitionError {
     pub mapping: Option<usize>,
     /// The rule that the value breaks.
     pub why: String,
+}
+
+pub(crate) fn wrong(key: &'static str, why: impl Into<String>) -> DefinitionError {
+    DefinitionError { key, mapping: None, why: why.into() }
+}
+
+pub(crate) fn require(holds: bool, key: &'static str, why: impl Into<String>) -> Result<(), DefinitionError> {
+    if holds { Ok(()) } else { Err(wrong(key, why)) }
 }
 
 impl Default for Lazy {
@@ -233,6 +272,9 @@ impl Default for BridgeDefinition {
             prefer_first: true,
             lazy: None,
             notify: None,
+            notify_remote: true,
+            marks: None,
+            compress: true,
             rate: None,
             rate_bytes: None,
             receive_maximum: None,
@@ -247,9 +289,12 @@ impl Default for BridgeDefinition {
             overflow: Overflow::default(),
             ttl: None,
             live_first: false,
-            batch: 100,
+            batch: None,
             body: Body::default(),
             headers: BTreeMap::new(),
+            table: None,
+            columns: BTreeMap::new(),
+            sasl: None,
             out: Vec::new(),
             inward: Vec::new(),
         }
@@ -334,6 +379,12 @@ impl std::fmt::Debug for BridgeDefinition {
 /// Returns a URL without login and query, and without the path of an HTTP remote, where webhooks have a token.
 pub(crate) fn shown_url(url: &str) -> String {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    // Without a scheme, or with a `?` before the last `@`, nothing tells where a password is.
+    let is_unclear =
+        scheme.is_empty() && rest.contains('=') || rest.rsplit_once('@').is_some_and(|(login, _)| login.contains('?'));
+    if is_unclear {
+        return format!("{scheme}{HIDDEN}");
+    }
     let (login, rest) = rest.rsplit_once('@').map_or((String::new(), rest), |(_, rest)| (format!("{HIDDEN}@"), rest));
     let secret = rest.find(|c| c == '?' || c == '/' && scheme.starts_with("http")).filter(|at| at + 1 < rest.len());
     secret.map_or_else(|| format!("{scheme}{login}{rest}"), |at| format!("{scheme}{login}{}{HIDDEN}", &rest[..=at]))

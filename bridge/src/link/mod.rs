@@ -1,10 +1,14 @@
 //! An open MQTT connection to a remote. A turn: read, acknowledge, take from the outbox, check the time, write.
 
 mod exchanges;
+mod mirror;
 mod oversized;
 mod receiving;
+mod refill;
+mod replay;
 mod sending;
 mod subscribing;
+mod suspects;
 mod unstored;
 mod window;
 mod wire;
@@ -35,14 +39,17 @@ pub(crate) use self::exchanges::EXCHANGES;
 use self::{
     exchanges::{Exchanges, Way},
     receiving::Receiver,
+    refill::Refill,
     sending::Poison,
     subscribing::Subscriptions,
+    suspects::Suspects,
     unstored::Unstored,
     window::{History, Window},
     wire::Wire,
 };
 use crate::{
     bridge::{Bridge, Orders},
+    cloud::Cloud,
     greeting::{Opened, RemoteTerms, in_keys},
     lanes::Lanes,
     limits::{DRAIN, REVIEW, TURNS_MAX, UPKEEP},
@@ -70,12 +77,17 @@ pub(crate) struct Memory {
     unstored: Unstored,
     pace: Pace,
     poison: Poison,
+    suspects: Suspects,
+    /// Earliest time for asking for the retained messages of a resumed session again.
+    refresh_at: Option<Instant>,
     /// Number of connections in a row that have timed out before any answer.
     timeouts: u32,
     /// Pause after this broker has refused a message of the remote.
     stall: Duration,
     /// True if the cluster was [split](is_split) at the end of the last connection.
     was_split: bool,
+    /// True if this side has closed the last connection, so that nothing points to a crash of the remote.
+    has_left: bool,
 }
 
 /// Returns true if a node does not answer. That node may run the bridge too, with the same session at the remote.
@@ -124,8 +136,11 @@ pub(crate) struct Link<'l> {
     terms: RemoteTerms,
     /// Name of this broker.
     own: BrokerName,
+    /// Topic for the state of the bridge.
+    notify_topic: Option<String>,
     wire: Wire,
     lanes: Lanes,
+    refill: Refill,
     aliases: AliasesOut,
     exchanges: Exchanges,
     receiver: Receiver,
@@ -151,6 +166,8 @@ pub(crate) struct Link<'l> {
 #[derive(Debug)]
 struct Times {
     opened: Instant,
+    /// The same, in milliseconds since 1970.
+    opened_unix_ms: u64,
     heard: Instant,
     wrote: Instant,
     /// Last message in either direction.
@@ -159,6 +176,13 @@ struct Times {
     waiting: Instant,
     upkeep: Instant,
     review: Instant,
+}
+
+impl Times {
+    fn new(now: Instant, opened_unix_ms: u64) -> Self {
+        let upkeep = now + UPKEEP;
+        Self { opened: now, opened_unix_ms, heard: now, wrote: now, message: now, waiting: now, upkeep, review: now }
+    }
 }
 
 impl<'l> Link<'l> {
@@ -175,6 +199,11 @@ impl<'l> Link<'l> {
         let now = Instant::now();
         let mut exchanges = Exchanges::new(bridge.broker.node(), &bridge.name, index, &session, terms.keeps_session);
         exchanges.tidy(terms.is_resumed);
+        if index == 0 {
+            let is_fragile = terms.name.is_foreign() && terms.cloud == Cloud::NONE && !memory.has_left;
+            bridge.note_session(terms.keeps_session && !terms.is_resumed, is_fragile || !terms.keeps_session);
+            bridge.note_connection();
+        }
         if memory.session.as_ref() != Some(&session) {
             memory.window = Window::default();
             exchanges.stored(Way::Out).for_each(|(id, key)| memory.window.remember(key, Some(id), History::default()));
@@ -192,7 +221,9 @@ impl<'l> Link<'l> {
             index,
             plan: Arc::clone(plan),
             own: bridge.broker.name(),
+            notify_topic: plan.notify_topic(&bridge.client_id(plan, 0)),
             wire: Wire::new(stream, rest),
+            refill: Refill::default(),
             aliases: AliasesOut::new(terms.aliases_max),
             exchanges,
             receiver: Receiver::new(bridge, plan, &terms, received),
@@ -201,15 +232,7 @@ impl<'l> Link<'l> {
             acknowledged: Vec::new(),
             finished: 0,
             properties: Vec::new(),
-            times: Times {
-                opened: now,
-                heard: now,
-                wrote: now,
-                message: now,
-                waiting: now,
-                upkeep: now + UPKEEP,
-                review: now,
-            },
+            times: Times::new(now, bridge.broker.node().backend().clock().unix_ms()),
             ping: None,
             is_proven: false,
             closing: None,
@@ -233,6 +256,7 @@ impl<'l> Link<'l> {
         if is_retry {
             self.lanes.hurry(Instant::now());
             self.memory.poison = Poison::default();
+            self.memory.suspects.hurry();
             self.receiver.hurry();
         }
     }
@@ -251,9 +275,14 @@ impl<'l> Link<'l> {
         self.settle();
         self.lanes.close();
         self.memory.was_split = is_split(self.bridge);
+        self.memory.has_left = matches!(ending, Ending::Closed);
         let is_hang_up = matches!(ending, Ending::HungUp(_));
         let (messages, culprit) = self.memory.window.end(is_hang_up, sending::key_of);
         let is_blamed = is_hang_up && (culprit.is_some() || !messages.is_empty()) && self.memory.poison.is_isolated();
+        for filter in self.subscriptions.unanswered().filter(|_| is_hang_up) {
+            self.memory.suspects.handle_hang_up(Instant::now(), filter.clone());
+        }
+        let is_blamed = is_blamed || self.subscriptions.is_probing && self.subscriptions.is_asking();
         let has_progress = self.finished > 0 && !messages.is_empty();
         self.bridge.counters.lock().again += messages.len() as u64;
         messages.into_iter().for_each(|delivery| drop(delivery.release()));

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use foldhash::HashSet;
 use primer::drops::reason_of;
 use primer_broker::bridging::{Entering, Inlet, Repeat};
 use primer_core::commit::{Outcome, Refused};
@@ -31,10 +30,7 @@ use super::{
 use crate::{
     bridge::Bridge,
     greeting::{self, RemoteTerms},
-    limits::{
-        ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, LARGE_BYTES, OPEN_PUBLISHES_MAX, PRECEDENCE, REFUSAL_PAUSE,
-        REPLAY_SILENCE, REPLAY_TOPICS_MAX,
-    },
+    limits::{ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, LARGE_BYTES, OPEN_PUBLISHES_MAX, PRECEDENCE, REFUSAL_PAUSE},
     plan::Plan,
 };
 
@@ -44,8 +40,6 @@ pub(super) struct Receiver {
     inlet: Inlet,
     /// Time of the last publish of the remote.
     received_at: Option<Instant>,
-    /// Hashes of the retained topics of a new subscription, and the expected end of the replay.
-    replay: Option<(HashSet<u64>, Instant)>,
     /// Reason for a refusal of a received message, and the time for the next connection. Nothing is acknowledged until
     /// then, and so the remote keeps the messages in order.
     stall: Option<(String, Instant)>,
@@ -74,25 +68,12 @@ impl Receiver {
         received.for_each(|(id, fingerprint)| session.restore_received(id, fingerprint));
         session.receive_from_server(version, &options);
         let inlet = Inlet::new(&bridge.broker, bridge.identity.clone(), terms.name);
-        Self { session, inlet, received_at: None, replay: None, stall: None, has_rest: true, skipping: 0 }
+        Self { session, inlet, received_at: None, stall: None, has_rest: true, skipping: 0 }
     }
 
-    /// Prepares for the messages of a subscription. A new subscription brings the retained messages first.
-    pub(super) fn expect_messages(&mut self, now: Instant, is_new: bool) {
+    /// Prepares for the messages of a subscription.
+    pub(super) fn expect_messages(&mut self) {
         self.inlet.expect_messages();
-        if is_new {
-            self.replay = Some((HashSet::default(), now + REPLAY_SILENCE));
-        }
-    }
-
-    /// Starts the wait for retained messages anew, at SUBACK.
-    pub(super) fn expect_replay(&mut self, now: Instant) {
-        self.replay.iter_mut().for_each(|(_, until)| *until = now + REPLAY_SILENCE);
-    }
-
-    /// Returns the time at which a new subscription has brought all retained messages, unless more arrive.
-    pub(super) fn replay_end(&self) -> Option<Instant> {
-        self.replay.as_ref().map(|(_, until)| *until)
     }
 
     pub(super) fn hurry(&mut self) {
@@ -109,15 +90,6 @@ impl Receiver {
 
     pub(super) fn is_quiet(&self) -> bool {
         self.inlet.open() == 0
-    }
-
-    /// Returns true if a retained message may have been sent because of a new subscription, and not of a new publish.
-    fn is_replayed(&mut self, now: Instant, topic: &str) -> bool {
-        self.replay.take_if(|(topics, until)| now > *until || topics.len() >= REPLAY_TOPICS_MAX);
-        let Some((topics, until)) = &mut self.replay else { return false };
-        let is_first = topics.insert(hash(topic));
-        *until = if is_first { now + REPLAY_SILENCE } else { *until };
-        is_first
     }
 }
 
@@ -273,6 +245,10 @@ impl Link<'_> {
             counters.unwanted += 1;
             return None;
         };
+        if self.notify_topic.as_deref() == Some(&topic) {
+            counters.echo += 1; // this broker has the state of the bridge at first hand
+            return None;
+        }
         if topic != *incoming.topic {
             incoming.topic = TopicRef::Alias(topic.into());
         }
@@ -280,7 +256,8 @@ impl Link<'_> {
         if incoming.retain {
             let topic = &*incoming.topic;
             let is_same = || broker.retained(topic).is_some_and(|here| here.message.payload() == incoming.payload);
-            if self.receiver.is_replayed(now, topic) && is_same() {
+            let is_replayed = self.subscriptions.replay.as_mut().is_some_and(|replay| replay.handle(now, hash(topic)));
+            if is_replayed && is_same() {
                 counters.unchanged += 1;
                 return None;
             }

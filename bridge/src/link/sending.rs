@@ -1,6 +1,6 @@
 //! Messages from the outbox to the remote, and the remote's answers.
 
-use std::{collections::BTreeMap, task::Context, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, task::Context, time::Duration};
 
 use primer::Delivery;
 use primer_broker::bridging::Mark;
@@ -23,6 +23,7 @@ use super::{
     Link,
     exchanges::Way,
     hash,
+    unstored::LAZY_PART,
     window::{Awaits, Flight, History},
 };
 use crate::{
@@ -91,7 +92,10 @@ pub(super) fn rates(plan: &Plan, terms: &RemoteTerms) -> (Option<f64>, Option<u6
 /// the rate.
 pub(super) fn prefetch(plan: &Plan, terms: &RemoteTerms) -> usize {
     let window = usize::from(terms.window);
-    rates(plan, terms).0.map_or(usize::MAX, |rate| (rate * 4.0) as usize + 1).min(window + window.min(LOAD_WINDOW))
+    // A small window of the remote must not make the reads small, unless new messages are to overtake the leased ones.
+    let is_live_first = plan.out.iter().any(|route| route.mapping.live_first.unwrap_or(plan.definition.live_first));
+    let read = if is_live_first { window } else { greeting::window(plan, terms.dialect.version).into() };
+    rates(plan, terms).0.map_or(usize::MAX, |rate| (rate * 4.0) as usize + 1).min(window + read.min(LOAD_WINDOW))
 }
 
 /// Reason why a message is not sent now.
@@ -101,6 +105,8 @@ enum Obstacle {
     Expired,
     /// The message has been at the remote.
     Looped,
+    /// A later retained message has replaced this one, which has only waited as the state of its topic.
+    Superseded,
     /// The remote will never take the message: the name of the reason, and the reason in words.
     Never(&'static str, String),
 }
@@ -109,14 +115,23 @@ impl Link<'_> {
     /// Sends messages as far as window, rate and output allow. Returns true if any message was taken.
     pub(super) fn send_messages(&mut self, cx: &Context<'_>, now: Instant) -> bool {
         let held = Duration::from_millis(self.bridge.broker.held_ms());
-        if self.closing.is_some_and(|closing| !closing.sends_backlog) || !self.is_time(now, now + held) {
+        let is_stopped = self.subscriptions.is_probing || self.closing.is_some_and(|closing| !closing.sends_backlog);
+        if is_stopped || !self.is_time(now, now + held) {
+            return false;
+        }
+        let offered = usize::from(self.terms.window);
+        if self.refill.is_waiting(cx, offered.saturating_sub(self.memory.window.flights().len()), offered) {
             return false;
         }
         self.own = self.bridge.broker.name();
         let node = self.bridge.broker.node();
-        let window = greeting::window(&self.plan, self.terms.dialect.version).into();
+        let window = usize::from(greeting::window(&self.plan, self.terms.dialect.version));
         let mut taken = 0;
         let unstored = self.memory.unstored.count(node);
+        // mosquitto holds its acknowledgements back until TCP has acknowledged the first (Nagle). Unless that one lets
+        // a message out, or asks for a commit, both sides wait for the 40 ms of a delayed ACK.
+        let reserve = if self.terms.dialect.version.is_v5() { 0 } else { window / LAZY_PART };
+        let flights_max = offered.min(window - reserve);
         let now_ms = node.backend().clock().now_ms();
         while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
@@ -124,8 +139,7 @@ impl Link<'_> {
                 self.memory.unstored.await_room(cx, node, window);
                 break;
             }
-            let is_full = flights.len() >= usize::from(self.terms.window)
-                || flights.back().is_some_and(|last| last.history.is_suspect);
+            let is_full = flights.len() >= flights_max || flights.back().is_some_and(|last| last.history.is_suspect);
             if is_full || self.memory.pace.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
                 break;
             }
@@ -145,9 +159,9 @@ impl Link<'_> {
                 Err(Obstacle::Expired) => drop(delivery.release()), // the queue counts it
                 Err(Obstacle::Looped) => {
                     self.bridge.counters.lock().looped += 1;
-                    self.finished += 1;
-                    self.acknowledged.push(delivery);
+                    self.leave_out(delivery);
                 }
+                Err(Obstacle::Superseded) => self.leave_out(delivery),
                 Err(Obstacle::Never(reason, why)) => self.bridge.give_up(delivery, reason, &why),
             }
             taken += 1;
@@ -170,6 +184,9 @@ impl Link<'_> {
         let mark = Mark::of(message.properties());
         let mark = mark.filter(|mark| mark.ends_with(self.own));
         self.check(now, delivery, &topic, mark, now_ms)?;
+        if qos_max == QoS::AtMostOnce && self.is_superseded(delivery) {
+            return Err(Obstacle::Superseded);
+        }
         let qos =
             if is_live { QoS::AtMostOnce } else { qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce) };
         let qos = qos.min(self.terms.qos_max);
@@ -191,7 +208,7 @@ impl Link<'_> {
             topic_alias: None,
             expiry: message.seconds_left(now_ms).filter(|_| !delivery.expires_by_queue()),
             subscription_ids: &[],
-            forward: self.properties_of(delivery, mark.is_some(), &mut own_properties),
+            forward: self.properties_of(delivery, mark, &mut own_properties),
             payload: message.payload(),
         };
         let len = frame.encoded_len(version);
@@ -284,15 +301,34 @@ impl Link<'_> {
         }
     }
 
-    /// Returns the properties to send: with a mark, and with the time if the bridge stamps.
-    fn properties_of<'p>(&self, delivery: &'p Delivery, is_marked: bool, own: &'p mut Vec<u8>) -> &'p [u8] {
+    /// Returns true for a retained message from before this connection that a later one has replaced.
+    fn is_superseded(&self, delivery: &Delivery) -> bool {
+        let has_waited = delivery.time_unix_ms() < self.times.opened_unix_ms;
+        delivery.sent().retain && has_waited && !self.is_still_retained(delivery)
+    }
+
+    /// Returns true if a message needs a mark at the remote. A mark takes 40 bytes, and helps only a Primer that gets
+    /// the message later: the remote, or this broker on a way back. `None` stands for a message that begins here.
+    fn needs_mark(&self, mark: Option<Mark<'_>>) -> bool {
+        let by_default = || {
+            let has_travelled = mark.is_some_and(|mark| !mark.is_fresh_from(self.own));
+            // No Local keeps a message only from the connection that has sent it.
+            let is_echoed = self.index > 0 && !self.plan.inward.is_empty();
+            let has_other_ways =
+                self.bridge.has_sibling.load(Ordering::Relaxed) || self.bridge.broker.has_bridge_clients();
+            has_travelled || is_echoed || has_other_ways
+        };
+        !self.terms.name.is_foreign() || self.plan.definition.marks.unwrap_or_else(by_default)
+    }
+
+    /// Returns the properties to send: with a mark if one is needed, and with the time if the bridge stamps.
+    fn properties_of<'p>(&self, delivery: &'p Delivery, mark: Option<Mark<'_>>, own: &'p mut Vec<u8>) -> &'p [u8] {
         let message = delivery.message();
         let stamps = self.plan.definition.stamp && delivery.header(TIME).is_none();
-        if is_marked && !stamps {
-            return message.properties();
-        }
         own.clear();
-        if is_marked {
+        if !self.needs_mark(mark) {
+            Mark::strip(message.properties(), own);
+        } else if mark.is_some() {
             own.extend_from_slice(message.properties());
         } else {
             self.bridge.broker.mark_anew(&message.parts(), delivery.sent().hops, own);
@@ -342,6 +378,9 @@ impl Link<'_> {
         else {
             return;
         };
+        if self.memory.window.flights().len() + 1 == usize::from(self.terms.window) {
+            self.refill.handle_room(now - sent_at);
+        }
         if self.acknowledged.is_empty() {
             let ms = (now - sent_at).as_secs_f64() * 1e3;
             self.bridge.show(self.index, |state| {
@@ -378,6 +417,12 @@ impl Link<'_> {
         });
         self.memory.window.remember(key_of(&delivery), None, History { strikes, is_suspect: false });
         self.lanes.postpone(now, delivery);
+    }
+
+    /// Removes a message from the outbox without sending it.
+    fn leave_out(&mut self, delivery: Delivery) {
+        self.finished += 1;
+        self.acknowledged.push(delivery);
     }
 
     fn finish(&mut self, delivery: Delivery) {
@@ -417,7 +462,8 @@ impl Link<'_> {
 
     /// Publishes the state of the bridge at the remote, if the definition asks for that.
     pub(super) fn notify(&mut self, now: Instant, payload: &[u8], qos: QoS) {
-        let Some(topic) = self.plan.definition.notify.as_deref().filter(|_| self.index == 0) else { return };
+        let tells_remote = self.index == 0 && self.plan.definition.notify_remote;
+        let Some(topic) = self.notify_topic.as_deref().filter(|_| tells_remote) else { return };
         let qos = qos.min(self.terms.qos_max);
         let packet_id =
             (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, task::Context};
 use primer::{Node, journal::CommitId};
 
 /// Part of the window that may wait for a commit that nobody has asked for.
-const LAZY_PART: usize = 16;
+pub(super) const LAZY_PART: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Unstored {
@@ -37,7 +37,7 @@ impl Unstored {
     /// Wakes the task when the oldest acknowledgements are stored. Asks for a commit if much of the window is blocked.
     pub(super) fn await_room(&self, cx: &Context<'_>, node: &Node, window: usize) {
         let Some((journal, (oldest, _))) = node.backend().journal().zip(self.commits.front()) else { return };
-        if self.commits.iter().map(|(_, count)| count).sum::<usize>() > window / LAZY_PART {
+        if self.commits.iter().map(|(_, count)| count).sum::<usize>() >= window / LAZY_PART {
             journal.store().hurry();
         }
         if !journal.store().wake_when(*oldest, cx.waker()) {

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{SECOND, Site, definitions, network::Cable, outages::edge, remote::Remote, repetitions, simulate};
 
-async fn retained(site: &Site) -> BTreeMap<String, String> {
+pub(super) async fn retained(site: &Site) -> BTreeMap<String, String> {
     let reader = site.device(&["a/#"]).await;
     sleep(SECOND).await;
     reader.messages().iter().map(|one| (one.topic.clone(), one.text())).collect()

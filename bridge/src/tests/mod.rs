@@ -9,6 +9,8 @@ mod outages;
 mod peer;
 mod refusals;
 mod remote;
+mod retained;
+mod strangers;
 mod topologies;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};

@@ -32,6 +32,8 @@ struct State {
     random: u64,
     /// Time for each byte on a cable.
     byte_time: Duration,
+    /// Number of bytes from the dialing ends.
+    bytes_sent: usize,
 }
 
 #[derive(Clone)]
@@ -39,7 +41,12 @@ pub(super) struct Network(Arc<Mutex<State>>);
 
 impl Network {
     pub(super) fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(State { hosts: BTreeMap::new(), random: seed << 32, byte_time: Duration::ZERO })))
+        Self(Arc::new(Mutex::new(State {
+            hosts: BTreeMap::new(),
+            random: seed << 32,
+            byte_time: Duration::ZERO,
+            bytes_sent: 0,
+        })))
     }
 
     /// Returns a random number.
@@ -72,6 +79,10 @@ impl Network {
         self.0.lock().hosts[host].dials
     }
 
+    pub(super) fn bytes_sent(&self) -> usize {
+        self.0.lock().bytes_sent
+    }
+
     pub(super) fn dialer(&self) -> Dialer {
         let network = self.clone();
         Arc::new(move |server| {
@@ -100,8 +111,8 @@ impl Network {
         let mut near_end = split(near_end);
         let mut far_end = split(far_end);
         tokio::spawn(async move {
-            let there = network.pass(&mut near_end.0, &mut far_end.1);
-            let back = network.pass(&mut far_end.0, &mut near_end.1);
+            let there = network.pass(&mut near_end.0, &mut far_end.1, true);
+            let back = network.pass(&mut far_end.0, &mut near_end.1, false);
             let both = async { tokio::join!(biased; there, back) };
             tokio::select! { biased; _ = cable.changed() => {}, _ = both => {} }
             if *cable.borrow() == Cable::Silent {
@@ -112,9 +123,10 @@ impl Network {
     }
 
     /// Passes bytes in pieces of any length, each after a delay.
-    async fn pass(&self, from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) {
+    async fn pass(&self, from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin), is_counted: bool) {
         let mut buffer = vec![0; 1 << 14];
         while let Ok(len @ 1..) = from.read(&mut buffer).await {
+            self.0.lock().bytes_sent += if is_counted { len } else { 0 };
             let (first, second) = buffer[..len].split_at(self.below(len as u64) as usize);
             for piece in [first, second] {
                 let byte_time = self.0.lock().byte_time;

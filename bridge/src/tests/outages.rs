@@ -231,7 +231,7 @@ fn after_an_outage_urgent_lanes_and_the_present_come_first() {
         let last = remote.script().accepted.iter().rfind(|one| one.topic == "alarm").unwrap().props.clone();
         assert!(prop::number(&last, prop::MESSAGE_EXPIRY_INTERVAL).is_some_and(|left| left <= 80), "{last:?}");
         let names: Vec<_> = prop::user_properties(&last).into_iter().map(|(name, _)| name).collect();
-        assert_eq!(names, ["unit", "primer-via", "primer-time"]);
+        assert_eq!(names, ["unit", "primer-time"]);
     });
 }
 

@@ -23,6 +23,8 @@ pub(super) struct Script {
     pub(super) react: Box<dyn FnMut(&Publish) -> Reaction + Send>,
     /// False for a broker that has neither MQTT 5.0 nor the bridge bit, and so sends publishes back.
     pub(super) is_modern: bool,
+    /// True for a broker that never answers a CONNECT of 5.0.
+    pub(super) ignores_v5: bool,
     /// Properties of CONNACK.
     pub(super) limits: Vec<Prop>,
     pub(super) connects: Vec<Connect>,
@@ -39,7 +41,17 @@ impl Remote {
     pub(super) fn start(network: &Network, host: &str) -> Self {
         let (limits, connects, accepted, filters, held) = Default::default();
         let react = Box::new(|_: &Publish| Reaction::Accept);
-        let script = Script { react, is_modern: true, limits, connects, accepted, filters, held, has_session: false };
+        let script = Script {
+            react,
+            is_modern: true,
+            ignores_v5: false,
+            limits,
+            connects,
+            accepted,
+            filters,
+            held,
+            has_session: false,
+        };
         let remote = Self(Arc::new(Mutex::new(script)));
         let script = Arc::clone(&remote.0);
         network.listen(host, move |stream| drop(tokio::spawn(serve(Arc::clone(&script), stream))));
@@ -63,6 +75,9 @@ async fn serve(script: Arc<Mutex<Script>>, mut stream: DuplexStream) -> Option<(
     let mut input = Vec::new();
     let Packet::Connect(connect) = peer::read(&mut stream, &mut input, false).await? else { return None };
     let is_v5 = connect.version.is_v5();
+    if is_v5 && script.lock().ignores_v5 {
+        peer::read(&mut stream, &mut input, is_v5).await?;
+    }
     let is_known = script.lock().is_modern || !connect.version.is_v5() && !connect.bridge;
     if !is_known {
         return stream.write_all(&[0x20, 2, 0, 1]).await.ok();
@@ -99,6 +114,7 @@ impl Script {
                 self.held.remove(&pid);
                 wire::pubcomp(pid)
             }
+            Packet::Subscribe { filters, .. } if filters.iter().any(|(name, _)| name == "forbidden") => return None,
             Packet::Subscribe { pid, filters, .. } => {
                 let codes =
                     filters.iter().map(|(name, options)| if name == "denied" { 0x80 } else { options & 3 }).collect();

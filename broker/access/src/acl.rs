@@ -229,7 +229,7 @@ impl Pattern {
 }
 
 /// Inserts the names in a single pass, so that a `%u` in a client identifier is not replaced.
-fn substitute(text: &str, client_id: &str, username: &str) -> String {
+pub(crate) fn substitute(text: &str, client_id: &str, username: &str) -> String {
     let mut out = String::with_capacity(text.len() + client_id.len() + username.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('%') {

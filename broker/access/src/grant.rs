@@ -38,7 +38,8 @@ pub enum Issuer {
     Hook,
     /// The device registry, for the secret of a device, or for a device that asks for a secret.
     Registry,
-    /// None: the client has logged in by password or certificate, and the grant has only its groups in the registry.
+    /// None: the client has logged in by password or certificate, and the grant has only its groups in the registry,
+    /// or its realm.
     Groups,
 }
 
@@ -54,6 +55,9 @@ pub struct Grant {
     /// Groups of the ACL file in which the client is a member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
+    /// Listener whose own users and rules apply to the client; `None` for those of the whole broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub realm: Option<String>,
     /// Revision of the client's registration, if the client is a device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
@@ -102,12 +106,17 @@ impl Grant {
     /// Returns a grant without groups, rules and expiry.
     #[must_use]
     pub fn new(issuer: Issuer) -> Self {
-        let groups = Vec::new();
-        let attributes = BTreeMap::new();
-        let expires_unix_s = None;
-        let revision = None;
-        let rules = None;
-        Self { issuer, expires_unix_s, groups, revision, is_superuser: false, rules, is_complete: false, attributes }
+        Self {
+            issuer,
+            expires_unix_s: None,
+            groups: Vec::new(),
+            realm: None,
+            revision: None,
+            is_superuser: false,
+            rules: None,
+            is_complete: false,
+            attributes: BTreeMap::new(),
+        }
     }
 
     /// Returns the grant of a device without credentials, which may only ask for them.
@@ -193,8 +202,8 @@ impl Grant {
     /// Returns true if both grants give the same rights, regardless of their expiry.
     #[must_use]
     pub fn has_rights_of(&self, other: &Self) -> bool {
-        (self.is_superuser, self.is_complete, &self.groups, &self.rules)
-            == (other.is_superuser, other.is_complete, &other.groups, &other.rules)
+        (self.is_superuser, self.is_complete, &self.groups, &self.rules, &self.realm)
+            == (other.is_superuser, other.is_complete, &other.groups, &other.rules, &other.realm)
     }
 
     /// Returns true if the grant has ended at this time, in milliseconds since 1970.
@@ -206,7 +215,8 @@ impl Grant {
     /// Returns an estimate of the memory in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let texts = self.groups.iter().chain(self.attributes.iter().flat_map(|(name, value)| [name, value]));
+        let texts =
+            self.groups.iter().chain(&self.realm).chain(self.attributes.iter().flat_map(|(name, value)| [name, value]));
         let rules = self.rules.iter().flatten().map(|rule| size_of::<GrantRule>() + rule.topic.len());
         size_of::<Self>() + texts.map(|text| size_of::<String>() + text.len()).chain(rules).sum::<usize>()
     }

@@ -5,6 +5,7 @@
 //!
 //! - [`passwords`] reads, checks and edits password files in mosquitto's format.
 //! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
+//! - [`dynamic_security`] reads the users, groups and roles of mosquitto's plugin of that name.
 //! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
 //! - [`login_backoff`] computes the delay for an address after wrong passwords.
 //! - [`device_secret`] tells the secret of a device from other texts.
@@ -16,6 +17,7 @@
 
 pub mod acl;
 pub mod device_secret;
+pub mod dynamic_security;
 pub mod grant;
 pub mod limits;
 pub mod login_backoff;
@@ -24,6 +26,7 @@ pub mod rights;
 
 pub use self::{
     acl::{Acl, AclError, Client, Reading},
+    dynamic_security::{DynamicSecurity, DynamicSecurityError},
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},

@@ -113,10 +113,15 @@ impl Passwords {
             }
             users.insert(name.into(), hash);
         }
+        Ok(Self::of(users, file))
+    }
+
+    /// Returns the users that were read from a file in any format.
+    pub(crate) fn of(users: BTreeMap<Box<str>, Hash>, file: &[u8]) -> Self {
         // Taken at regular intervals, so that the decoys have the same mix of hash kinds as the users.
         let step = users.len().div_ceil(DECOYS_MAX).max(1);
         let decoys = users.values().step_by(step).map(Hash::decoy).collect();
-        Ok(Self { users, decoys, seed: Sha512::digest(file).to_vec().into() })
+        Self { users, decoys, seed: Sha512::digest(file).to_vec().into() }
     }
 
     /// Returns true if `password` is correct for `user`. The check of an unknown user takes as long as the check of an
@@ -210,6 +215,14 @@ mod tests {
         assert!(passwords.verify("alice", b"secret") && passwords.verify("carol", b"secret"));
         assert!(!passwords.verify("alice", b"wrong") && !passwords.verify("bob", b"secret"));
         assert_eq!(passwords.users().map(|(name, _)| name).collect::<Vec<_>>(), ["alice", "carol"]);
+    }
+
+    #[test]
+    fn a_hash_of_go_auth_is_read() {
+        let file = b"pump:PBKDF2$sha512$100$MDEyMzQ1Njc4OWFiY2RlZg==$NQ0HhrVmg10KxQjptbmqQ9lbVUGRj8DUn1roNc7+mx8=";
+        let passwords = Passwords::parse(file).unwrap();
+        let is_right = |password| passwords.verify_in("pump", password, &mut Scratch::default());
+        assert!(is_right(b"secret") && !is_right(b"Secret"));
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::{
 
 use self::url::Url;
 
+pub mod deflate;
 mod proxy;
 #[cfg(test)]
 mod tests;
@@ -73,6 +74,8 @@ pub struct Tls {
     pub key: Option<PathBuf>,
     /// True to accept a certificate for another name.
     pub insecure: bool,
+    /// True to accept any certificate: the connection is encrypted, and the server may be anybody.
+    pub is_unverified: bool,
     /// 12 or 13 if only one version is allowed.
     pub version: Option<u8>,
     /// Cipher suites, separated by colons.

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::{
-    ClientConfig, RootCertStore,
-    client::WebPkiServerVerifier,
+    ClientConfig, InconsistentKeys, RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
 use tokio_rustls::TlsConnector;
@@ -20,8 +21,10 @@ use super::{Link, LinkError, Server, Tls};
 #[cfg(test)]
 mod tests;
 mod verify;
+mod version1;
 mod words;
 
+pub use version1::Version1;
 pub(super) use words::words;
 
 /// TLS options with all files read.
@@ -55,28 +58,64 @@ fn make(tls: &Tls) -> Result<ClientConfig, String> {
         Some(_) => &[&TLS13],
         None => &[&TLS13, &TLS12],
     };
-    let trusted = match &tls.cafile {
-        Some(path) => certificates(path, "--cafile")?,
-        None => Vec::new(),
-    };
-    let roots = Arc::new(roots(tls, &trusted)?);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
     let builder = builder.map_err(|error| format!("these options leave no way to speak TLS: {error}"))?;
-    let inner = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider).build();
-    let inner = inner.map_err(|error| format!("whom to trust: {error}"))?;
-    let verifier = verify::Verifier { inner, trusted, takes_any_name: tls.insecure };
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier(tls, &provider)?);
     let mut config = match (&tls.cert, &tls.key) {
         (Some(cert), Some(key)) => {
-            let chain = certificates(cert, "--cert")?;
-            let private = private_key(key)?;
-            let made = builder.with_client_auth_cert(chain, private);
-            made.map_err(|error| words::own(&error, cert, key))?
+            let own = certified_key(certificates(cert, "--cert")?, private_key(key)?, &provider);
+            let own = own.map_err(|error| words::own(&error, cert, key))?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
         }
         _ => builder.with_no_client_auth(),
     };
     config.alpn_protocols = tls.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
     Ok(config)
+}
+
+fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let algorithms = provider.signature_verification_algorithms;
+    if tls.is_unverified {
+        return Ok(Arc::new(verify::Unverified(algorithms.supported_schemes())));
+    }
+    let mut roots = RootCertStore::empty();
+    let mut authorities = Vec::new();
+    if let Some(path) = &tls.cafile {
+        authorities = certificates(path, "--cafile")?;
+        for certificate in &authorities {
+            let added = roots.add(certificate.clone());
+            added.map_err(|error| format!("--cafile {}: {}", path.display(), words::authority(&error)))?;
+        }
+    }
+    if let Some(path) = &tls.capath {
+        let found = certificates_in(path)?;
+        roots.add_parsable_certificates(found.iter().cloned());
+        authorities.extend(found);
+    }
+    if authorities.is_empty() || tls.os_certs {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    if roots.is_empty() {
+        return Err("this system has no certificates of authorities to trust: name them with --cafile".to_owned());
+    }
+    let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    let inner = inner.map_err(|error| format!("whom to trust: {error}"))?;
+    let named = Version1 { authorities, revoked: Vec::new(), algorithms };
+    Ok(Arc::new(verify::Verifier { inner, named, takes_any_name: tls.insecure }))
+}
+
+/// Pairs a chain with its key. rustls compares the two only for certificates of version 3.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    private: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let key = provider.key_provider.load_private_key(private)?;
+    let own = chain.first().and_then(version1::parse).ok_or(rustls::CertificateError::BadEncoding)?;
+    if key.public_key().is_some_and(|public| public.as_ref() != own.public_key().raw) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// Returns the ciphers of `--ciphers`. Those of TLS 1.3 are always included, as with OpenSSL.
@@ -96,40 +135,15 @@ fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, String> {
     Ok(provider)
 }
 
-/// Returns the trusted authorities; `trusted` are the certificates of `--cafile`.
-fn roots(tls: &Tls, trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    let cafile = tls.cafile.as_deref().unwrap_or(Path::new("")).display();
-    for certificate in trusted {
-        let added = roots.add(certificate.clone());
-        added.map_err(|error| format!("--cafile {cafile}: {}", words::authority(&error)))?;
-    }
-    if let Some(path) = &tls.capath {
-        add_directory(&mut roots, path)?;
-    }
-    if tls.cafile.is_none() && tls.capath.is_none() || tls.os_certs {
-        let found = rustls_native_certs::load_native_certs();
-        roots.add_parsable_certificates(found.certs);
-    }
-    if roots.is_empty() {
-        return Err("this system has no certificates of authorities to trust: name them with --cafile".to_owned());
-    }
-    Ok(roots)
-}
-
-/// Adds the certificates in a directory. Other files are skipped, since keys and links lie there too.
-fn add_directory(roots: &mut RootCertStore, path: &Path) -> Result<(), String> {
+/// Returns the certificates in a directory. Other files are skipped, since keys and links lie there too.
+fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let entries = fs::read_dir(path).map_err(|error| format!("--capath {}: {error}", path.display()))?;
-    let before = roots.len();
-    for entry in entries.flatten() {
-        if let Ok(found) = CertificateDer::pem_file_iter(entry.path()) {
-            roots.add_parsable_certificates(found.flatten());
-        }
-    }
-    if roots.len() == before {
+    let files = entries.flatten().filter_map(|entry| CertificateDer::pem_file_iter(entry.path()).ok());
+    let found: Vec<_> = files.flatten().flatten().collect();
+    if found.is_empty() {
         return Err(format!("--capath {}: no file in it is a PEM certificate", path.display()));
     }
-    Ok(())
+    Ok(found)
 }
 
 fn certificates(path: &Path, flag: &str) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -157,7 +171,10 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 /// Performs the TLS handshake on a connection.
-pub(super) async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, LinkError> {
+///
+/// # Errors
+/// Returns an error with the reason and a remedy.
+pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, LinkError> {
     let failed = |why: String| LinkError::Tls { place: server.place(), why };
     let name = ServerName::try_from(server.host().to_owned());
     let name = name.map_err(|_| failed(format!("{:?} is no name that a certificate can have", server.host())))?;

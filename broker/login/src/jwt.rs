@@ -31,6 +31,7 @@ pub struct Tokens {
     /// Required claims. The values have their placeholders as `%c` and `%u`.
     checks: Vec<(String, String)>,
     user_claim: String,
+    leeway_s: u64,
 }
 
 impl Tokens {
@@ -60,7 +61,7 @@ impl Tokens {
                 return Err(wrong("jwt.verify_claims")(why));
             }
         }
-        Ok(Self { keys, remote, checks, user_claim: options.user_claim.clone() })
+        Ok(Self { keys, remote, checks, user_claim: options.user_claim.clone(), leeway_s: options.leeway.as_secs() })
     }
 
     async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
@@ -84,11 +85,11 @@ impl Tokens {
             GrantError::Field(why) => why,
             _ => "the rights in the token are too large",
         })?;
-        grant.expires_unix_s = seconds(claims, "exp")?;
+        grant.expires_unix_s = seconds(claims, "exp")?.map(|end_s| end_s.saturating_add(self.leeway_s));
         if grant.is_expired(unix_ms) {
             return Err("the token has expired");
         }
-        if seconds(claims, "nbf")?.is_some_and(|start_s| unix_ms / 1000 < start_s) {
+        if seconds(claims, "nbf")?.is_some_and(|start_s| unix_ms / 1000 + self.leeway_s < start_s) {
             return Err("the token is not valid yet: compare the clocks of the issuer and the broker");
         }
         for (claim, template) in &self.checks {
@@ -170,7 +171,7 @@ fn read_keys(path: &Path, parse: impl Fn(&[u8]) -> Result<Vec<Key>, &'static str
         return Err(wrong(&format_args!("the file has more than {DOCUMENT_BYTES_MAX} bytes")));
     }
     let keys = parse(&bytes).map_err(|why| wrong(&why))?;
-    if keys.is_empty() { Err(wrong(&"the file has no key for RS256, ES256, EdDSA or HS256")) } else { Ok(keys) }
+    if keys.is_empty() { Err(wrong(&"the file has no key for HMAC, RSA, ES256, ES384 or EdDSA")) } else { Ok(keys) }
 }
 
 #[cfg(test)]

@@ -37,3 +37,6 @@ pub(crate) const EVICTED_SHARE: usize = 10;
 
 /// Minimum time between two searches for remembered logins that are too old.
 pub(crate) const PURGE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Part of a request's time limit after which a connection that was idle is suspect, and a new one is tried beside it.
+pub(crate) const IDLE_PATIENCE_PART: u32 = 4;

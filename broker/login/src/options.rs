@@ -27,7 +27,7 @@ pub struct OptionError {
 /// Options of [`Tokens`](crate::Tokens). The keys of all sources are valid together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// Secret for HS256.
+    /// Secret for HS256, HS384 and HS512.
     pub secret: Option<Secret>,
     /// True if `secret` is in Base64.
     pub is_secret_base64: bool,
@@ -46,6 +46,8 @@ pub struct JwtOptions {
     pub verify_claims: Vec<(String, String)>,
     /// Claim with the user name, unless `verify_claims` proves the name in CONNECT.
     pub user_claim: String,
+    /// Time for which a token is valid before `nbf` and after `exp`, because clocks differ.
+    pub leeway: Duration,
 }
 
 /// Options of a [`Hook`](crate::Hook).

@@ -4,6 +4,7 @@ use std::{
     fmt,
     net::IpAddr,
     path::Path,
+    pin::pin,
     str::FromStr,
     time::{Duration, Instant},
 };
@@ -18,9 +19,10 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use primer_dial::{LinkError, Server, Tls, tls};
+use tokio::time::timeout;
 
 use crate::{
-    limits::{DOCUMENT_BYTES_MAX, IDLE_MAX},
+    limits::{DOCUMENT_BYTES_MAX, IDLE_MAX, IDLE_PATIENCE_PART},
     options::OptionError,
 };
 
@@ -127,16 +129,25 @@ impl Service {
     ) -> Result<(StatusCode, Bytes), String> {
         let request = || self.request(body.clone(), authorization);
         let answer = async {
-            // A server closes an idle connection at any time.
-            if let Some(known) = self.take_idle()
-                && let Ok(answer) = self.exchange(known, request()?).await
-            {
-                return Ok(answer);
+            let anew = async { self.exchange(self.connect().await?, request()?).await };
+            let Some(known) = self.take_idle() else { return anew.await };
+            // A server closes an idle connection at any time, and a router may have forgotten it without a word.
+            let mut first = pin!(self.exchange(known, request()?));
+            match timeout(time_limit / IDLE_PATIENCE_PART, &mut first).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(_)) => return anew.await,
+                Err(_) => self.idle.lock().clear(), // the others are at least as old
             }
-            self.exchange(self.connect().await?, request()?).await
+            // The service may only be slow, so the first request stays open.
+            tokio::select! {
+                biased;
+                Ok(answer) = first => Ok(answer),
+                Ok(answer) = anew => Ok(answer),
+                else => Err("no answer, also on a new connection".to_owned()),
+            }
         };
         let late = |_| format!("no answer in {} ms", time_limit.as_millis());
-        tokio::time::timeout(time_limit, answer).await.map_err(late)?
+        timeout(time_limit, answer).await.map_err(late)?
     }
 
     fn take_idle(&self) -> Option<Connection> {

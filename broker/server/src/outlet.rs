@@ -46,8 +46,19 @@ pub struct OutletRoute {
     pub ttl_ms: Option<u64>,
     /// True if the route takes messages only while the bridge is connected.
     pub is_live_only: bool,
+    /// Queue for the retained messages of a live-only route. They are state, and have to reach the remote also after
+    /// an outage.
+    pub retained_queue: Option<Queue>,
     /// True if the messages of an outage wait behind later messages.
     pub is_live_first: bool,
+}
+
+impl OutletRoute {
+    /// Returns the queue that takes a message also while the bridge is not connected, if there is one.
+    #[must_use]
+    pub fn lasting_queue(&self, retain: bool) -> Option<&Queue> {
+        if self.is_live_only { self.retained_queue.as_ref().filter(|_| retain) } else { Some(&self.queue) }
+    }
 }
 
 impl Outlet {

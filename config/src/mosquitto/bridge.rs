@@ -2,7 +2,8 @@
 
 use std::{path::Path, str::FromStr, time::Duration};
 
-use primer_bridge::{BridgeDefinition, Lazy, Mapping, Size, Time};
+use primer_bridge::{BridgeDefinition, Lazy, Mapping, MqttVersion, Size, Time};
+use primer_mqtt::Version;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -10,13 +11,18 @@ use super::{
     reader::Line,
     report::{
         Report,
-        ReportSection::{self, Lost, Needless, Other},
+        ReportSection::{self, Different, Needless, Other},
     },
     words,
 };
 
 /// Longest name of a bridge, less the room for a number.
 const NAME_CHARS_MAX: usize = 60;
+
+/// Default of `notification_topic`.
+const STATE_TOPIC: &str = "$SYS/broker/connection/%c/state";
+
+const NO_LOGIN: &str = "the bridge needs no login at this broker";
 
 /// Options that turn TLS on in mosquitto, beside `bridge_tls_use_os_certs`.
 const TLS_SWITCHES: [&str; 4] = ["bridge_cafile", "bridge_capath", "bridge_psk", "bridge_identity"];
@@ -33,7 +39,10 @@ const OF_TLS: [&str; 7] = [
 ];
 
 /// Options without a key, each with a note.
-const NOTED: [(&str, ReportSection, &str); 5] = [
+const NOTED: [(&str, ReportSection, &str); 8] = [
+    ("local_clientid", Needless, NO_LOGIN),
+    ("local_username", Needless, NO_LOGIN),
+    ("local_password", Needless, NO_LOGIN),
     ("local_cleansession", Other, "the outbox always keeps the messages that wait; `ttl` bounds their age"),
     ("bridge_ciphers_tls1.3", Other, "all cipher suites of TLS 1.3 are offered"),
     ("try_private", Needless, "the bridge finds out whether the remote knows bridges"),
@@ -50,8 +59,8 @@ struct Connection<'c> {
     report: &'c mut Report,
 }
 
-/// Returns the bridges with their names. With an ACL file, a note has the lines that each bridge needs there.
-pub(super) fn convert(global: &[Line], has_acl: bool, report: &mut Report) -> Vec<(String, BridgeDefinition)> {
+/// Returns the bridges with their names.
+pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, BridgeDefinition)> {
     let lines: Vec<&Line> = global.iter().filter(|line| words::is_of_bridge(&line.word)).collect();
     let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
     for section in lines.chunk_by(|_, next| next.word != "connection") {
@@ -65,7 +74,7 @@ pub(super) fn convert(global: &[Line], has_acl: bool, report: &mut Report) -> Ve
             let says = format!("the bridge is named {name}; without remote_clientid, its client id changes too");
             begun.note(Other, report, &says);
         }
-        all.push(Connection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert(has_acl));
+        all.push(Connection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert());
     }
     all
 }
@@ -80,7 +89,7 @@ fn free_name(wanted: &str, taken: &[(String, BridgeDefinition)]) -> String {
 }
 
 impl<'c> Connection<'c> {
-    fn convert(mut self, has_acl: bool) -> (String, BridgeDefinition) {
+    fn convert(mut self) -> (String, BridgeDefinition) {
         let faults = self.report.faults.len();
         let has_tls = self.get(&TLS_SWITCHES).is_some() || self.switch("bridge_tls_use_os_certs") == Some(true);
         let mut topics = Vec::new();
@@ -97,9 +106,10 @@ impl<'c> Connection<'c> {
         }
         self.start_type();
         self.notifications();
-        self.note_rights(has_acl);
+        // Unlike Primer, mosquitto does not try MQTT 5.0 by itself, and the remote may treat the versions differently.
+        self.definition.version.get_or_insert(MqttVersion(Version::V311));
         if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_live(out))) {
-            let says = "with QoS 0 nothing waits while the bridge is not connected; qos = 1 keeps the messages";
+            let says = "with QoS 0 only retained messages wait while the bridge is not connected; qos = 1 keeps all";
             line.note(Other, self.report, says);
         }
         if self.switch("cleansession") == Some(true) {
@@ -207,12 +217,12 @@ impl<'c> Connection<'c> {
             "bridge_identity" | "bridge_psk" => {
                 definition.enabled = false;
                 let says = "TLS by pre-shared keys is not there: the bridge is off; give it certificates";
-                line.note(Lost, self.report, says);
+                line.note(Different, self.report, says);
             }
             "bridge_require_ocsp" if boolean(value)? => {
                 definition.enabled = false;
                 let says = "OCSP is not checked: the bridge is off; remove `enabled` to connect without the check";
-                line.note(Lost, self.report, says);
+                line.note(Different, self.report, says);
             }
             _ => {}
         }
@@ -254,40 +264,14 @@ impl<'c> Connection<'c> {
         }
     }
 
-    /// Converts the options about the state of the bridge. Only an explicit option makes the bridge tell the remote.
+    /// Converts the options about the state of the bridge, which mosquitto publishes at both sides by default.
     fn notifications(&mut self) {
-        const HERE: &str = "this broker always has the state in $SYS/broker/connection/CLIENT_ID/state";
-        let is_on = self.switch("notifications");
-        let topic = self.get(&["notification_topic"]);
-        let said = topic.or(self.get(&["notifications", "notifications_local_only"]));
-        if is_on == Some(false) || self.switch("notifications_local_only") == Some(true) {
-            let group = if topic.is_some() { Other } else { Needless };
-            return said.unwrap_or(self.begun).note(group, self.report, &format!("{HERE}, and the remote is not told"));
+        if self.switch("notifications") == Some(false) {
+            return;
         }
-        let client_id = self.definition.client_id.as_ref().filter(|_| said.is_some());
-        let usual = client_id.map(|id| format!("$SYS/broker/connection/{id}/state"));
-        self.definition.notify = topic.map(|line| line.value.clone()).or(usual);
-        if let Some(line) = topic {
-            line.note(Other, self.report, &format!("only the remote gets this topic; {HERE}"));
-        } else if self.definition.notify.is_none() {
-            let says = format!("{HERE}; the remote is told only with notify = \"TOPIC\"");
-            said.unwrap_or(self.begun).note(Other, self.report, &says);
-        }
-    }
-
-    /// Notes the lines that an ACL file needs. mosquitto does not apply the ACL to its own bridges.
-    fn note_rights(&mut self, has_acl: bool) {
-        let reads = self.definition.out.iter().map(|one| format!(", `topic read {}`", one.topic));
-        let locals = self.definition.inward.iter().map(|one| one.to.as_ref().unwrap_or(&one.topic));
-        let rights: String = reads.chain(locals.map(|topic| format!(", `topic write {topic}`"))).collect();
-        let needed = format!("`user bridge/{}`{rights}", self.name);
-        let is_login = |line: &&&Line| matches!(&*line.word, "local_clientid" | "local_username" | "local_password");
-        for line in self.lines.iter().filter(is_login) {
-            line.note(Needless, self.report, &format!("the bridge needs no login here; an ACL file needs {needed}"));
-        }
-        if has_acl {
-            self.begun.note(Other, self.report, &format!("the ACL applies to the bridge: add the lines {needed}"));
-        }
+        let topic = self.get(&["notification_topic"]).map_or(STATE_TOPIC, |line| &line.value);
+        self.definition.notify = Some(topic.to_owned());
+        self.definition.notify_remote = self.switch("notifications_local_only") != Some(true);
     }
 }
 

@@ -10,6 +10,9 @@ use crate::{
 
 const HEAD: &str = "connection b\naddress h\n";
 
+/// Keys for the defaults of mosquitto that are not those of Primer.
+const USUAL: &str = "notify = \"$SYS/broker/connection/%c/state\"\nversion = \"3.1.1\"";
+
 /// Imports a file, and checks that the result is a valid configuration.
 #[track_caller]
 fn imported(text: &str) -> Imported {
@@ -40,11 +43,13 @@ fn assert_keys(head: &str, table: &[(&str, &str)]) {
 
 #[test]
 fn connections_become_tables_with_addresses() {
-    assert_eq!(body(HEAD), "[bridges.b]\naddress = \"mqtt://h:1883\"");
+    assert_eq!(body(HEAD), format!("[bridges.b]\naddress = \"mqtt://h:1883\"\n{USUAL}"));
     assert_eq!(
         body("connection a b\naddresses h:1 ::1:2 [::2]:3 # stand-ins\nconnection a/b\naddress i\nbridge_capath /c"),
-        "[bridges.a-b]\naddress = [\"mqtt://h:1\", \"mqtt://[::1]:2\", \"mqtt://[::2]:3\"]\n\
-         [bridges.a-b-2]\naddress = \"mqtts://i:1883\"\ncapath = \"/c\""
+        format!(
+            "[bridges.a-b]\naddress = [\"mqtt://h:1\", \"mqtt://[::1]:2\", \"mqtt://[::2]:3\"]\n{USUAL}\n\
+             [bridges.a-b-2]\naddress = \"mqtts://i:1883\"\ncapath = \"/c\"\n{USUAL}"
+        )
     );
 }
 
@@ -89,11 +94,11 @@ fn options_of_the_session_become_keys() {
             ("start_type lazy", r#"lazy = { age = "5m", idle = "1m", messages = 10 }"#),
             ("threshold 3\nstart_type lazy\nidle_timeout 7", r#"lazy = { age = "5m", idle = "7s", messages = 3 }"#),
             ("notification_topic up", r#"notify = "up""#),
-            ("notifications true\nclientid c", r#"client_id = "c"; notify = "$SYS/broker/connection/c/state""#),
+            ("notifications true\nclientid c", r#"client_id = "c""#),
             ("notification_topic up\nnotifications false", ""),
-            ("notification_topic up\nnotifications_local_only true", ""),
+            ("notification_topic up\nnotifications_local_only true", r#"notify = "up"; notify_remote = false"#),
             ("bridge_protocol_version mqttv31", r#"version = "3.1""#),
-            ("bridge_protocol_version mqttv311", r#"version = "3.1.1""#),
+            ("bridge_protocol_version mqttv311", ""),
             ("bridge_protocol_version mqttv50", r#"version = "5.0""#),
             ("bridge_outgoing_retain false", "retain = false"),
             ("bridge_receive_maximum 7", "receive_maximum = 7"),
@@ -113,7 +118,7 @@ fn options_of_the_session_become_keys() {
 #[test]
 fn options_of_tls_become_keys() {
     let head = format!("{HEAD}bridge_cafile /ca\n");
-    assert_eq!(body(&head), "[bridges.b]\naddress = \"mqtts://h:1883\"\ncafile = \"/ca\"");
+    assert_eq!(body(&head), format!("[bridges.b]\naddress = \"mqtts://h:1883\"\ncafile = \"/ca\"\n{USUAL}"));
     assert_keys(
         &head,
         &[
@@ -130,20 +135,16 @@ fn options_of_tls_become_keys() {
 
 #[test]
 fn options_without_a_key_are_noted_in_their_group() {
-    use ReportSection::{Lost, Needless, Other};
-    let rights = "`user bridge/b`, `topic read l/a/#`, `topic write l/a/#`";
+    use ReportSection::{Different, Needless, Other};
     for (line, group, says) in [
-        ("local_clientid secret", Needless, rights),
-        ("local_username secret", Needless, rights),
-        ("local_password secret", Needless, rights),
+        ("local_clientid secret", Needless, "no login"),
+        ("local_username secret", Needless, "no login"),
+        ("local_password secret", Needless, "no login"),
         ("remote_password secret", Other, "`password_file`"),
         ("local_cleansession true", Other, "`ttl`"),
         ("start_type once", Other, "connects again"),
         ("start_type lazy", Other, "5 minutes"),
         ("threshold 5", Needless, "start_type lazy"),
-        ("notifications false", Needless, "$SYS/broker/connection/CLIENT_ID/state"),
-        ("notifications true", Other, "notify = "),
-        ("notification_topic up", Other, "only the remote"),
         ("try_private false", Needless, "finds out"),
         ("bridge_attempt_unsubscribe false", Needless, "remembers"),
         ("bridge_reload_type immediate", Needless, "at once"),
@@ -151,9 +152,9 @@ fn options_without_a_key_are_noted_in_their_group() {
         ("bridge_ciphers HIGH", Other, "left out: HIGH"),
         ("bridge_tls_version tlsv1.1", Other, "oldest"),
         ("bridge_cafile ca.crt", Other, "relative path"),
-        ("bridge_identity secret", Lost, "the bridge is off"),
-        ("bridge_psk secret", Lost, "the bridge is off"),
-        ("bridge_require_ocsp true", Lost, "the bridge is off"),
+        ("bridge_identity secret", Different, "the bridge is off"),
+        ("bridge_psk secret", Different, "the bridge is off"),
+        ("bridge_require_ocsp true", Different, "the bridge is off"),
         ("topic live/#", Other, "qos = 1"),
     ] {
         let imported = imported(&format!("{HEAD}bridge_capath /c\ntopic a/# both 1 l/ r/\n{line}"));
@@ -161,8 +162,7 @@ fn options_without_a_key_are_noted_in_their_group() {
         assert!(note.is_some_and(|note| note.group == group && note.to_string().contains(says)), "{line}: {note:?}");
         assert!(!imported.told().contains("secret"), "{line}");
     }
-    let told = imported(&format!("acl_file /acl\n{HEAD}topic a/# both 1 l/ r/")).told();
-    assert!(told.contains(&format!("m.conf:2: connection: the ACL applies to the bridge: add the lines {rights}")));
+    assert!(body(&format!("acl_file /acl\n{HEAD}topic a/# both 1")).contains("restrict_bridges = false"));
 }
 
 #[test]

@@ -3,17 +3,19 @@
 use std::path::Path;
 
 use super::{
+    access::{self, Sources},
     bridge,
-    listener::Listener,
+    listener::{self, Listener},
+    plugins::{self, Plugin},
     reader::Line,
     report::{
         Report,
-        ReportSection::{Lost, Other},
+        ReportSection::{Different, Other},
     },
     words,
     written::Written,
 };
-use crate::value::quoted;
+use crate::{Machine, value::quoted};
 
 /// Allowance for packet contents other than the payload; `message_size_limit` bounds only the payload.
 const BESIDE_PAYLOAD_BYTES: u64 = 64 << 10;
@@ -70,37 +72,47 @@ const SWITCHES: &[(&str, &str)] =
     &[("queue_qos0_messages", "sessions.queue_qos0"), ("retain_available", "mqtt.retain_available")];
 
 /// Writes the options that have a counterpart, and adds notes about the other options.
-pub(super) fn convert(lines: &[Line], report: &mut Report) -> Written {
+pub(super) fn convert(lines: &[Line], machine: &dyn Machine, report: &mut Report) -> Written {
     let mut written = Written::default();
     for line in lines.iter().filter(|line| !words::is_known(&line.word)) {
         report.fault(&line.origin, line.key(), words::unknown(&line.word));
     }
     let is_own = lines.iter().rev().find(|line| line.word == "per_listener_settings");
     let is_own = is_own.and_then(|line| boolean(line, report)).is_some_and(|value| value == "true");
-    let (global, listeners) = parted(lines, is_own);
+    let (global, mut listeners) = parted(lines, is_own, report);
+    listener::merge_families(&mut listeners);
+    let plugins = plugins::read(lines, is_own, report);
     for line in global.iter().filter(|line| !words::is_of_bridge(&line.word) && words::is_known(&line.word)) {
         whole(line, &mut written, report);
     }
-    storage(&global, &mut written, report);
+    storage(&global, &plugins, &mut written, report);
     log_level(&global, &mut written, report);
-    let said: Vec<&Listener> = listeners.iter().filter(|listener| listener.is_said()).collect();
-    access(&global, &listeners, &said, is_own, &mut written, report);
-    written.bridges = bridge::convert(&global, written.get("access.acl_file").is_some(), report);
+    written.bridges = bridge::convert(&global, report);
     shared(&listeners, "max_qos", "mqtt.max_qos", &mut written, report);
     shared(&listeners, "max_topic_alias", "mqtt.topic_alias_maximum", &mut written, report);
-    let has_plugin = lines.iter().any(|line| words::is_of_plugin(&line.word));
-    for listener in &said {
-        listener.write(is_own, has_plugin, &mut written, report);
+    // Without any other listener, mosquitto opens the first one for this machine.
+    let is_only = listeners.len() == 1;
+    let open: Vec<(usize, &Listener)> =
+        listeners.iter().enumerate().filter(|(_, one)| (is_only || one.is_said()) && !one.is_merged).collect();
+    let securities =
+        access::convert(&open, &Sources { global: &global, plugins: &plugins, machine }, &mut written, report);
+    for ((_, listener), security) in open.iter().zip(&securities) {
+        if listener.is_said() || security.is_off {
+            listener.write(security, &mut written, report);
+        }
     }
     // Without an explicit listener, the options of listeners apply to the default listener on this machine.
     for line in listeners.iter().filter(|listener| !listener.is_said()).flat_map(|listener| &listener.lines) {
         match line.word.as_str() {
             "max_qos" | "max_topic_alias" => {}
+            word if is_only && (OF_ACCESS.contains(&word) || word == "listener_allow_anonymous") => {}
             "max_connections" if line.value == "-1" => {}
             "max_connections" => written.key("mqtt.max_connections", &line.value, line, report),
             word => match words::reason(word) {
                 Some((group, why)) => line.note(group, report, why),
-                None => line.note(Lost, report, "it is an option of listeners, and no listener precedes it"),
+                None => {
+                    line.note(Other, report, "it has no effect: it is an option of listeners, and none precedes it");
+                }
             },
         }
     }
@@ -108,7 +120,7 @@ pub(super) fn convert(lines: &[Line], report: &mut Report) -> Written {
 }
 
 /// Separates the options of the broker from the options of each listener. The first listener is the listener of `port`.
-fn parted(lines: &[Line], is_own: bool) -> (Vec<Line>, Vec<Listener>) {
+fn parted(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<Listener>) {
     let mut global = Vec::new();
     let mut listeners = vec![Listener::default()];
     for line in lines {
@@ -120,14 +132,36 @@ fn parted(lines: &[Line], is_own: bool) -> (Vec<Line>, Vec<Listener>) {
             "max_qos".clone_into(&mut line.word);
         }
         if line.word == "listener" {
-            listeners.push(Listener { begun: Some(line), lines: Vec::new() });
-        } else if let Some(listener) = listeners.last_mut().filter(|_| is_listener_s) {
-            listener.lines.push(line);
+            listeners.push(Listener { begun: Some(line), ..Listener::default() });
+        } else if is_listener_s {
+            let owner = owner_of(&line, &listeners, report);
+            listeners[owner].lines.push(line);
         } else {
+            if is_own && matches!(line.word.as_str(), "plugin" | "auth_plugin") {
+                owner_of(&line, &listeners, report);
+            }
             global.push(line);
         }
     }
     (global, listeners)
+}
+
+/// Returns the index of the listener that an option belongs to: the last one in the option's own file, or else the
+/// listener of `port`.
+fn owner_of(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
+    if matches!(line.word.as_str(), "port" | "bind_address") {
+        return 0;
+    }
+    let is_in_file = |listener: &Listener| listener.begun.as_ref().is_some_and(|begun| begun.file() == line.file());
+    let owner = listeners.iter().rposition(is_in_file).unwrap_or(0);
+    let follows_port =
+        owner == 0 && listeners[0].lines.iter().any(|one| one.word == "port" && one.file() == line.file());
+    if owner + 1 < listeners.len() && !follows_port {
+        let says = "the last listener is in another file, and mosquitto 2.0 does not apply this line to it: move the \
+                    line below its listener";
+        report.different(&line.origin, line.key(), says);
+    }
+    owner
 }
 
 /// Converts one option of the broker.
@@ -152,6 +186,8 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
         | "allow_anonymous"
         | "password_file"
         | "acl_file" => {}
+        word if words::is_of_plugin(word) => {}
+        "upgrade_outgoing_qos" | "allow_duplicate_messages" if boolean(line, report).as_deref() == Some("false") => {}
         "log_dest" if line.value == "stderr" || line.value == "stdout" => {}
         "max_inflight_messages" => {
             let value = if is_zero { "65535" } else { &line.value };
@@ -185,7 +221,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
             }
         },
         "allow_zero_length_clientid" if boolean(line, report).as_deref() == Some("false") => {
-            line.note(Lost, report, "clients without an identifier are accepted, and get one");
+            line.note(Different, report, "clients without an identifier are accepted, and get one");
         }
         // Dropping this option would admit clients that mosquitto refuses.
         "clientid_prefixes" => {
@@ -213,17 +249,16 @@ fn payloads(line: &Line, written: &mut Written, report: &mut Report) {
     }
 }
 
-fn storage(global: &[Line], written: &mut Written, report: &mut Report) {
+fn storage(global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, report: &mut Report) {
     let last = |words: &[&str]| global.iter().rev().find(|line| words.contains(&line.word.as_str()));
-    let Some(line) = last(&["persistence", "retained_persistence"]) else {
-        if let Some(line) = last(&["persistence_location"]) {
+    let switch = last(&["persistence", "retained_persistence"]);
+    let is_on = |line: &&Line| boolean(line, report).as_deref() == Some("true");
+    let Some(line) = switch.filter(is_on).or(plugins.iter().find_map(Plugin::storing)) else {
+        if let Some(line) = last(&["persistence_location"]).filter(|_| switch.is_none()) {
             report.other(&line.origin, line.key(), "it has no effect without `persistence true`");
         }
         return;
     };
-    if boolean(line, report).as_deref() != Some("true") {
-        return;
-    }
     let location = Path::new(last(&["persistence_location"]).map_or("", |line| line.value.as_str()));
     // Only mosquitto's user has access to mosquitto's own folder.
     let is_its_own = location.starts_with("/var/lib/mosquitto");
@@ -231,7 +266,7 @@ fn storage(global: &[Line], written: &mut Written, report: &mut Report) {
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
     let says = "what mosquitto.db has is not taken over, and Primer uses a directory of its own; `primer import \
                 --from mqtt://HOST --data DIR` copies the retained messages while mosquitto runs";
-    report.lost(&line.origin, line.key(), says);
+    report.other(&line.origin, line.key(), says);
 }
 
 fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
@@ -269,70 +304,9 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
     }
 }
 
-/// Converts the options for access control. Primer has one password file and one ACL file for all listeners.
-fn access(
-    global: &[Line],
-    listeners: &[Listener],
-    said: &[&Listener],
-    is_own: bool,
-    written: &mut Written,
-    report: &mut Report,
-) {
-    for (word, key) in [("password_file", "access.password_file"), ("acl_file", "access.acl_file")] {
-        let of_listeners = listeners.iter().filter_map(|listener| listener.get(word));
-        let lines: Vec<&Line> = global.iter().filter(|line| line.word == word).chain(of_listeners).collect();
-        let Some(first) = (if is_own { lines.first() } else { lines.last() }) else { continue };
-        if let Some(value) = path(first, report) {
-            written.key(key, &value, first, report);
-        }
-        if is_own && said.len() > 1 {
-            let says = format!("{key} is for all listeners, and not for this one alone");
-            report.other(&first.origin, first.key(), says);
-        }
-        for other in lines.iter().filter(|other| !is_own && other.value != first.value) {
-            let says = format!("one file is for all listeners: this file is not used, {} is", first.value);
-            report.lost(&other.origin, other.key(), says);
-        }
-    }
-    if written.get("access.acl_file").is_some() {
-        // Before MQTT 5.0, clients written for mosquitto expect that a denied publish is acknowledged and dropped.
-        written.set("access.denied_publish", quoted("drop"));
-    }
-    let anonymous = global.iter().rev().find(|line| line.word == "allow_anonymous");
-    if let Some(plugin) = global.iter().find(|line| words::is_of_plugin(&line.word)) {
-        // The plugin authenticated the clients. Without the plugin, clients without a user name are refused.
-        written.set("access.allow_anonymous", "false".to_owned());
-        let origin = anonymous.filter(|line| line.value != "false").map_or(&plugin.origin, |line| &line.origin);
-        let says = "it is false, as a plugin decided who is let in; the plugin's other restrictions no longer apply: \
-                    write an acl_file";
-        return report.lost(origin, "allow_anonymous", says);
-    }
-    match anonymous {
-        Some(line) => {
-            if let Some(value) = boolean(line, report) {
-                written.key("access.allow_anonymous", &value, line, report);
-            }
-        }
-        None if !said.is_empty() && written.get("access.password_file").is_none() => {
-            written.set("access.allow_anonymous", "false".to_owned());
-            let are_all_said = said.iter().all(|it| {
-                it.get("allow_anonymous")
-                    .or(it.get("listener_allow_anonymous"))
-                    .is_some_and(|line| line.value == "true")
-            });
-            if !are_all_said {
-                let origin = said.first().and_then(|it| it.begun.as_ref()).map(|line| line.origin.clone());
-                let says = "mosquitto lets nobody in without a user name by default, and the file names no users";
-                report.other(&origin.unwrap_or_default(), "allow_anonymous", says);
-            }
-        }
-        None => {}
-    }
-}
-
 /// Notes the rights that operators need for commands. An ACL file of mosquitto lacks these rights.
 pub(super) fn note_commands(lines: &[Line], report: &mut Report) {
-    if let Some(line) = lines.iter().find(|line| line.word == "acl_file") {
+    if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
         let says = "`primer queue` and `primer rules` need a right as well: add `user NAME` and `topic write \
                     $CONTROL/#` to the file, or a [listeners.unix.NAME] with `operators = true` here";
         line.note(Other, report, says);
@@ -345,9 +319,13 @@ fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut Written, 
     let number = |line: &&&Line| line.value.parse::<u64>().unwrap_or(u64::MAX);
     if let Some(least) = lines.iter().min_by_key(number) {
         written.key(key, &least.value, least, report);
-        let said = listeners.iter().filter(|listener| listener.is_said()).count();
-        if said > 1 {
-            report.other(&least.origin, least.key(), format!("{key} is for all listeners, and not for this one alone"));
+        let differs = |listener: &Listener| listener.get(word).is_none_or(|line| line.value != least.value);
+        if listeners.iter().filter(|listener| listener.is_said()).any(differs) {
+            report.different(
+                &least.origin,
+                least.key(),
+                format!("{key} is for all listeners, and not for this one alone"),
+            );
         }
     }
 }

@@ -3,16 +3,17 @@
 use std::net::IpAddr;
 
 use super::{
+    access::Security,
     convert::{boolean, path},
     reader::Line,
     report::{
         Report,
-        ReportSection::{Needless, Other},
+        ReportSection::{Different, Needless, Other},
     },
     words,
     written::Written,
 };
-use crate::{schema::Transport, value::quoted};
+use crate::{Origin, schema::Transport, value::quoted};
 
 /// Options that make the listener of `port` explicit even if neither `port` nor `bind_address` is set.
 const OF_SAFETY: &[&str] = &[
@@ -36,6 +37,8 @@ pub(super) struct Listener {
     pub(super) begun: Option<Line>,
     /// Options of the listener.
     pub(super) lines: Vec<Line>,
+    /// True if another listener with the same port and options has taken over this one's address family.
+    pub(super) is_merged: bool,
 }
 
 /// Listen address of a listener.
@@ -44,13 +47,23 @@ enum ListenAt {
     Path(String),
 }
 
-/// Context that decides what a listener's `allow_anonymous` means.
-#[derive(Clone, Copy)]
-struct Anonymous {
-    /// True if the line applies to this listener alone.
-    is_own: bool,
-    /// True if a plugin judges the logins, which makes the value false.
-    has_plugin: bool,
+/// Makes one listener of two that differ only in being for all IPv4 and for all IPv6 addresses. Primer's listener for
+/// all IPv6 addresses takes IPv4 as well.
+pub(super) fn merge_families(listeners: &mut [Listener]) {
+    let options = |listener: &Listener| -> Vec<(String, String)> {
+        let lines = listener.lines.iter().filter(|line| line.word != "socket_domain");
+        lines.map(|line| (line.word.clone(), line.value.clone())).collect()
+    };
+    for six in 0..listeners.len() {
+        let Some(port) = listeners[six].port_for_all("::", "ipv6").map(str::to_owned) else { continue };
+        let is_twin = |one: &Listener| {
+            one.port_for_all("0.0.0.0", "ipv4") == Some(&port) && options(one) == options(&listeners[six])
+        };
+        let Some(four) = listeners.iter().position(is_twin) else { continue };
+        listeners[six].is_merged = true;
+        listeners[four].lines.retain(|line| line.word != "socket_domain");
+        listeners[four].begun.iter_mut().for_each(|line| line.value.clone_from(&port));
+    }
 }
 
 impl Listener {
@@ -64,8 +77,29 @@ impl Listener {
         self.begun.is_some() || ["port", "bind_address"].iter().chain(OF_SAFETY).any(|word| self.get(word).is_some())
     }
 
-    /// Writes the listener. With `is_own`, `allow_anonymous` applies per listener; a plugin makes the value false.
-    pub(super) fn write(&self, is_own: bool, has_plugin: bool, written: &mut Written, report: &mut Report) {
+    /// Returns true if the user names come from client certificates.
+    pub(super) fn names_by_certificate(&self) -> bool {
+        self.is_on("use_identity_as_username") || self.is_on("use_subject_as_username")
+    }
+
+    pub(super) fn is_on(&self, word: &str) -> bool {
+        self.get(word).is_some_and(|line| !matches!(&*line.value, "false" | "0"))
+    }
+
+    /// Returns the place of the line that begins the listener.
+    pub(super) fn origin(&self) -> Origin {
+        self.begun.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default()
+    }
+
+    /// Returns the port if the listener is for all addresses of one family, by this address or this `socket_domain`.
+    pub(super) fn port_for_all(&self, address: &str, domain: &str) -> Option<&str> {
+        let mut words = self.begun.as_ref()?.value.split_whitespace();
+        let port = words.next()?;
+        let has_domain = self.get("socket_domain").is_some_and(|line| line.value == domain);
+        words.next().map_or(has_domain, |host| host == address).then_some(port)
+    }
+
+    pub(super) fn write(&self, security: &Security, written: &mut Written, report: &mut Report) {
         let Some(place) = self.place(report) else { return };
         let protocol = self.get("protocol");
         // A listener that was meant to have TLS must never become a listener without TLS.
@@ -79,7 +113,7 @@ impl Listener {
             (_, Some(other), _) => {
                 let says = format!("a listener that speaks {other} is not there; the listener is left out");
                 let origin = protocol.map(|line| line.origin.clone()).unwrap_or_default();
-                return report.lost(&origin, "protocol", says);
+                return report.different(&origin, "protocol", says);
             }
         };
         let (bind, base) = match place {
@@ -90,9 +124,9 @@ impl Listener {
             ListenAt::Path(path) => (quoted(&path), "socket".to_owned()),
         };
         let name = written.listener(transport, if self.begun.is_some() { &base } else { "default" });
-        let origin = self.begun.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default();
-        let unsafe_lines = self.unsafe_lines(transport, written, report);
-        if !unsafe_lines.is_empty() {
+        let origin = self.origin();
+        let unsafe_lines = self.unsafe_lines(transport, report);
+        if security.is_off || !unsafe_lines.is_empty() {
             written.of_listener(transport, &name, "enabled", "false", &origin, report);
         }
         written.of_listener(transport, &name, "bind", &bind, &origin, report);
@@ -100,27 +134,29 @@ impl Listener {
             // Mosquitto accepts any path, and its clients request `/`, `/mqtt` and `/ws`.
             written.of_listener(transport, &name, "path", &quoted("*"), &line.origin, report);
         }
-        let anonymous = Anonymous { is_own, has_plugin };
         for line in self.lines.iter().filter(|line| !unsafe_lines.contains(&line.word.as_str())) {
-            self.line(line, transport, &name, anonymous, written, report);
+            self.line(line, transport, &name, written, report);
+        }
+        if transport.is_encrypted() && self.names_by_certificate() {
+            // mosquitto refuses a client without a certificate then, whatever require_certificate says.
+            written.of_listener(transport, &name, "require_certificate", "true", &origin, report);
+        }
+        for (key, value) in &security.own_keys {
+            written.of_listener(transport, &name, key, value, &origin, report);
         }
     }
 
-    fn line(
-        &self,
-        line: &Line,
-        transport: Transport,
-        name: &str,
-        anonymous: Anonymous,
-        written: &mut Written,
-        report: &mut Report,
-    ) {
+    fn line(&self, line: &Line, transport: Transport, name: &str, written: &mut Written, report: &mut Report) {
         let (key, value) = match line.word.as_str() {
             "certfile" | "keyfile" | "cafile" | "crlfile" => {
                 if !transport.is_encrypted() {
                     return line.note(Other, report, "the listener has no certificate and key, and so no TLS");
                 }
                 (line.word.as_str(), path(line, report))
+            }
+            "use_subject_as_username" if self.is_on("use_identity_as_username") => return, // as in mosquitto
+            "capath" if !self.is_on("require_certificate") => {
+                return line.note(Needless, report, "no client has to show a certificate");
             }
             "require_certificate" | "use_identity_as_username" | "use_subject_as_username" => {
                 if !transport.is_encrypted() {
@@ -133,7 +169,7 @@ impl Listener {
                 _ if !transport.is_encrypted() => return line.note(Other, report, "the listener has no TLS"),
                 "tlsv1.3" => ("tls_version", Some(quoted("1.3"))),
                 "tlsv1.2" => ("tls_version", Some(quoted("1.2"))),
-                _ => return line.note(Other, report, "TLS 1.2 is the oldest supported version"),
+                _ => return line.note(Different, report, "TLS 1.2 is the oldest supported version"),
             },
             "websockets_origin" if matches!(transport, Transport::Ws | Transport::Wss) => {
                 ("origins", Some(format!("[{}]", quoted(&line.value))))
@@ -149,13 +185,17 @@ impl Listener {
                 );
                 ("proxies", Some("[\"0.0.0.0/0\", \"::/0\"]".to_owned()))
             }
-            "allow_anonymous" | "listener_allow_anonymous" if anonymous.is_own || line.word != "allow_anonymous" => {
-                let value = boolean(line, report);
-                ("allow_anonymous", value.map(|value| if anonymous.has_plugin { "false".to_owned() } else { value }))
-            }
             // These options determine the listen address, or apply to the whole broker and are already converted.
-            "port" | "bind_address" | "protocol" | "socket_domain" | "allow_anonymous" | "password_file"
-            | "acl_file" | "max_qos" | "max_topic_alias" => return,
+            "port"
+            | "bind_address"
+            | "protocol"
+            | "socket_domain"
+            | "allow_anonymous"
+            | "password_file"
+            | "acl_file"
+            | "listener_allow_anonymous"
+            | "max_qos"
+            | "max_topic_alias" => return,
             "tls_keyform" if line.value == "pem" => return,
             word => {
                 if let Some((group, why)) = words::reason(word) {
@@ -174,7 +214,7 @@ impl Listener {
         let (port, host, line) = match &self.begun {
             Some(line) => {
                 let (port, host) = line.value.split_once(char::is_whitespace).unwrap_or((&line.value, ""));
-                (port.to_owned(), host.trim().to_owned(), Some(line))
+                (port.to_owned(), host.split_whitespace().next().unwrap_or_default().to_owned(), Some(line))
             }
             None => {
                 let value = |word: &str| self.get(word).map(|line| line.value.clone()).unwrap_or_default();
@@ -205,7 +245,7 @@ impl Listener {
             Ok(host) => Some(ListenAt::Socket(format!("{host}:{number}"))),
             Err(_) => {
                 let says = format!("`{host}` is no IP address; the listener is left out: give its address");
-                report.lost(&origin, word, says);
+                report.different(&origin, word, says);
                 None
             }
         }

@@ -1,13 +1,16 @@
 //! Converts a mosquitto.conf into a primer.toml. Options with a counterpart become keys; for all other options, a note
 //! gives the reason. Messages are not converted.
 
+mod access;
 mod bridge;
 mod convert;
 mod listener;
+mod plugins;
 mod reader;
 mod report;
 mod safety;
 mod service;
+mod trial;
 mod words;
 mod written;
 
@@ -25,7 +28,7 @@ use crate::{Machine, problem::Faults};
 pub struct Imported {
     /// Text of the primer.toml.
     pub toml: String,
-    /// Notes about options that are lost or have another meaning, each with its line, lost options first. The
+    /// Notes about options that are not converted as they are, each with its line, differences of behaviour first. The
     /// primer.toml contains the notes as comments.
     pub notes: Vec<Note>,
     /// Files to copy for the service; empty unless the import is [for a service](import_for).
@@ -33,6 +36,12 @@ pub struct Imported {
 }
 
 impl Imported {
+    /// Returns true if clients can notice a difference from mosquitto.
+    #[must_use]
+    pub fn differs(&self) -> bool {
+        self.notes.iter().any(|note| note.group == ReportSection::Different)
+    }
+
     /// Returns the notes as text.
     #[must_use]
     pub fn told(&self) -> String {
@@ -55,7 +64,7 @@ pub fn import(file: &Path, machine: &dyn Machine) -> Result<Imported, Faults> {
 pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>) -> Result<Imported, Faults> {
     let mut report = Report::default();
     let lines = reader::read(file, machine, &mut report);
-    let mut written = convert::convert(&lines, &mut report);
+    let mut written = convert::convert(&lines, machine, &mut report);
     let copies = match service {
         Some(service) => service.take_over(&mut written, &mut report),
         None => {
@@ -66,6 +75,8 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
     if !report.faults.is_empty() {
         return Err(Faults(report.faults));
     }
+    let body = written.to_toml();
+    trial::note_faults(&body, machine, &mut report);
     let mut toml = format!("# Made from {} by `primer import`.\n", file.display());
     let notes = report.into_notes();
     if !notes.is_empty() {
@@ -74,7 +85,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
     for line in told(&notes).lines() {
         let _ = writeln!(toml, "# {line}");
     }
-    toml.push_str(&written.to_toml());
+    toml.push_str(&body);
     Ok(Imported { toml, notes, copies })
 }
 

@@ -21,6 +21,10 @@ pub(super) struct Line {
 }
 
 impl Line {
+    pub(super) fn file(&self) -> Option<&Path> {
+        if let Origin::File { file, .. } = &self.origin { Some(file) } else { None }
+    }
+
     /// Returns the name of the option for messages. The value may be a password and is not shown.
     pub(super) fn key(&self) -> &str {
         &self.word
@@ -72,17 +76,31 @@ fn of_file(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line>
         }
         let (word, value) = line.split_once(|c: char| c.is_whitespace()).unwrap_or((line, ""));
         let origin = Origin::file(file, index + 1);
-        Some(Line { word: word.to_owned(), value: value.trim().to_owned(), origin })
+        Some(Line { word: word.to_owned(), value: without_comment(word, value.trim()).to_owned(), origin })
     };
     text.lines().enumerate().filter_map(line).collect()
 }
 
-/// Returns the `*.conf` files of a folder, sorted by name.
+/// Returns a value without a comment behind it. mosquitto ignores the rest of a line after a number, a switch or an
+/// address, but takes the whole rest as a name, a password, a path or a topic.
+fn without_comment<'v>(word: &str, value: &'v str) -> &'v str {
+    const OF_TEXTS: [&str; 10] =
+        ["clientid", "password", "username", "topic", "connection", "file", "path", "mount_point", "_dir", "location"];
+    let is_text = word.contains("_opt_") || OF_TEXTS.iter().any(|end| word.ends_with(end));
+    // `use_identity_as_username` and its like are switches.
+    if is_text && !word.starts_with("use_") && !word.starts_with("allow_") {
+        return value;
+    }
+    let comment = value.match_indices('#').find(|(at, _)| value[..*at].ends_with(char::is_whitespace));
+    comment.map_or(value, |(at, _)| value[..at].trim_end())
+}
+
+/// Returns the `*.conf` files of a folder in mosquitto's order: by name, with capitals first only among equal names.
 fn included(line: &Line, machine: &dyn Machine, report: &mut Report) -> Vec<PathBuf> {
     match machine.list(Path::new(&line.value)) {
         Ok(mut files) => {
             files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
-            files.sort();
+            files.sort_by_key(|file| (file.to_string_lossy().to_ascii_uppercase(), file.clone()));
             if files.len() > INCLUDED_FILES_MAX {
                 let says = format!("it has {} files; {INCLUDED_FILES_MAX} at most", files.len());
                 report.fault(&line.origin, line.key(), says);

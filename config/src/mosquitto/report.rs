@@ -7,9 +7,9 @@ use crate::problem::{Origin, Problem};
 /// Group of notes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReportSection {
-    /// Features of mosquitto that Primer lacks.
-    Lost,
-    /// Features that work differently in Primer.
+    /// Differences that a client can notice: a listener or a bridge that is off, or a feature that Primer lacks.
+    Different,
+    /// Facts for the operator, which change neither who may log in nor who hears whom.
     Other,
     /// Options that Primer does not need.
     Needless,
@@ -17,20 +17,20 @@ pub enum ReportSection {
 
 impl ReportSection {
     /// All groups, in the order in which they are shown.
-    pub const ALL: [Self; 3] = [Self::Lost, Self::Other, Self::Needless];
+    pub const ALL: [Self; 3] = [Self::Different, Self::Other, Self::Needless];
 
     /// Returns the heading of the group.
     #[must_use]
     pub const fn head(self) -> &'static str {
         match self {
-            Self::Lost => "What is lost:",
-            Self::Other => "What is other:",
+            Self::Different => "What behaves differently:",
+            Self::Other => "Good to know:",
             Self::Needless => "What is not needed:",
         }
     }
 }
 
-/// Note about an option that is lost or has another meaning.
+/// Note about an option that is not converted as it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
     /// Group of the note.
@@ -68,8 +68,8 @@ impl Report {
         self.notes.push(Note { group, problem });
     }
 
-    pub(super) fn lost(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
-        self.note(ReportSection::Lost, origin, key, says);
+    pub(super) fn different(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
+        self.note(ReportSection::Different, origin, key, says);
     }
 
     pub(super) fn other(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
@@ -79,6 +79,7 @@ impl Report {
     /// Returns the notes, sorted by group and line.
     pub(super) fn into_notes(mut self) -> Vec<Note> {
         self.notes.sort_by_key(|note| (note.group, place(&note.problem.origin)));
+        self.notes.dedup(); // a line of the whole broker is looked at for each listener
         self.notes
     }
 }
@@ -86,6 +87,6 @@ impl Report {
 fn place(origin: &Origin) -> (String, usize) {
     match origin {
         Origin::File { file, line } => (file.to_string_lossy().into_owned(), *line),
-        _ => (String::new(), 0),
+        _ => (char::MAX.into(), 0), // the result as a whole, after the lines that are its causes
     }
 }

@@ -1,7 +1,7 @@
 //! Options that restrict clients and have no counterpart. A listener with such an option is converted, but disabled.
 
-use super::{listener::Listener, report::Report, written::Written};
-use crate::{schema::Transport, value::quoted};
+use super::{listener::Listener, report::Report};
+use crate::schema::Transport;
 
 const KEYS: &str = "TLS by pre-shared keys is not there: this listener would be in the clear, so it is off; give it \
                     certificates (certfile, keyfile)";
@@ -20,7 +20,7 @@ const INTERFACE: &str = "interfaces cannot be selected by name, and the listener
 const IPV6: &str = "the listener would also accept IPv4: it is off; set `bind` to its IPv6 addresses";
 const PROXY: &str = "Primer does not check whether clients use TLS to the proxy: the listener is off; remove `enabled` \
                      if the proxy accepts only TLS";
-const FILE: &str = "one file is for all listeners, and it is another one: the listener is off";
+const VERSIONS: &str = "Primer accepts all versions of MQTT: the listener is off; remove `enabled` to accept that";
 
 /// Options that require TLS.
 const OF_CLIENTS: [&str; 3] = ["require_certificate", "use_identity_as_username", "use_subject_as_username"];
@@ -32,22 +32,16 @@ impl Listener {
     }
 
     /// Returns the options that the listener must not lose, and adds notes. Any such option disables the listener.
-    pub(super) fn unsafe_lines(
-        &self,
-        transport: Transport,
-        written: &Written,
-        report: &mut Report,
-    ) -> Vec<&'static str> {
+    pub(super) fn unsafe_lines(&self, transport: Transport, report: &mut Report) -> Vec<&'static str> {
         let is = |word: &str, value: &str| self.get(word).is_some_and(|line| line.value == value);
-        let is_on = |word: &str| self.get(word).is_some() && !is(word, "false") && !is(word, "0");
+        let is_on = |word: &str| self.is_on(word);
         let has_address = self.begun.as_ref().is_some_and(|line| line.value.contains(char::is_whitespace))
             || self.get("bind_address").is_some();
         let is_halved = (self.get("certfile").is_none() || self.get("keyfile").is_none()) && !self.wants_keys();
         let needs_authorities = self.get("cafile").is_none() && OF_CLIENTS.iter().any(|word| is_on(word));
-        let is_other_file = |word: &str| {
-            let read = written.get(&format!("access.{word}"));
-            self.get(word).is_some_and(|line| read != Some(&quoted(&line.value)))
-        };
+        let is_only_ipv6 = self.port_for_all("::", "ipv6").is_some() || !has_address && is("socket_domain", "ipv6");
+        let lacks_version =
+            |line: &super::reader::Line| !['3', '4', '5'].iter().all(|level| line.value.contains(*level));
         let is_clear = !transport.is_encrypted();
         let of_clients = OF_CLIENTS.map(|word| (word, is_clear && is_on(word), NO_TLS));
         let others = [
@@ -59,15 +53,17 @@ impl Listener {
             ("tls_keyform", !is_clear && !is("tls_keyform", "pem"), KEY_FORM),
             ("mount_point", true, MOUNT_POINT),
             ("bind_interface", !has_address, INTERFACE),
-            ("socket_domain", !has_address && is("socket_domain", "ipv6"), IPV6),
             ("proxy_protocol_v2_require_tls", is_on("proxy_protocol_v2_require_tls"), PROXY),
-            ("password_file", is_other_file("password_file"), FILE),
-            ("acl_file", is_other_file("acl_file"), FILE),
+            ("accept_protocol_versions", self.get("accept_protocol_versions").is_some_and(lacks_version), VERSIONS),
         ];
         let mut found = Vec::new();
+        if let Some(line) = self.get("socket_domain").or(self.begun.as_ref()).filter(|_| is_only_ipv6) {
+            report.different(&line.origin, line.key(), IPV6);
+            found.push("socket_domain");
+        }
         for (word, is_lost, says) in others.into_iter().chain(of_clients) {
             if let Some(line) = self.get(word).filter(|_| is_lost) {
-                report.lost(&line.origin, line.key(), says);
+                report.different(&line.origin, line.key(), says);
                 found.push(word);
             }
         }

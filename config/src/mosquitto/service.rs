@@ -9,10 +9,11 @@ use super::{
 use crate::{schema::Transport, value::quoted};
 
 /// Keys of listeners that name a file.
-const OF_LISTENERS: [&str; 4] = ["certfile", "keyfile", "cafile", "crlfile"];
+const OF_LISTENERS: [&str; 7] =
+    ["certfile", "keyfile", "cafile", "crlfile", "password_file", "acl_file", "dynamic_security_file"];
 
 /// Keys for access control that name a file.
-const OF_ACCESS: [&str; 2] = ["access.password_file", "access.acl_file"];
+const OF_ACCESS: [&str; 3] = ["access.password_file", "access.acl_file", "access.dynamic_security_file"];
 
 /// Folders with the authorities of the system. Every user may read these files, and updates have to reach the broker.
 const OF_SYSTEM: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/usr/share"];
@@ -69,7 +70,7 @@ impl Service {
                 let new = self.runtime.join(old.file_name().unwrap_or_default());
                 let says =
                     format!("{} becomes {}: the service can create sockets only there", old.display(), new.display());
-                report.note(Other, &crate::Origin::Default, "listener", says);
+                report.different(&crate::Origin::Default, "listener", says);
                 *value = quoted(&new.to_string_lossy());
             }
         }

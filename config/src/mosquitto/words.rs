@@ -1,6 +1,6 @@
 //! Options of mosquitto: the keys that replace them, or the reason why there is no counterpart.
 
-use super::report::ReportSection::{self, Lost, Needless, Other};
+use super::report::ReportSection::{self, Different, Needless, Other};
 use crate::nearest::nearest;
 
 /// Group of an option without counterpart, and the reason.
@@ -8,8 +8,8 @@ pub(super) type Reason = (ReportSection, &'static str);
 
 const BRIDGE: Reason = (Other, "a bridge is a table, [bridges.NAME]; see docs/guides/bridges.md, and `primer import`");
 const DATABASE: Reason = (Needless, "Primer writes each message when it comes: there is nothing to be set");
-const PLUGIN: Reason = (Lost, "plugins are not supported");
-const PSK: Reason = (Lost, "TLS by pre-shared keys is not there: use certificates");
+const PLUGIN: Reason = (Different, "Primer loads no plugins; `primer import` converts the common ones");
+const PSK: Reason = (Different, "TLS by pre-shared keys is not there: use certificates");
 const TLS: Reason = (Other, "TLS has no settings beyond tls_version");
 const LOG: Reason =
     (Needless, "the log goes to stderr with the time of each line; the system's journal or the container keeps it");
@@ -25,25 +25,25 @@ const WORDS: &[(&str, Reason)] = &[
     ("allow_duplicate_messages", (Other, "see mqtt.copy_each_overlap")),
     ("allow_zero_length_clientid", ALWAYS),
     ("auto_id_prefix", (Other, "Primer generates its own client identifiers")),
-    ("clientid_prefixes", (Lost, "an ACL or a rule can refuse clients")),
+    ("clientid_prefixes", (Different, "an ACL or a rule can refuse clients")),
     ("check_retain_source", ALWAYS),
-    ("retain_expiry_interval", (Lost, "the publisher sets the expiry of a retained message")),
+    ("retain_expiry_interval", (Different, "the publisher sets the expiry of a retained message")),
     (
         "upgrade_outgoing_qos",
-        (Other, "messages are delivered at the lower QoS of publish and subscription, as MQTT says"),
+        (Different, "messages are delivered at the lower QoS of publish and subscription, as MQTT says"),
     ),
     ("set_tcp_nodelay", ALWAYS),
     ("max_inflight_bytes", (Other, "bytes in flight have no separate limit; see sessions.max_outbox")),
     ("max_topic_alias_broker", (Other, "at most 32 aliases, or the client's maximum if lower")),
-    ("accept_protocol_versions", (Lost, "all versions are accepted: MQTT 3.1, 3.1.1 and 5.0")),
-    ("mount_point", (Lost, "topics cannot be moved below another")),
-    ("bind_interface", (Lost, "network interfaces cannot be selected by name: give the address")),
-    ("http_dir", (Lost, "Primer does not serve files")),
+    ("accept_protocol_versions", (Needless, "all versions are accepted: MQTT 3.1, 3.1.1 and 5.0")),
+    ("mount_point", (Different, "topics cannot be moved below another")),
+    ("bind_interface", (Different, "network interfaces cannot be selected by name: give the address")),
+    ("http_dir", (Different, "Primer does not serve files")),
     ("websockets_headers_size", (Needless, "request headers have a fixed limit")),
     ("websockets_log_level", LOG),
     ("websockets_max_packet_size", (Other, "mqtt.max_packet_size applies")),
     ("packet_buffer_size", (Needless, "buffers grow as needed")),
-    ("capath", (Lost, "a folder of authorities is not read: put them into one file, and name that with `cafile`")),
+    ("capath", (Different, "a folder of authorities is not read: put them into one file, and name that with `cafile`")),
     ("ciphers", TLS),
     ("ciphers_tls1.3", TLS),
     ("dhparamfile", TLS),
@@ -51,10 +51,10 @@ const WORDS: &[(&str, Reason)] = &[
     ("tls_engine_kpass_sha1", TLS),
     ("tls_keyform", TLS),
     ("tls_keylog", TLS),
-    ("disable_client_cert_date_checks", (Lost, "expired certificates are always refused")),
+    ("disable_client_cert_date_checks", (Different, "expired certificates are always refused")),
     ("psk_file", PSK),
     ("psk_hint", PSK),
-    ("proxy_protocol_v2_require_tls", (Lost, "Primer does not check whether clients use TLS to the proxy")),
+    ("proxy_protocol_v2_require_tls", (Different, "Primer does not check whether clients use TLS to the proxy")),
     ("user", (Needless, "the service manager sets the user of the process")),
     ("pid_file", (Needless, "the service manager tracks the process")),
     ("log_facility", LOG),
@@ -181,7 +181,7 @@ pub(super) fn reason(word: &str) -> Option<Reason> {
         let is_one = |(begin, ends): &(&str, &[&str])| word.strip_prefix(begin).is_some_and(|end| ends.contains(&end));
         OF_BRIDGES.iter().any(is_one).then_some(BRIDGE)
     };
-    let of_plugin = || OF_PLUGINS.iter().any(|begin| word.starts_with(begin)).then_some(PLUGIN);
+    let of_plugin = || option_of_plugin(word).map(|_| PLUGIN);
     whole.or_else(of_bridge).or_else(of_plugin)
 }
 
@@ -203,6 +203,11 @@ pub(super) fn is_of_bridge(word: &str) -> bool {
 /// Returns true if the option belongs to a plugin.
 pub(super) fn is_of_plugin(word: &str) -> bool {
     reason(word) == Some(PLUGIN)
+}
+
+/// Returns the name that a plugin has for an option; `None` if the option is not of a plugin.
+pub(super) fn option_of_plugin(word: &str) -> Option<&str> {
+    OF_PLUGINS.iter().find_map(|begin| word.strip_prefix(begin))
 }
 
 /// Returns the message for an option that no version of mosquitto has.

@@ -106,6 +106,20 @@ const ACCESS: &[Key] = &[
     )
     .live(),
     Key::new(
+        "dynamic_security_file",
+        Path(Wanted::File),
+        Nothing { means: "none", example: "\"dynamic-security.json\"" },
+        "File with users, groups and roles, in the format of mosquitto's dynamic security plugin.",
+    )
+    .live(),
+    Key::new(
+        "restrict_bridges",
+        Boolean,
+        Value("true"),
+        "Apply the rules about topics to the bridges of this broker, as the users bridge/NAME. mosquitto does not.",
+    )
+    .live(),
+    Key::new(
         "users",
         Users,
         Value(""),

@@ -132,6 +132,47 @@ pub static LISTENER_KEYS: &[ListenerKey] = &[
     of(
         ALL,
         Key::new(
+            "own_access",
+            Boolean,
+            Nothing { means: "true if the listener has one of the next three files", example: "true" },
+            "Take no users and no rules from [access], [jwt] and [hook], but only from the files of this listener. \
+             Without such files, the listener is open to all.",
+        )
+        .live(),
+    ),
+    of(
+        ALL,
+        Key::new(
+            "password_file",
+            Path(Wanted::File),
+            Nothing { means: "none of its own", example: "\"passwords\"" },
+            "Password file of this listener.",
+        )
+        .live(),
+    ),
+    of(
+        ALL,
+        Key::new(
+            "acl_file",
+            Path(Wanted::File),
+            Nothing { means: "none of its own", example: "\"acl\"" },
+            "ACL file of this listener.",
+        )
+        .live(),
+    ),
+    of(
+        ALL,
+        Key::new(
+            "dynamic_security_file",
+            Path(Wanted::File),
+            Nothing { means: "none of its own", example: "\"dynamic-security.json\"" },
+            "Dynamic security file of this listener.",
+        )
+        .live(),
+    ),
+    of(
+        ALL,
+        Key::new(
             "use_username_as_clientid",
             Boolean,
             Value("false"),

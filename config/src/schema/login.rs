@@ -17,7 +17,7 @@ pub(super) const JWT: &[Key] = &[
         "secret",
         Password,
         Nothing { means: "none", example: "\"REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0\"" },
-        "Secret for tokens with HS256.",
+        "Secret for tokens with HS256, HS384 or HS512.",
     )
     .live(),
     Key::new("secret_base64", Boolean, Value("false"), "Decode the secret from Base64.").live(),
@@ -25,7 +25,7 @@ pub(super) const JWT: &[Key] = &[
         "public_key",
         Path(Wanted::File),
         Nothing { means: "none", example: "\"issuer.pem\"" },
-        "PEM file with public keys or certificates, for tokens with RS256, ES256 or EdDSA.",
+        "PEM file with public keys or certificates, for tokens with RSA (RS256 to PS512), ES256, ES384 or EdDSA.",
     )
     .live(),
     Key::new(
@@ -69,6 +69,13 @@ pub(super) const JWT: &[Key] = &[
         Text,
         Value("sub"),
         "Claim that replaces the user name of the client, unless `verify_claims` checks the name with %u.",
+    )
+    .live(),
+    Key::new(
+        "leeway",
+        Time(0, DAY, SECOND),
+        Value("30s"),
+        "Time for which a token is valid before its `nbf` and after its `exp`, because clocks differ.",
     )
     .live(),
 ];

@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{listeners::is_enabled, login};
+use super::{
+    listeners::{self, is_enabled},
+    login,
+};
 use crate::{
     Machine,
     effective::{Effective, table_of},
@@ -141,13 +144,18 @@ fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems
         return;
     }
     let has_users = matches!(effective.value("access.users"), Some(Value::Users(users)) if !users.is_empty());
-    let knows_users = has_users || effective.path("access.password_file").is_some() || login::is_on(effective);
-    let in_general = effective.boolean("access.allow_anonymous");
-    let by_default = in_general.unwrap_or(!knows_users);
+    let has_logins = has_users || listeners::files(effective, "access").has_users() || login::is_on(effective);
+    let own_files =
+        |(transport, name): &(Transport, String)| listeners::own_files(effective, &table_of(*transport, name));
+    let knows_users = |it| own_files(it).map_or(has_logins, |files| files.has_users());
+    let by_default = effective.boolean("access.allow_anonymous").unwrap_or(!has_logins);
     let of = |(transport, name): &(Transport, String), key: &str| {
         effective.boolean(&format!("{}.{key}", table_of(*transport, name)))
     };
-    let lets_anonymous = |it: &(Transport, String)| of(it, "allow_anonymous").unwrap_or(by_default);
+    let lets_anonymous = |it: &(Transport, String)| {
+        let by_files = own_files(it).map(|files| files.allows_anonymous(by_default));
+        of(it, "allow_anonymous").or(by_files).unwrap_or(by_default)
+    };
     let names_by_certificate = |it: &(Transport, String)| {
         of(it, "use_identity_as_username") == Some(true) || of(it, "use_subject_as_username") == Some(true)
     };
@@ -155,11 +163,16 @@ fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems
     let has_devices = effective.boolean("devices.registry") == Some(true)
         && enabled.iter().any(|it| of(it, "operators") == Some(true));
     for it in
-        enabled.iter().filter(|it| !knows_users && !has_devices && !lets_anonymous(it) && !names_by_certificate(it))
+        enabled.iter().filter(|it| !knows_users(it) && !has_devices && !lets_anonymous(it) && !names_by_certificate(it))
     {
         let own = format!("{}.allow_anonymous", table_of(it.0, &it.1));
         let key = if of(it, "allow_anonymous").is_some() { own.as_str() } else { "access.allow_anonymous" };
-        let says = "nobody could connect: there are no users; set access.password_file or access.users";
+        let says = match own_files(it) {
+            Some(_) => {
+                "nobody could connect: a listener with own access has only its own users; give it a password_file"
+            }
+            None => "nobody could connect: there are no users; set access.password_file or access.users",
+        };
         if !problems.has(key) {
             problems.fault(&effective.origin(key), key, says);
         }
@@ -167,8 +180,11 @@ fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems
     for it in enabled.iter().filter(|it| lets_anonymous(it) && of(it, "require_certificate") != Some(true)) {
         let key = format!("{}.bind", table_of(it.0, &it.1));
         if effective.addresses(&key).iter().any(|address: &Address| address.is_reachable()) {
-            let says = "everybody who reaches it is let in, without a password; to prevent this, set \
-                        access.password_file, or allow_anonymous = false";
+            let file = if own_files(it).is_some() { "its own password_file" } else { "access.password_file" };
+            let says = format!(
+                "everybody who reaches it is let in, without a password; to prevent this, set {file}, or \
+                 allow_anonymous = false"
+            );
             problems.warn(&effective.origin(&key), &key, says);
         }
     }

@@ -1,8 +1,11 @@
 //! Builds the broker's options for listeners. The broker has a separate listener for each address.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
-use primer_broker::options::{Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions};
+use primer_broker::{
+    access::AccessFiles,
+    options::{Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions},
+};
 
 use super::to_usize;
 use crate::{
@@ -19,6 +22,34 @@ pub(super) fn options(effective: &Effective) -> Vec<ListenerOptions> {
 
 pub(super) fn is_enabled(effective: &Effective, transport: Transport, name: &str) -> bool {
     effective.boolean(&format!("{}.enabled", table_of(transport, name))).unwrap_or_default()
+}
+
+/// Returns the files of the enabled listeners that have their own access settings, by the broker's names for them.
+pub(super) fn realms(effective: &Effective) -> BTreeMap<String, AccessFiles> {
+    let enabled = effective.listeners().filter(|(transport, name)| is_enabled(effective, *transport, name));
+    let named = |(transport, name)| Some((name_of(transport, name), own_files(effective, &table_of(transport, name))?));
+    enabled.filter_map(named).collect()
+}
+
+/// Returns the files that a table names: `access`, or that of a listener.
+pub(super) fn files(effective: &Effective, table: &str) -> AccessFiles {
+    let path = |name: &str| effective.path(&format!("{table}.{name}"));
+    AccessFiles {
+        password_file: path("password_file"),
+        acl_file: path("acl_file"),
+        dynamic_security_file: path("dynamic_security_file"),
+    }
+}
+
+/// Returns the files of a listener; `None` if the settings of the whole broker apply to it.
+pub(super) fn own_files(effective: &Effective, table: &str) -> Option<AccessFiles> {
+    let files = files(effective, table);
+    let is_own = files != AccessFiles::default() || effective.boolean(&format!("{table}.own_access")) == Some(true);
+    is_own.then_some(files)
+}
+
+fn name_of(transport: Transport, name: &str) -> String {
+    format!("{}:{name}", transport.name())
 }
 
 fn of(effective: &Effective, transport: Transport, name: &str) -> Vec<ListenerOptions> {
@@ -59,7 +90,7 @@ fn of(effective: &Effective, transport: Transport, name: &str) -> Vec<ListenerOp
         allow_anonymous: effective.boolean(&key("allow_anonymous")),
         trusts_operators: is("operators"),
         connections_max: effective.number(&key("max_connections")).map_or(usize::MAX, to_usize),
-        ..ListenerOptions::on(format!("{}:{name}", transport.name()), bind)
+        ..ListenerOptions::on(name_of(transport, name), bind)
     };
     binds(effective, transport, &key("bind"), &key("mode")).into_iter().map(one).collect()
 }

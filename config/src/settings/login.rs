@@ -27,6 +27,7 @@ pub(super) fn jwt(effective: &Effective) -> Option<JwtOptions> {
         jwks_refresh: effective.time("jwt.jwks_refresh").unwrap_or_default(),
         verify_claims: claims.map(|(claim, value)| (claim.trim().to_owned(), value.trim().to_owned())).collect(),
         user_claim: effective.text("jwt.user_claim").unwrap_or_default().to_owned(),
+        leeway: effective.time("jwt.leeway").unwrap_or_default(),
     })
 }
 

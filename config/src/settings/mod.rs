@@ -14,6 +14,7 @@ use std::{
 
 use primer::cluster::{ClusterOptions as NodeOptions, CopySync, Redundancy, Short};
 use primer_bridge::BridgeDefinition;
+use primer_broker::access::AccessFiles;
 use primer_broker::{
     DataOptions, Options,
     cluster::{ClusterOptions, Invitation, Secret},
@@ -48,10 +49,12 @@ const DEFAULT_NAME: &str = "primer";
 pub struct Access {
     /// True if clients without a user name may connect.
     pub allow_anonymous: bool,
-    /// File with the users and the hashes of their passwords.
-    pub password_file: Option<PathBuf>,
-    /// File with the topics to which each user may publish and subscribe.
-    pub acl_file: Option<PathBuf>,
+    /// Files with users and their rights.
+    pub files: AccessFiles,
+    /// Listeners with files of their own, by name.
+    pub realms: BTreeMap<String, AccessFiles>,
+    /// True if the rules about topics apply to bridges.
+    pub restrict_bridges: bool,
     /// Users with their passwords.
     pub users: Vec<(String, String)>,
     /// True if any user may resume a session by its client identifier.
@@ -150,7 +153,7 @@ impl Settings {
     /// Returns true if a password file, users or an authority are configured.
     #[must_use]
     pub fn asks_for_passwords(&self) -> bool {
-        self.access.password_file.is_some() || !self.access.users.is_empty() || login::is_on(&self.effective)
+        self.access.files.has_users() || !self.access.users.is_empty() || login::is_on(&self.effective)
     }
 
     /// Returns true if the configuration sets `access.allow_anonymous`.
@@ -246,13 +249,13 @@ fn bridge_differences(old: &Effective, new: &Effective) -> Vec<Difference> {
 fn access(effective: &Effective) -> Access {
     let users =
         if let Some(Value::Users(users)) = effective.value("access.users") { users.clone() } else { Vec::new() };
-    let password_file = effective.path("access.password_file");
+    let files = listeners::files(effective, "access");
     let allow_anonymous = effective.boolean("access.allow_anonymous");
     Access {
-        allow_anonymous: allow_anonymous
-            .unwrap_or(users.is_empty() && password_file.is_none() && !login::is_on(effective)),
-        password_file,
-        acl_file: effective.path("access.acl_file"),
+        allow_anonymous: allow_anonymous.unwrap_or(users.is_empty() && !files.has_users() && !login::is_on(effective)),
+        files,
+        realms: listeners::realms(effective),
+        restrict_bridges: effective.boolean("access.restrict_bridges") == Some(true),
         users,
         share_sessions: effective.boolean("access.share_sessions") == Some(true),
         jwt: login::jwt(effective),

@@ -156,6 +156,9 @@ impl DeviceService for Service {
     }
 
     fn handle_disconnect(&self, identity: &Identity, departure: Departure<'_>) {
+        if let Some(aware) = &self.sparkplug {
+            aware.handle_disconnect(&self.presences, identity, &departure);
+        }
         if self.remembers(&identity.client_id) {
             self.presences.disconnect(&identity.client_id, departure);
         }
@@ -174,7 +177,7 @@ impl DeviceService for Service {
             (Some(_), ..) => Handling::Refused(Refused::NotAuthorized),
             (_, Some(twins), _) if topic.starts_with(SHADOW) => twins.handle_publish(topic, payload),
             (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
-                aware.handle_publish(&self.presences, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
+                aware.handle_publish(&self.presences, by, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
             }
             // Without claims, these are ordinary topics, which a bridge may take to a ThingsBoard.
             _ if topic.starts_with('/') && (topic != PROVISION_RESPONSE || self.claims.table.is_empty()) => {

@@ -2,12 +2,15 @@
 //!
 //! Edge nodes and their devices are in the registry as `spBv1.0/GROUP/NODE` and `spBv1.0/GROUP/NODE/DEVICE`.
 
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, ops::Bound, sync::Arc};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::Message;
-use primer_broker::devices::{DeviceHost, Handling, Totals};
+use primer_broker::{
+    access::Identity,
+    devices::{Departure, DeviceHost, Handling, Totals},
+};
 use primer_devices::{
     presence::Link,
     registration::is_id,
@@ -23,15 +26,37 @@ pub(crate) struct Sparkplug {
     saver: Arc<Saver>,
     /// `bdSeq` of the births whose certificates are not retained yet.
     born: Arc<Mutex<HashMap<String, Option<u64>>>>,
+    /// Edge nodes and devices by the connection that has published their births.
+    by_connection: Mutex<HashMap<Connection, BTreeSet<String>>>,
+}
+
+/// Name of a connection. All clients of a Unix socket have the same address.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Connection {
+    client_id: Arc<str>,
+    peer: SocketAddr,
+}
+
+impl Connection {
+    fn of(identity: &Identity) -> Self {
+        Self { client_id: Arc::clone(&identity.client_id), peer: identity.peer }
+    }
 }
 
 impl Sparkplug {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
-        Self { host: host.clone(), saver: Arc::clone(saver), born: Arc::default() }
+        Self { host: host.clone(), saver: Arc::clone(saver), born: Arc::default(), by_connection: Mutex::default() }
     }
 
     /// Takes a publish below `spBv1.0/`. `link` is the connection of the publisher.
-    pub(crate) fn handle_publish(&self, presences: &Presences, link: Link, topic: &str, payload: &[u8]) -> Handling {
+    pub(crate) fn handle_publish(
+        &self,
+        presences: &Presences,
+        by: Option<&Identity>,
+        link: Link,
+        topic: &str,
+        payload: &[u8],
+    ) -> Handling {
         let Some(parsed) = SparkplugTopic::parse(topic) else { return Handling::Pass(None) };
         let levels = [parsed.group, parsed.node].into_iter().chain(parsed.device);
         let id = format!("{TOPIC_PREFIX}{}", levels.collect::<Vec<_>>().join("/"));
@@ -41,6 +66,9 @@ impl Sparkplug {
                 return Handling::Refused(why);
             }
             if is_id(&id) && (presences.has_room_for(&link) || presences.get(&id).is_some()) {
+                if let Some(by) = by {
+                    self.by_connection.lock().entry(Connection::of(by)).or_default().insert(id.clone());
+                }
                 presences.connect(&id, link, Totals::default());
             }
             self.retain(id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
@@ -57,6 +85,17 @@ impl Sparkplug {
             devices_of(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
         }
         Handling::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
+    }
+
+    /// Ends the edge nodes and devices that were born on a connection. Not each has a will that says so.
+    pub(crate) fn handle_disconnect(&self, presences: &Presences, identity: &Identity, departure: &Departure<'_>) {
+        let born = self.by_connection.lock().remove(&Connection::of(identity));
+        for id in born.into_iter().flatten() {
+            // A later birth may have come on another connection.
+            if presences.get(&id).is_some_and(|presence| presence.link.address == Some(identity.peer)) {
+                presences.disconnect(&id, Departure { totals: Totals::default(), ..*departure });
+            }
+        }
     }
 
     /// Returns the product in the last birth of an edge node or a device.

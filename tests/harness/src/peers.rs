@@ -31,6 +31,28 @@ pub fn openssl() -> Option<Command> {
     present("openssl", on_path("openssl").map(Command::new))
 }
 
+/// Returns a program of PostgreSQL, such as `initdb` or `psql`. Debian keeps them in a folder for each version.
+///
+/// # Panics
+/// Panics in CI if the program is not installed.
+#[must_use]
+#[track_caller]
+pub fn postgres(program: &str) -> Option<Command> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let of_debian = versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.is_file());
+    present(program, of_debian.max().or_else(|| on_path(program)).map(Command::new))
+}
+
+/// Returns `kcat`, the command line of librdkafka.
+///
+/// # Panics
+/// Panics in CI if the program is not installed.
+#[must_use]
+#[track_caller]
+pub fn kcat() -> Option<Command> {
+    present("kcat", on_path("kcat").map(Command::new))
+}
+
 /// Returns the `curl` program.
 ///
 /// # Panics

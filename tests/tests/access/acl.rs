@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
 use primer_broker::{
     Options,
-    access::{AccessOptions, Guard},
+    access::{AccessFiles, AccessOptions, Guard},
     options::ListenerOptions,
 };
 use primer_harness::{Launch, peers, ran};
@@ -128,9 +128,12 @@ fn primer_does_the_same() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let _inside = runtime.enter();
     let guard = Guard::load(AccessOptions {
+        files: AccessFiles {
+            password_file: Some(passwords.into()),
+            acl_file: Some(rules.into()),
+            ..AccessFiles::default()
+        },
         allow_anonymous: true,
-        password_file: Some(passwords.into()),
-        acl_file: Some(rules.into()),
         ..AccessOptions::default()
     })
     .expect("a guard");

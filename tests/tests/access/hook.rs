@@ -208,3 +208,14 @@ fn config_check_names_faults_and_risks() {
     let risks = ["passwords cross the network", "access.acl_file", "mqtt.connect_timeout", "ok"];
     check("url = 'http://a.example'\nstyle = 'go-auth'\ntimeout = '8s'").printed(0, &risks);
 }
+
+/// Regression: the request waited out its whole time on the dead connection, and the client was refused.
+#[test]
+fn a_dead_idle_connection_refuses_no_login() {
+    let place = Place::new();
+    let service = Service::start(allow("a"));
+    let broker = start(&place, &config(&service, "keep = 0"));
+    assert_eq!(pump(&broker), 0);
+    service.forget_connections();
+    assert_eq!(code(&broker, &login("other", "valve", PASSWORD)), 0);
+}

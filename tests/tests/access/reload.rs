@@ -60,3 +60,24 @@ fn guests_are_disconnected_when_guests_are_not_let_in_any_more() {
     assert_eq!(guest.expect_closed(), Some(0x87));
     alice.ping();
 }
+
+/// Regression: the clients of a listener that a reload had taken out, or had given an ACL, were bound by no rules.
+#[test]
+fn the_rules_of_a_listener_change_by_a_reload_and_never_go_away_by_one() {
+    use crate::access::login::{NOT_AUTHORIZED, start, write};
+    let place = Place::new();
+    let port = primer_harness::port::free_port();
+    let config = |keys: &str| format!("[listeners.tcp.own]\nbind = '127.0.0.1:{port}'\n{keys}");
+    write(&place, "own.acl", "topic a\n");
+    let mut broker = start(&place, &config("acl_file = 'own.acl'"));
+    primer_harness::eventually("the listener", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let mut client = Client::v5(([127, 0, 0, 1], port).into(), "c");
+    let mut may_write = |topic| client.publish(topic, "", 1) != NOT_AUTHORIZED;
+    assert!(may_write("a") && !may_write("b"));
+    write(&place, "own.acl", "topic b\n");
+    broker.hang_up_and_wait("Reloaded");
+    assert!(!may_write("a") && may_write("b"));
+    write(&place, "primer.toml", &config(""));
+    broker.hang_up_and_wait("that needs a restart");
+    assert!(!may_write("a"));
+}

@@ -24,6 +24,8 @@ struct Script {
     /// Head and body of each request.
     requests: Vec<(String, String)>,
     connections: usize,
+    /// Number of first connections on which nothing is answered any more.
+    forgotten: usize,
     is_stopped: bool,
 }
 
@@ -38,13 +40,20 @@ impl Service {
     pub(crate) fn start(reply: Reply) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
-        let script = Arc::new(Mutex::new(Script { reply, requests: Vec::new(), connections: 0, is_stopped: false }));
+        let script = Arc::new(Mutex::new(Script {
+            reply,
+            requests: Vec::new(),
+            connections: 0,
+            forgotten: 0,
+            is_stopped: false,
+        }));
         let shared = Arc::clone(&script);
         let acceptor = thread::spawn(move || {
             for stream in listener.incoming().flatten().take_while(|_| !lock(&shared).is_stopped) {
+                let number = lock(&shared).connections;
                 lock(&shared).connections += 1;
                 let script = Arc::clone(&shared);
-                thread::spawn(move || serve(&stream, &script));
+                thread::spawn(move || serve(&stream, number, &script));
             }
         });
         Self { address, script, acceptor: Some(acceptor) }
@@ -56,6 +65,12 @@ impl Service {
 
     pub(crate) fn set(&self, reply: Reply) {
         lock(&self.script).reply = reply;
+    }
+
+    /// Lets the open connections die without a word, as a router does that has forgotten them.
+    pub(crate) fn forget_connections(&self) {
+        let mut script = lock(&self.script);
+        script.forgotten = script.connections;
     }
 
     pub(crate) fn requests(&self) -> Vec<(String, String)> {
@@ -82,7 +97,7 @@ fn lock(script: &Mutex<Script>) -> MutexGuard<'_, Script> {
 }
 
 /// Serves requests until the connection ends.
-fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> Option<()> {
+fn serve(mut stream: &TcpStream, number: usize, script: &Mutex<Script>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let head: Vec<String> =
@@ -91,7 +106,8 @@ fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> Option<()> {
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body).ok()?;
-        let reply = lock(script).reply.clone();
+        let is_forgotten = number < lock(script).forgotten;
+        let reply = if is_forgotten { Reply::Silence } else { lock(script).reply.clone() };
         lock(script).requests.push((head.join("\n"), String::from_utf8(body).ok()?));
         match reply {
             Reply::With(status, body) => {

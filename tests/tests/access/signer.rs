@@ -28,12 +28,18 @@ impl Signer {
         peers::openssl().map(|_| Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") })
     }
 
+    /// Returns a signer with the same key for another algorithm of its kind.
+    pub(crate) fn using(&self, algorithm: &'static str) -> Self {
+        Self { algorithm, key: self.key.clone(), input: self.input.clone() }
+    }
+
     /// Generates a key pair.
     pub(crate) fn generate(place: &Place, name: &str, algorithm: &'static str) -> Self {
         let kind: &[&str] = match algorithm {
-            "RS256" => &["RSA", "-pkeyopt", "rsa_keygen_bits:2048"],
             "ES256" => &["EC", "-pkeyopt", "ec_paramgen_curve:P-256"],
-            _ => &["ED25519"],
+            "ES384" => &["EC", "-pkeyopt", "ec_paramgen_curve:P-384"],
+            "EdDSA" => &["ED25519"],
+            _ => &["RSA", "-pkeyopt", "rsa_keygen_bits:2048"],
         };
         let key = place.path(name);
         openssl(&[&["genpkey", "-out", &key, "-algorithm"], kind].concat());
@@ -53,9 +59,10 @@ impl Signer {
         let der = openssl(&["pkey", "-pubout", "-outform", "DER", "-in", &self.key]);
         let part = |from_end: usize, len: usize| encode(&der[der.len() - from_end..][..len]);
         match self.algorithm {
-            "RS256" => json!({"kid": kid, "kty": "RSA", "n": part(261, 256), "e": part(3, 3)}),
             "ES256" => json!({"kid": kid, "kty": "EC", "crv": "P-256", "x": part(64, 32), "y": part(32, 32)}),
-            _ => json!({"kid": kid, "kty": "OKP", "crv": "Ed25519", "x": part(32, 32)}),
+            "ES384" => json!({"kid": kid, "kty": "EC", "crv": "P-384", "x": part(96, 48), "y": part(48, 48)}),
+            "EdDSA" => json!({"kid": kid, "kty": "OKP", "crv": "Ed25519", "x": part(32, 32)}),
+            _ => json!({"kid": kid, "kty": "RSA", "n": part(261, 256), "e": part(3, 3)}),
         }
     }
 
@@ -68,10 +75,14 @@ impl Signer {
         header.as_object_mut().expect("an object").entry("alg").or_insert(self.algorithm.into());
         let signed = format!("{}.{}", encode(header.to_string().as_bytes()), encode(claims.to_string().as_bytes()));
         fs::write(&self.input, &signed).expect("a file");
-        let signature = match self.algorithm {
-            "HS256" => openssl(&["dgst", "-sha256", "-binary", "-hmac", &self.key, &self.input]),
-            "RS256" => openssl(&["dgst", "-sha256", "-sign", &self.key, &self.input]),
-            "ES256" => fixed(&openssl(&["dgst", "-sha256", "-sign", &self.key, &self.input])),
+        let (family, bits) = self.algorithm.split_at(2);
+        let hash = format!("-sha{bits}");
+        let digest = |how: &[&str]| openssl(&[&["dgst", &hash], how, &[&self.key, &self.input]].concat());
+        let signature = match family {
+            "HS" => digest(&["-binary", "-hmac"]),
+            "RS" => digest(&["-sign"]),
+            "PS" => digest(&["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:digest", "-sign"]),
+            "ES" => fixed(&digest(&["-sign"]), bits.parse::<usize>().expect("a number") / 8),
             _ => openssl(&["pkeyutl", "-sign", "-rawin", "-inkey", &self.key, "-in", &self.input]),
         };
         format!("{signed}.{}", encode(&signature))
@@ -86,10 +97,10 @@ fn encode(bytes: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Converts an ECDSA signature from DER to two numbers of 32 bytes (RFC 7518, section 3.4).
-fn fixed(der: &[u8]) -> Vec<u8> {
+/// Converts an ECDSA signature from DER to two numbers of `len` bytes (RFC 7518, section 3.4).
+fn fixed(der: &[u8], len: usize) -> Vec<u8> {
     let (r, rest) = der[4..].split_at(der[3].into());
-    [r, &rest[2..]].iter().flat_map(|number| [&[0; 32], *number].concat().split_off(number.len())).collect()
+    [r, &rest[2..]].iter().flat_map(|number| [&vec![0; len][..], *number].concat().split_off(number.len())).collect()
 }
 
 fn openssl(arguments: &[&str]) -> Vec<u8> {

@@ -34,20 +34,23 @@ fn key_set(keys: &[Value]) -> Reply {
 fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
     let place = Place::new();
     let Some(shared) = Signer::with_secret(&place, SECRET) else { return };
-    let signers = ["RS256", "ES256", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
+    let signers = ["RS256", "ES256", "ES384", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
+    let with_rsa_key = ["RS384", "RS512", "PS256", "PS384", "PS512"].map(|algorithm| signers[0].using(algorithm));
     write(&place, "keys.pem", &signers.each_ref().map(Signer::public_pem).concat());
     write(&place, "certificates.pem", &signers.each_ref().map(Signer::certificate).concat());
     write(&place, "keys.json", &json!({"keys": signers.each_ref().map(|signer| signer.jwk("k"))}).to_string());
     let claims = json!({"sub": "pump"});
     let mut broker = start(&place, &with_secret(""));
-    assert_eq!(code_of(&broker, &shared.token(&claims)), 0);
+    for algorithm in ["HS256", "HS384", "HS512"] {
+        assert_eq!(code_of(&broker, &shared.using(algorithm).token(&claims)), 0, "{algorithm}");
+    }
     assert_eq!(code(&broker, &connect(Version::V5, "c").password(shared.token(&claims).as_bytes())), 0);
     assert_eq!(code(&broker, &connect(Version::V5, "c")), NOT_AUTHORIZED, "anonymous clients are off by default");
     assert_eq!(code(&broker, &login("c", "pump", "no token")), WRONG);
     for source in ["public_key = 'keys.pem'", "public_key = 'certificates.pem'", "jwks_file = 'keys.json'"] {
         reload(&place, &mut broker, &format!("[jwt]\n{source}"));
         assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the secret is gone");
-        for signer in &signers {
+        for signer in signers.iter().chain(&with_rsa_key) {
             let token = signer.token(&claims);
             let other = signer.token(&json!({"sub": source}));
             assert_eq!(code_of(&broker, &token), 0, "{source}");
@@ -146,10 +149,22 @@ fn why_names_the_rule_of_the_token() {
 }
 
 #[test]
+fn clocks_may_differ_by_the_leeway() {
+    let place = Place::new();
+    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let broker = start(&place, &format!("{}leeway = '10m'", with_secret("")));
+    let now_s = now_s();
+    let is_accepted =
+        |claim: &str, time_s: u64| code_of(&broker, &signer.token(&json!({"sub": "pump", claim: time_s}))) == 0;
+    assert!(is_accepted("nbf", now_s + 300) && is_accepted("exp", now_s - 300));
+    assert!(!is_accepted("nbf", now_s + 900) && !is_accepted("exp", now_s - 900));
+}
+
+#[test]
 fn the_expiry_ends_the_connection_but_not_the_session() {
     let place = Place::new();
     let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
-    let broker = start(&place, &with_secret(ROOT));
+    let broker = start(&place, &format!("{}leeway = 0", with_secret(ROOT)));
     let mut root = root(&broker);
     root.subscribe("state", 1);
     let comes = |user: &str, lasts_s: u64| {

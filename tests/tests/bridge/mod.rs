@@ -1,9 +1,12 @@
 //! Bridges between real processes. The scenarios in simulated time are in bridge/src/tests.
 
 mod crashes;
+pub(crate) mod database;
 mod fixture;
 mod http;
+mod kafka;
 mod operating;
 mod outbox;
+mod postgres;
 mod remotes;
 mod transports;

@@ -218,6 +218,7 @@ fn an_imported_bridge_runs_against_mosquitto() {
     assert_next(&mut there, "site/online", "1");
     await_state(&edge, "head-office", "connected");
     let mut here = subscriber(&edge, "#");
+    eventually("the state is here too", || here.recv().text() == "1");
     let mut sensor = Client::v5(edge.addr(), "sensor");
     let mut office = Client::v5(remote.addr(), "office");
     for (is_local, topic_here, topic_there) in [

@@ -188,3 +188,69 @@ fn a_bridge_with_an_overlapping_plain_subscription_gets_one_copy() {
     expect_numbers(&mut bridge, "t/1", 0..10);
     bridge.expect_no_publish_before_ping();
 }
+
+#[test]
+fn a_mosquitto_that_starts_from_an_old_snapshot_gets_the_present_retained_messages() {
+    let files = ScratchDir::new("snapshot");
+    let lines = format!("user root\npersistence true\npersistence_location {}/", files.arg("."));
+    let port = free_port();
+    let Some(mut far) = mosquitto(port, &lines) else { return };
+    let edge = Edge::to(port, "out = [{ topic = \"a/#\", qos = 0 }]");
+    let mut door = Client::v5(edge.addr(), "door");
+    let await_there = |far: &Broker, value: &str| {
+        let mut there = reader(far.addr(), "a/door");
+        eventually(value, || there.recv().text() == value);
+    };
+    door.publish_retained("a/door", "closed", 1);
+    await_there(&far, "closed");
+    far.terminate(); // which saves the snapshot
+    far.wait(primer_harness::TIMEOUT);
+    let mut far = mosquitto(port, &lines).expect("installed");
+    door.publish_retained("a/door", "open", 1);
+    await_there(&far, "open");
+    edge.await_status("backlog", 0);
+    far.kill9();
+    await_there(&mosquitto(port, &lines).expect("installed"), "open");
+}
+
+#[test]
+fn a_deletion_at_mosquitto_during_an_outage_follows_and_its_loss_of_all_data_does_not() {
+    let port = free_port();
+    let Some(mut far) = mosquitto(port, "") else { return };
+    let edge = Edge::to(port, "in = [{ topic = \"a/#\", qos = 0 }]");
+    let mut here = reader(edge.addr(), "a/#");
+    let while_paused = |far: &Broker, topic: &str| {
+        against(&edge.broker, "bridge pause up").printed(0, &[]);
+        edge.await_status("is_connected", false);
+        Client::v5(far.addr(), "").publish_retained(topic, "", 1);
+        against(&edge.broker, "bridge resume up").printed(0, &[]);
+    };
+    let mut expect = |topic: &str, payload: &str| {
+        let message = here.recv();
+        assert_eq!((&*message.topic, &*message.text()), (topic, payload));
+    };
+    for topic in ["a/first", "a/kept"] {
+        Client::v5(far.addr(), "").publish_retained(topic, "1", 1);
+        expect(topic, "1");
+    }
+    while_paused(&far, "a/first");
+    expect("a/first", "");
+    far.kill9();
+    let far = mosquitto(port, "").expect("installed");
+    Client::v5(far.addr(), "").publish_retained("a/second", "1", 1);
+    expect("a/second", "1");
+    while_paused(&far, "a/second");
+    expect("a/second", "");
+    assert_eq!(reader(edge.addr(), "a/#").recv().topic, "a/kept");
+}
+
+#[test]
+fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
+    let files = ScratchDir::new("remote");
+    files.write("acl", "topic do/#\n");
+    files.write("primer.toml", "[access]\nacl_file = 'acl'");
+    let far = Broker::with_args(&["-c", &files.arg("primer.toml")]);
+    let edge = Edge::to(far.port(), "in = [{ topic = \"do/#\" }, { topic = \"secret\" }]");
+    edge.await_status("state", "connected");
+    against(&edge.broker, "bridge test up").printed(3, &["FAILED", "the subscription \"secret\""]);
+}

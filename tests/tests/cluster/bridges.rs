@@ -4,8 +4,9 @@ use std::time::Instant;
 
 use primer_harness::{Broker, Client};
 
-use crate::cluster::fixture::{
-    Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker,
+use crate::{
+    bridge::database::Database,
+    cluster::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker},
 };
 
 /// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
@@ -83,4 +84,32 @@ fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
         publish_numbers(node, "a/1", 0..10);
         expect_numbers(&mut there, 0..10);
     }
+}
+
+#[test]
+fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and_a_node_dies() {
+    let Some(database) = Database::start() else { return };
+    let mut sites = Sites::start(2);
+    let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "batch=20", "rate=500"];
+    json(&sites.nodes[0], &create);
+    let status = |node: &Broker| -> serde_json::Value {
+        serde_json::from_slice(&primer(node, &["bridge", "show", "up", "--json"]).stdout).unwrap_or_default()
+    };
+    let are_all =
+        |nodes: &[Broker], key: &str, value: serde_json::Value| nodes.iter().all(|one| status(one)[key] == value);
+    eventually("all nodes see the connection", || are_all(&sites.nodes, "is_connected", true.into()));
+    publish_numbers(&sites.nodes[0], "a/1", 0..2_000);
+    publish_numbers(&sites.nodes[1], "a/1", 2_000..4_000);
+    sites.split(&[0, 1]);
+    eventually("both sides write", || are_all(&sites.nodes, "state", "connected".into()));
+    database.await_rows("messages", 4_000);
+    sites.heal();
+    eventually("one node rests", || sites.nodes.iter().any(|node| status(node)["state"] == "standby"));
+    let writer = usize::from(status(&sites.nodes[0])["state"] == "standby");
+    publish_numbers(&sites.nodes[1 - writer], "a/1", 4_000..6_000);
+    sites.nodes[writer].kill9();
+    database.await_rows("messages", 6_000);
+    eventually("the outbox is empty", || status(&sites.nodes[1 - writer])["backlog"] == 0);
+    database.expect_each_once(6_000);
+    assert!(database.log().contains("duplicate key"), "no message has come twice");
 }

@@ -57,6 +57,12 @@ impl Said {
     #[track_caller]
     pub(crate) fn says(&self, texts: &[&str]) {
         assert_eq!(self.code, Some(0), "{}{}", self.stdout, self.stderr);
+        self.prints(texts);
+    }
+
+    /// Checks that stdout contains the texts.
+    #[track_caller]
+    pub(crate) fn prints(&self, texts: &[&str]) {
         for text in texts {
             assert!(self.stdout.contains(text), "no {text:?} in {}", self.stdout);
         }

@@ -16,16 +16,17 @@ bridge_psk 00ff
 fn a_mosquitto_conf_becomes_a_primer_toml() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let said = folder.run("import mosquitto.conf", &[]);
-    said.says(&[
+    assert_eq!(said.code, Some(3), "the bridge is off, and so behaves differently");
+    said.prints(&[
         "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"",
         "max_inflight = 40",
         "[bridges.other]\nenabled = false\naddress = \"mqtts://192.0.2.1:1883\"",
         "# mosquitto.conf:3: autosave",
     ]);
     let (lost, needless) = said.stderr.split_once("What is not needed:\n").expect("two groups");
-    assert!(lost.starts_with("What is lost:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
+    assert!(lost.starts_with("What behaves differently:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
     assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", said.stderr);
-    folder.run("import mosquitto.conf --output primer.toml", &[]).says(&[]);
+    assert_eq!(folder.run("import mosquitto.conf --output primer.toml", &[]).code, Some(3));
     assert_eq!(folder.read("primer.toml"), said.stdout);
     folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
     folder.run("import mosquitto.conf -o primer.toml", &[]).refuses(&["primer.toml: it is there already"]);
@@ -60,4 +61,42 @@ fn a_mosquitto_conf_that_is_served_is_understood() {
     let says = "primer: mosquitto.conf:1: this looks like a mosquitto.conf: `primer import mosquitto.conf` makes a \
                 configuration of it\n";
     assert_eq!((said.code, &*said.stderr), (Some(1), says));
+}
+
+#[test]
+fn an_import_that_cannot_keep_the_access_rules_says_so_first_and_exits_with_3() {
+    for (lines, words, is_off) in [
+        ("plugin /usr/lib/ldap.so", "cannot load this plugin", true),
+        ("auth_plugin go-auth.so\nauth_opt_backends postgres", "the backend `postgres`", true),
+        ("auth_plugin go-auth.so\nauth_opt_backends http\nauth_opt_http_host auth", "not about each topic", true),
+        ("allow_anonymous true\nacl_file acl", "nothing checks the names", false),
+    ] {
+        let conf = format!("autosave_interval 60\nlistener 1883\n{lines}\n");
+        let folder = Folder::new(&[("m.conf", &conf), ("acl", "user admin\ntopic #\n")]);
+        let said = folder.run("import m.conf", &[]);
+        assert_eq!((said.code, said.stdout.contains("enabled = false")), (Some(3), is_off), "{lines}");
+        let first = said.stderr.split("What is not needed:").next().expect("a text");
+        assert!(first.starts_with("What behaves differently:") && first.contains(words), "{}", said.stderr);
+    }
+}
+
+#[test]
+fn the_files_of_plugins_become_those_of_their_listeners() {
+    for lines in [
+        "global_plugin /usr/lib/mosquitto_password_file.so\nplugin_opt_password_file users\n\
+         global_plugin /usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\nlistener 1883",
+        "plugin_load p /usr/lib/mosquitto_password_file.so\nplugin_opt_password_file users\n\
+         plugin_load a /usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\n\
+         listener 1884 127.0.0.1\nlistener_allow_anonymous true\nlistener 1883\nplugin_use p\nplugin_use a",
+        "listener 1883\nauth_plugin /mosquitto/go-auth.so\nauth_opt_backends files\n\
+         auth_opt_files_password_path users\nauth_opt_files_acl_path acl",
+    ] {
+        let folder = Folder::new(&[("m.conf", lines), ("users", ""), ("acl", "user admin\ntopic #\n")]);
+        folder.run("import m.conf -o primer.toml", &[]).says(&[]);
+        let toml = folder.read("primer.toml");
+        let is_named = |key: &str, file: &str| toml.lines().any(|line| line.starts_with(key) && line.contains(file));
+        assert!(is_named("password_file", "users") && is_named("acl_file", "acl"), "{toml}");
+        assert_eq!(toml.contains("own_access = true"), lines.contains("plugin_use"), "{toml}");
+        folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
+    }
 }

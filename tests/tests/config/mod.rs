@@ -2,6 +2,7 @@
 //! options on `primer serve`.
 
 mod commands;
+mod comparing;
 mod fixture;
 mod importing;
 mod serving;

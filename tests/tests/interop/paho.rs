@@ -14,7 +14,7 @@ fn check(name: &str, version: &str) {
 fn a_session_goes_on_with_a_new_token_after_the_old_one_has_expired() {
     const KEY: &str = "a secret of thirty-two characters";
     for version in ["4", "5"] {
-        let broker = Launch::new().env("PRIMER_JWT__SECRET", KEY).start();
+        let broker = Launch::new().env("PRIMER_JWT__SECRET", KEY).env("PRIMER_JWT__LEEWAY", "0").start();
         run_check(peers::python_with("paho.mqtt.client"), "paho_checks.py", broker.port(), "tokens", &[version, KEY]);
     }
 }

@@ -25,7 +25,10 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-mapping", These(&["primer", "primer-core"])),
     ("primer-access", These(&["primer-core"])),
     ("primer-devices", These(&["primer-access", "primer-core"])),
-    ("primer-broker", These(&["primer", "primer-access", "primer-core", "primer-mapping", "primer-mqtt"])),
+    (
+        "primer-broker",
+        These(&["primer", "primer-access", "primer-core", "primer-dial", "primer-mapping", "primer-mqtt"]),
+    ),
     ("primer-bridge", These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt"])),
     (
         "primer-admin",
@@ -41,6 +44,7 @@ const TABLE: &[(&str, Allowed)] = &[
         "primer-config",
         These(&[
             "primer",
+            "primer-access",
             "primer-bridge",
             "primer-broker",
             "primer-core",

@@ -3,9 +3,10 @@
 //! ```text
 //! $6$SALT$HASH                                   SHA-512 of the password and then the salt
 //! $7$ITERATIONS$SALT$HASH                        PBKDF2 with HMAC-SHA-512, 64 bytes
+//! PBKDF2$sha512$ITERATIONS$SALT$HASH             the same, as mosquitto-go-auth writes it; 32 to 64 bytes
 //! $argon2id$v=19$m=KIB,t=PASSES,p=LANES$SALT$HASH   Argon2id (RFC 9106), as a PHC string
 //! ```
-//! Salt and hash are base64, with padding in the first two formats, which are mosquitto's, and without in the third.
+//! Salt and hash are base64, with padding except in the last format. The first two formats are mosquitto's.
 
 use std::fmt;
 
@@ -116,11 +117,11 @@ impl Hash {
     /// # Errors
     /// The first error in the text.
     pub fn parse(text: &str) -> Result<Self, HashError> {
-        let rest = text.strip_prefix('$').ok_or(HashError::Plain)?;
+        let rest = text.strip_prefix('$').or(text.strip_prefix("PBKDF2$")).ok_or(HashError::Plain)?;
         let (id, rest) = rest.split_once('$').ok_or(HashError::Unknown)?;
         let (kind, rest) = match id {
             "6" => (Kind::Sha512, rest),
-            "7" => {
+            "7" | "sha512" => {
                 let (iterations, rest) = rest.split_once('$').ok_or(HashError::Damaged("it ends too early"))?;
                 let iterations = number(iterations, "iterations", ITERATIONS_MAX)?;
                 (Kind::Pbkdf2 { iterations }, rest)
@@ -134,6 +135,7 @@ impl Hash {
         let hash = LENIENT.decode(hash).map_err(|_| HashError::Damaged("its last part is no base64"))?;
         check_salt(&salt)?;
         let is_whole = match kind {
+            Kind::Pbkdf2 { .. } if id == "sha512" => (SHA512_BYTES / 2..=SHA512_BYTES).contains(&hash.len()),
             Kind::Sha512 | Kind::Pbkdf2 { .. } => hash.len() == SHA512_BYTES,
             Kind::Argon2id { .. } => {
                 salt.len() >= argon2::MIN_SALT_LEN
@@ -177,7 +179,8 @@ impl fmt::Display for Hash {
         match self.kind {
             Kind::Sha512 => write!(f, "$6${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash)),
             Kind::Pbkdf2 { iterations } => {
-                write!(f, "$7${iterations}${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash))
+                let id = if self.hash.len() == SHA512_BYTES { "$7" } else { "PBKDF2$sha512" };
+                write!(f, "{id}${iterations}${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash))
             }
             Kind::Argon2id { memory_kib, passes, lanes } => {
                 write!(f, "$argon2id$v=19$m={memory_kib},t={passes},p={lanes}$")?;

@@ -7,8 +7,6 @@ use primer_scratch::ScratchDir;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::{
     ConfigBuilder, ServerConfig,
-    client::danger::ServerCertVerifier,
-    pki_types::UnixTime,
     server::{WantsServerCert, WebPkiClientVerifier},
 };
 use tokio::{
@@ -202,40 +200,6 @@ async fn a_certificate_without_names_is_told_from_one_with_others() {
     rig.server.host = Some("127.0.0.1".to_owned());
     let why = greet(&rig.server).await.expect_err("no names");
     assert!(why.contains("-addext subjectAltName=IP:127.0.0.1"), "{why}");
-}
-
-/// A certificate as `openssl x509 -req` makes it without `-extfile`.
-const VERSION_1: &str = "\
------BEGIN CERTIFICATE-----\n\
-MIIBJDCBywIUPmTfshhVSe+JX9lMjEmZjFUP+YUwCgYIKoZIzj0EAwIwFDESMBAG\n\
-A1UEAwwJbG9jYWxob3N0MCAXDTI2MTEyOTAyMjYwOVoYDzIxMjYxMTA1MDIyNjA5\n\
-WjAUMRIwEAYDVQQDDAlsb2NhbGhvc3QwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNC\n\
-AAR1DUJDsk0Lkdouov41OMYAe3iZ5esbZ4ZnMnAz8d+WUL4nCzFmFgUFn/XgZgYN\n\
-6/T8THkegem09uCQx0y+RYP4MAoGCCqGSM49BAMCA0gAMEUCIGRg1gYD6pcpRUTp\n\
-DjZb2zuwJdIUrsj88Iyf9lX6IuRdAiEA3usJeIS0mg3CKXBI3W40dgeF7bG3ByDT\n\
-WffKltdZp+w=\n\
------END CERTIFICATE-----\n";
-
-#[test]
-fn a_certificate_of_version_1_is_named_so() {
-    let rest = "of X.509 version 1, which this client does not take: have its authority issue one of version 3";
-    let old = CertificateDer::from_pem_slice(VERSION_1.as_bytes()).unwrap();
-    let mut roots = RootCertStore::empty();
-    roots.add(old.clone()).unwrap();
-    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
-    let verifier =
-        verify::Verifier { inner: builder.build().unwrap(), trusted: vec![old.clone()], takes_any_name: true };
-    let name = ServerName::try_from("localhost").unwrap();
-    let error = verifier.verify_server_cert(&old, &[], &name, &[], UnixTime::now()).expect_err("version 1");
-    assert!(words(&error).contains(&format!("the broker's certificate is {rest}")), "{error}");
-
-    let key = PrivateKeyDer::try_from(KeyPair::generate().unwrap().serialize_der()).unwrap();
-    let provider = Arc::new(ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let error = builder.with_client_auth_cert(vec![old], key).expect_err("version 1");
-    let why = words::own(&error, Path::new("me.pem"), Path::new("me.key"));
-    assert!(why.contains(&format!("--cert me.pem: the certificate is {rest}")), "{why}");
 }
 
 #[tokio::test]

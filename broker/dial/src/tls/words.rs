@@ -4,9 +4,7 @@ use std::path::Path;
 
 use rustls::{AlertDescription, CertificateError, Error, InconsistentKeys};
 
-/// Errors of webpki without a variant in rustls, which passes them on as text. Hastily made certificates
-/// cause these two.
-const OLD_VERSION: &str = "UnsupportedCertVersion";
+/// Error of webpki without a variant in rustls, which passes it on as text. Hastily made certificates cause it.
 const AUTHORITY: &str = "CaUsedAsEndEntity";
 
 /// Describes why TLS with the broker failed, with a remedy.
@@ -75,10 +73,6 @@ fn certificate(why: &CertificateError) -> String {
             "is signed in a way that this client does not take: have its authority sign with SHA-256 or better"
         }
         CertificateError::Other(other) => match &*other.to_string() {
-            OLD_VERSION => {
-                "is of X.509 version 1, which this client does not take: have its authority issue one of version 3 \
-                 (openssl x509 -req ... -extfile)"
-            }
             AUTHORITY => {
                 "is an authority's certificate (CA:TRUE) used as a server's: make it with \
                  -addext basicConstraints=CA:FALSE, or name this very certificate with --cafile"
@@ -99,7 +93,7 @@ fn other_name(host: &str, has_none: bool) -> String {
     let kind = if host.parse::<std::net::IpAddr>().is_ok() { "IP" } else { "DNS" };
     if has_none {
         format!(
-            "has no subjectAltName, where the name {host:?} is looked for: make it with \
+            "has no subjectAltName, and its common name is not {host:?}: make it with \
              -addext subjectAltName={kind}:{host}, or connect with --insecure"
         )
     } else {

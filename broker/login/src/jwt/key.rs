@@ -1,11 +1,11 @@
 //! Keys that verify signatures, from a secret, from PEM, or from a JSON Web Key Set (RFC 7517, RFC 8037).
 //!
-//! The type of a key determines its only algorithm. A token can therefore not have a public key used as a secret.
+//! The type of a key determines its algorithms. A token can therefore not have a public key used as a secret.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::{
     hmac,
-    signature::{self, RsaPublicKeyComponents, UnparsedPublicKey},
+    signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm},
 };
 use serde_json::Value;
 use x509_parser::{pem::Pem, prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKeyInfo};
@@ -14,6 +14,7 @@ use crate::limits::{KEYS_MAX, RSA_BYTES};
 
 const OID_EC: &str = "1.2.840.10045.2.1";
 const OID_P256: &str = "1.2.840.10045.3.1.7";
+const OID_P384: &str = "1.3.132.0.34";
 const OID_ED25519: &str = "1.3.101.112";
 
 /// First byte of a point with both coordinates (SEC 1, section 2.3.3).
@@ -26,51 +27,75 @@ const TOO_MANY: &str = "there are more than 64 keys";
 pub(super) struct Key {
     /// Identifier (`kid`), if any.
     pub(super) id: Option<String>,
+    /// The only algorithm of the key, if its key set names one.
+    algorithm: Option<String>,
     material: Material,
 }
 
 #[derive(Debug)]
 enum Material {
-    /// `Debug` of ring's key shows only the algorithm.
-    Secret(Box<hmac::Key>),
+    /// One key for each of [`MACS`]. `Debug` of ring's key shows only the algorithm.
+    Secret(Vec<hmac::Key>),
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    P256(Vec<u8>),
-    Ed25519(Vec<u8>),
+    /// Point on a curve, with the name and the function of the curve's only algorithm.
+    Curve(Vec<u8>, &'static str, &'static dyn VerificationAlgorithm),
+}
+
+/// Algorithms of secrets, and of RSA keys (RFC 7518, section 3.1).
+static MACS: [(&str, &hmac::Algorithm); 3] =
+    [("HS256", &hmac::HMAC_SHA256), ("HS384", &hmac::HMAC_SHA384), ("HS512", &hmac::HMAC_SHA512)];
+static RSA: [(&str, &RsaParameters); 6] = [
+    ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256),
+    ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384),
+    ("RS512", &signature::RSA_PKCS1_2048_8192_SHA512),
+    ("PS256", &signature::RSA_PSS_2048_8192_SHA256),
+    ("PS384", &signature::RSA_PSS_2048_8192_SHA384),
+    ("PS512", &signature::RSA_PSS_2048_8192_SHA512),
+];
+
+/// Returns true for the name of a supported algorithm with a public key.
+pub(super) fn is_asymmetric(algorithm: &str) -> bool {
+    matches!(algorithm, "ES256" | "ES384" | "EdDSA") || RSA.iter().any(|(name, _)| *name == algorithm)
 }
 
 impl Key {
-    /// Returns a key for HS256; `None` for an empty secret.
+    /// Returns a key for HMAC; `None` for an empty secret.
     pub(super) fn secret(bytes: &[u8]) -> Option<Self> {
-        Material::secret(bytes).map(|material| Self { id: None, material })
+        Material::secret(bytes).map(Self::nameless)
     }
 
-    /// Returns the name of the algorithm, as in the header of a token.
-    pub(super) const fn algorithm(&self) -> &'static str {
-        match self.material {
-            Material::Secret(_) => "HS256",
-            Material::Rsa(_) => "RS256",
-            Material::P256(_) => "ES256",
-            Material::Ed25519(_) => "EdDSA",
-        }
+    const fn nameless(material: Material) -> Self {
+        Self { id: None, algorithm: None, material }
+    }
+
+    /// Returns true if the key is for an algorithm, named as in the header of a token.
+    pub(super) fn has_algorithm(&self, wanted: &str) -> bool {
+        let is_of_type = match &self.material {
+            Material::Secret(_) => MACS.iter().any(|(name, _)| *name == wanted),
+            Material::Rsa(_) => RSA.iter().any(|(name, _)| *name == wanted),
+            Material::Curve(_, name, _) => *name == wanted,
+        };
+        is_of_type && self.algorithm.as_ref().is_none_or(|only| only == wanted)
     }
 
     /// Returns true if the signature is valid. A MAC is compared in constant time.
-    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         match &self.material {
-            Material::Secret(key) => hmac::verify(key, message, signature),
-            Material::Rsa(key) => key.verify(&signature::RSA_PKCS1_2048_8192_SHA256, message, signature),
-            Material::P256(key) => {
-                UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, key).verify(message, signature)
+            Material::Secret(keys) => (MACS.iter().zip(keys))
+                .any(|((name, _), key)| *name == algorithm && hmac::verify(key, message, signature).is_ok()),
+            Material::Rsa(key) => {
+                RSA.iter().any(|(name, padding)| *name == algorithm && key.verify(padding, message, signature).is_ok())
             }
-            Material::Ed25519(key) => UnparsedPublicKey::new(&signature::ED25519, key).verify(message, signature),
+            Material::Curve(point, _, curve) => {
+                UnparsedPublicKey::new(*curve, point).verify(message, signature).is_ok()
+            }
         }
-        .is_ok()
     }
 }
 
 impl Material {
     fn secret(bytes: &[u8]) -> Option<Self> {
-        (!bytes.is_empty()).then(|| Self::Secret(Box::new(hmac::Key::new(hmac::HMAC_SHA256, bytes))))
+        (!bytes.is_empty()).then(|| Self::Secret(MACS.iter().map(|(_, mac)| hmac::Key::new(**mac, bytes)).collect()))
     }
 
     fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<Self> {
@@ -80,11 +105,23 @@ impl Material {
     }
 
     fn p256(point: Vec<u8>) -> Option<Self> {
-        (point.len() == 65 && point.first() == Some(&UNCOMPRESSED)).then_some(Self::P256(point))
+        (point.len() == 65 && point.first() == Some(&UNCOMPRESSED)).then_some(Self::Curve(
+            point,
+            "ES256",
+            &signature::ECDSA_P256_SHA256_FIXED,
+        ))
+    }
+
+    fn p384(point: Vec<u8>) -> Option<Self> {
+        (point.len() == 97 && point.first() == Some(&UNCOMPRESSED)).then_some(Self::Curve(
+            point,
+            "ES384",
+            &signature::ECDSA_P384_SHA384_FIXED,
+        ))
     }
 
     fn ed25519(point: Vec<u8>) -> Option<Self> {
-        (point.len() == 32).then_some(Self::Ed25519(point))
+        (point.len() == 32).then_some(Self::Curve(point, "EdDSA", &signature::ED25519))
     }
 
     fn from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
@@ -92,6 +129,7 @@ impl Material {
         let point = || info.subject_public_key.data.to_vec();
         match (&*info.algorithm.algorithm.to_id_string(), info.parsed()) {
             (OID_EC, _) if curve.as_deref() == Some(OID_P256) => Self::p256(point()),
+            (OID_EC, _) if curve.as_deref() == Some(OID_P384) => Self::p384(point()),
             (OID_ED25519, _) => Self::ed25519(point()),
             (_, Ok(PublicKey::RSA(key))) => Self::rsa(key.modulus, key.exponent),
             _ => None,
@@ -113,8 +151,8 @@ pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, &'static str> {
             }
             _ => SubjectPublicKeyInfo::from_der(&block.contents).ok().and_then(|(_, info)| Material::from_info(&info)),
         };
-        let why = "a block is no PUBLIC KEY or CERTIFICATE with RSA (2048 to 8192 bits), P-256 or Ed25519";
-        keys.push(Key { id: None, material: material.ok_or(why)? });
+        let why = "a block is no PUBLIC KEY or CERTIFICATE with RSA (2048 to 8192 bits), P-256, P-384 or Ed25519";
+        keys.push(Key::nameless(material.ok_or(why)?));
     }
     if keys.len() > KEYS_MAX { Err(TOO_MANY) } else { Ok(keys) }
 }
@@ -135,11 +173,12 @@ fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {
         ("oct", _) if is_private => Material::secret(&bytes("k")?),
         ("RSA", _) => Material::rsa(&bytes("n")?, &bytes("e")?),
         ("EC", Some("P-256")) => Material::p256([vec![UNCOMPRESSED], bytes("x")?, bytes("y")?].concat()),
+        ("EC", Some("P-384")) => Material::p384([vec![UNCOMPRESSED], bytes("x")?, bytes("y")?].concat()),
         ("OKP", Some("Ed25519")) => Material::ed25519(bytes("x")?),
         _ => None,
     }?;
-    let key = Key { id: text("kid").map(str::to_owned), material };
+    let key = Key { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material };
     let may_verify = jwk.get("key_ops").and_then(Value::as_array).is_none_or(|all| all.iter().any(|it| it == "verify"));
     let is_for_signatures = may_verify && text("use").is_none_or(|purpose| purpose == "sig");
-    (is_for_signatures && text("alg").is_none_or(|algorithm| algorithm == key.algorithm())).then_some(key)
+    (is_for_signatures && text("alg").is_none_or(|algorithm| key.has_algorithm(algorithm))).then_some(key)
 }

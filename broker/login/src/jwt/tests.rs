@@ -22,6 +22,7 @@ fn options(checks: &[(&str, &str)]) -> JwtOptions {
         jwks_refresh: Duration::ZERO,
         verify_claims: checks.iter().map(|(claim, value)| ((*claim).to_owned(), (*value).to_owned())).collect(),
         user_claim: "sub".to_owned(),
+        leeway: Duration::ZERO,
     }
 }
 
@@ -66,7 +67,7 @@ fn a_key_set_yields_only_keys_for_supported_signatures() {
     assert_eq!(count(json!({}), false), 0, "a published secret");
     let short_rsa = json!({"kty": "RSA", "n": HS256_KEY, "e": "AQAB"});
     for more in
-        [json!({"use": "enc"}), json!({"alg": "HS512"}), json!({"key_ops": ["sign"]}), json!({"k": ""}), short_rsa]
+        [json!({"use": "enc"}), json!({"alg": "RS256"}), json!({"key_ops": ["sign"]}), json!({"k": ""}), short_rsa]
     {
         assert_eq!(count(more.clone(), true), 0, "{more}");
     }

@@ -4,7 +4,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::key::Key;
+use super::key::{self, Key};
 
 /// Fields of the header. Keys that a token brings along or points to (`jwk`, `jku`, `x5c`, `x5u`) are never used.
 #[derive(Deserialize)]
@@ -35,12 +35,12 @@ impl<'p> Token<'p> {
 
     /// Returns true if the header names a supported algorithm with a public key.
     pub(super) fn needs_public_key(&self) -> bool {
-        matches!(&*self.header.alg, "RS256" | "ES256" | "EdDSA")
+        key::is_asymmetric(&self.header.alg)
     }
 
-    /// Returns true if the header names the algorithm of the key, and no other key identifier.
+    /// Returns true if the header names an algorithm of the key, and no other key identifier.
     pub(super) fn fits(&self, key: &Key) -> bool {
-        key.algorithm() == self.header.alg && self.header.kid.as_ref().zip(key.id.as_ref()).is_none_or(|(a, b)| a == b)
+        key.has_algorithm(&self.header.alg) && self.header.kid.as_ref().zip(key.id.as_ref()).is_none_or(|(a, b)| a == b)
     }
 
     /// Returns true if the keys may be outdated: no key has the token's identifier, or else has signed the token.
@@ -58,6 +58,6 @@ impl<'p> Token<'p> {
     }
 
     fn is_signed(&self, keys: &[Key]) -> bool {
-        keys.iter().any(|key| self.fits(key) && key.verifies(self.signed.as_bytes(), &self.signature))
+        keys.iter().any(|key| self.fits(key) && key.verifies(&self.header.alg, self.signed.as_bytes(), &self.signature))
     }
 }

@@ -1,14 +1,15 @@
-//! Access control with a password file, an ACL file, a list of users, and authorities for all other users.
+//! Access control with a password file, an ACL file, a list of users, and authorities for all other users. A listener
+//! can have files of its own.
 //!
 //! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
 //! A reload with a faulty file changes nothing.
 
+mod realm;
+
 use std::{
     collections::BTreeMap,
-    fmt,
-    fs::File,
-    io::{self, Read},
-    path::{Path, PathBuf},
+    fmt, io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,25 +18,53 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::Node;
-use primer_access::{
-    Acl, AclError, Client, Issuer, PasswordFileError, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX,
-};
+use primer_access::{AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
 use primer_core::address::rule_topic;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
+use self::realm::Realm;
 use super::{
-    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Ruling, Scope, Standing, is_its, is_sys,
+    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Scope, Standing, is_its, is_sys,
 };
+
+/// Files with users and their rights.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AccessFiles {
+    /// Users and their password hashes, in the format of mosquitto's tools and `primer passwd`.
+    pub password_file: Option<PathBuf>,
+    /// Topics that users may read and write, in mosquitto's format. Without this file and the next one, the rules of
+    /// [`Open`] apply.
+    pub acl_file: Option<PathBuf>,
+    /// Users, groups and roles of mosquitto's dynamic security plugin. Takes precedence over the other two files.
+    pub dynamic_security_file: Option<PathBuf>,
+}
+
+impl AccessFiles {
+    /// Returns true if a file has users.
+    #[must_use]
+    pub const fn has_users(&self) -> bool {
+        self.password_file.is_some() || self.dynamic_security_file.is_some()
+    }
+
+    /// Returns true if a listener with these files accepts clients without a user name, unless it says so itself.
+    /// `in_general` is the setting of the whole broker: an ACL file alone must not open a listener.
+    #[must_use]
+    pub fn allows_anonymous(&self, in_general: bool) -> bool {
+        !self.has_users() && (self.acl_file.is_none() || in_general)
+    }
+}
 
 /// Options of a [`Guard`].
 #[derive(Debug, Clone, Default)]
 pub struct AccessOptions {
     /// True if clients without a user name may connect. The setting of a listener takes precedence.
     pub allow_anonymous: bool,
-    /// Users and their password hashes, in the format of mosquitto's tools and `primer passwd`.
-    pub password_file: Option<PathBuf>,
-    /// Topics that users may read and write, in mosquitto's format. `None` applies the rules of [`Open`].
-    pub acl_file: Option<PathBuf>,
+    /// Files for all listeners that are not in `realms`.
+    pub files: AccessFiles,
+    /// Listeners with files of their own, by name. Neither `files` nor `users` nor `authorities` apply to them.
+    pub realms: BTreeMap<String, AccessFiles>,
+    /// True if no rule restricts the bridges of this broker, as in mosquitto.
+    pub exempts_bridges: bool,
     /// Further users, who can also authenticate with SCRAM-SHA-256. Takes precedence over the password file.
     pub users: Vec<(String, Credentials)>,
     /// True if every client with the right client identifier may take over a session, and not only its user.
@@ -72,14 +101,22 @@ pub enum AccessError {
         /// Fault, with its line number.
         source: AclError,
     },
+    /// The file of the dynamic security plugin is faulty.
+    #[error("the dynamic security file {}", path.display())]
+    DynamicSecurity {
+        /// Path of the file.
+        path: PathBuf,
+        /// Fault.
+        source: DynamicSecurityError,
+    },
 }
 
 /// Summary of the loaded files, for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loaded {
-    /// Number of users in the password file; `None` without a file.
+    /// Number of users in all files; `None` without a file.
     pub users: Option<usize>,
-    /// Number of rules in the ACL file; `None` without a file.
+    /// Number of rules in all ACL files; `None` without a file.
     pub rules: Option<usize>,
 }
 
@@ -105,17 +142,16 @@ struct Shared {
     present: RwLock<Arc<Present>>,
     /// Reusable memory for password checks, one entry per simultaneous check.
     scratches: Mutex<Vec<Scratch>>,
-    /// True if there is an ACL file. Read for each burst of publishes, so that no lock is taken without an ACL.
-    has_acl: AtomicBool,
+    /// True if any file has rules. Read for each burst of publishes, so that no lock is taken without rules.
+    has_rules: AtomicBool,
 }
 
 /// Loaded files and their options, replaced as a whole.
 #[derive(Debug)]
 struct Present {
     options: AccessOptions,
-    users: BTreeMap<Box<str>, Credentials>,
-    passwords: Option<Passwords>,
-    acl: Option<Acl>,
+    general: Realm,
+    realms: BTreeMap<String, Realm>,
 }
 
 impl Guard {
@@ -125,9 +161,9 @@ impl Guard {
     /// A file cannot be read or has a faulty line. The error names the file and the line.
     pub fn load(options: AccessOptions) -> Result<Self, AccessError> {
         let present = Present::read(options)?;
-        let has_acl = AtomicBool::new(present.acl.is_some());
+        let has_rules = AtomicBool::new(present.all().any(Realm::has_rules));
         let present = RwLock::new(Arc::new(present));
-        Ok(Self(Arc::new(Shared { present, scratches: Mutex::default(), has_acl })))
+        Ok(Self(Arc::new(Shared { present, scratches: Mutex::default(), has_rules })))
     }
 
     /// Reads the files again. All changes take effect together, or none. Call
@@ -149,7 +185,7 @@ impl Guard {
         let present = Arc::new(Present::read(options)?);
         let loaded = present.loaded();
         let mut held = self.0.present.write();
-        self.0.has_acl.store(present.acl.is_some(), Ordering::Release);
+        self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
         *held = present;
         Ok(loaded)
     }
@@ -160,255 +196,172 @@ impl Guard {
         self.now().loaded()
     }
 
-    fn is_right(&self, present: &Present, username: &str, password: &[u8]) -> bool {
+    fn is_right(&self, realm: &Realm, client_id: &str, username: &str, password: &[u8]) -> bool {
         let mut scratch = self.0.scratches.lock().pop().unwrap_or_default();
-        let is_right = present.is_right(username, password, &mut scratch);
+        let is_right = realm.is_right(username, password, &mut scratch);
         self.0.scratches.lock().push(scratch);
-        is_right
+        is_right && realm.admits(username, client_id)
     }
 
     fn now(&self) -> Arc<Present> {
         Arc::clone(&self.0.present.read())
     }
 
-    /// Returns the decision of the ACL; `None` without an ACL, and for operators, who are exempt from it.
-    fn by_acl<T>(&self, identity: &Identity, ask: impl FnOnce(&Acl) -> T) -> Option<T> {
-        if identity.is_operator || !self.0.has_acl.load(Ordering::Acquire) {
+    /// Returns the decision of the client's realm; `None` if no rule applies to the client.
+    fn decide<T>(&self, identity: &Identity, ask: impl FnOnce(&Realm) -> Option<T>) -> Option<T> {
+        if identity.is_operator || identity.grant.is_none() && !self.restricts_reading() {
             return None;
         }
-        self.0.present.read().acl.as_ref().map(ask)
-    }
-
-    /// Returns the decision of the client's grant together with the ACL, or else of the ACL alone.
-    fn decide<T>(
-        &self,
-        identity: &Identity,
-        with_grant: impl FnOnce(Rights<'_>) -> Option<T>,
-        without: impl FnOnce(&Acl) -> T,
-    ) -> Option<T> {
-        let Some(grant) = &identity.grant else { return self.by_acl(identity, without) };
-        with_grant(Rights { acl: self.0.present.read().acl.as_ref(), client: client(identity), grant })
+        let present = self.0.present.read();
+        if present.options.exempts_bridges && identity.is_bridge() {
+            return None;
+        }
+        ask(present.realm_of(identity))
     }
 }
 
 impl Present {
     fn read(options: AccessOptions) -> Result<Self, AccessError> {
-        let passwords = options.password_file.as_deref().map(read_passwords).transpose()?;
-        let acl = options.acl_file.as_deref().map(read_acl).transpose()?;
-        let listed = options.users.iter().map(|(name, credentials)| (name.as_str().into(), credentials.clone()));
-        let users = listed.collect();
-        Ok(Self { options, users, passwords, acl })
+        let general = Realm::read(&options.files)?.with_logins(&options);
+        let read = |(name, files): (&String, &AccessFiles)| Ok((name.clone(), Realm::read(files)?));
+        let realms = options.realms.iter().map(read).collect::<Result<_, _>>()?;
+        Ok(Self { options, general, realms })
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Realm> {
+        self.realms.values().chain([&self.general])
+    }
+
+    fn realm(&self, listener: &str) -> &Realm {
+        self.realms.get(listener).unwrap_or(&self.general)
+    }
+
+    /// Returns the realm in which a client has logged in, or the general one if this node has no such listener.
+    fn realm_of(&self, identity: &Identity) -> &Realm {
+        listener_of(identity).map_or(&self.general, |listener| self.realm(listener))
     }
 
     fn loaded(&self) -> Loaded {
-        Loaded {
-            users: self.passwords.as_ref().map(|passwords| passwords.users().len()),
-            rules: self.acl.as_ref().map(Acl::rules),
-        }
+        let sum = |count: fn(&Realm) -> Option<usize>| self.all().filter_map(count).reduce(usize::saturating_add);
+        Loaded { users: sum(Realm::users_in_files), rules: sum(Realm::acl_rules) }
     }
 
-    /// Returns true if the user exists, regardless of the password.
-    fn knows(&self, username: &str) -> bool {
-        self.users.contains_key(username) || self.passwords.as_ref().is_some_and(|file| file.knows(username))
-    }
-
-    fn allows_anonymous(&self, by_listener: Option<bool>) -> bool {
-        by_listener.unwrap_or(self.options.allow_anonymous)
-    }
-
-    /// Returns true if there are users, so that a user name can be verified.
-    fn has_users(&self) -> bool {
-        self.passwords.is_some() || !self.users.is_empty()
-    }
-
-    /// Returns true if a user name needs a proof.
-    fn checks_names(&self) -> bool {
-        self.has_users() || !self.options.authorities.is_empty()
-    }
-
-    async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
-        let mut pending = None;
-        for authority in &self.options.authorities {
-            match authority.ask(node, attempt).await {
-                Ruling::NotMine(denial) => pending = pending.or(denial),
-                Ruling::Yes { user: Some(user), .. } if self.knows(&user) => {
-                    return Ruling::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
-                }
-                ruling => return ruling,
-            }
-        }
-        Ruling::NotMine(pending)
-    }
-
-    fn is_right(&self, username: &str, password: &[u8], scratch: &mut Scratch) -> bool {
-        // Each name takes the time of both checks, so that clients cannot find out which names exist.
-        let by_file = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
-        let listed = self.users.get(username);
-        let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
-        if listed.is_some() { by_list } else { by_file }
+    fn allows_anonymous(&self, listener: Option<&str>, by_listener: Option<bool>) -> bool {
+        let in_general = self.options.allow_anonymous;
+        let own = listener.and_then(|listener| self.options.realms.get(listener));
+        by_listener.or(own.map(|files| files.allows_anonymous(in_general))).unwrap_or(in_general)
     }
 }
 
 impl Authenticator for Guard {
     fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode> {
         let present = self.now();
+        let realm = present.realm(attempt.listener);
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Standing::Proven),
-            Some(username) if present.checks_names() => match attempt.password {
-                Some(password) if self.is_right(&present, username, password) => Ok(Standing::Proven),
+            Some(username) if realm.checks_names() => match attempt.password {
+                Some(password) if self.is_right(realm, attempt.client_id, username, password) => Ok(Standing::Proven),
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
             },
             None if attempt.is_operator => Ok(Standing::Claimed),
-            _ if present.allows_anonymous(attempt.allow_anonymous) => Ok(Standing::Claimed),
+            _ if present.allows_anonymous(Some(attempt.listener), attempt.allow_anonymous) => Ok(Standing::Claimed),
             _ => Err(ReasonCode::NOT_AUTHORIZED),
         }
     }
 
     fn consult<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Option<Asking<'a>> {
         let present = self.now();
-        let is_own = attempt.username.map_or(attempt.is_operator, |name| attempt.is_certified || present.knows(name));
-        if is_own || present.options.authorities.is_empty() {
+        let realm = present.realm(attempt.listener);
+        let is_own = attempt.username.map_or(attempt.is_operator, |name| attempt.is_certified || realm.knows(name));
+        if is_own || realm.authorities.is_empty() {
             return None;
         }
-        Some(Box::pin(async move { present.ask_authorities(node, attempt).await }))
+        Some(Box::pin(async move { present.realm(attempt.listener).ask_authorities(node, attempt).await }))
+    }
+
+    fn is_realm(&self, listener: &str) -> bool {
+        self.0.present.read().realms.contains_key(listener)
     }
 
     fn may_stay(&self, identity: &Identity) -> bool {
         let present = self.now();
+        let realm = present.realm_of(identity);
         if let Some(grant) = identity.grant.as_ref().filter(|grant| grant.issuer != Issuer::Groups) {
             if grant.issuer == Issuer::Registry {
                 return true; // the broker asks the registry as well
             }
             // The expiry does not count here, so that the session still belongs to its user afterwards.
-            return present.options.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
-                && !identity.proven().is_some_and(|user| present.knows(user));
+            return realm.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
+                && !identity.proven().is_some_and(|user| realm.knows(user));
         }
         match (&identity.username, identity.standing) {
             _ if identity.is_certified || identity.is_operator => true,
             // A new hash may belong to the same password, so a client that has proven its password stays.
-            (Some(username), standing) if present.checks_names() => {
-                standing == Standing::Proven && present.knows(username)
+            (Some(username), standing) if realm.checks_names() => {
+                standing == Standing::Proven && realm.admits(username, &identity.client_id)
             }
-            _ => present.allows_anonymous(identity.allow_anonymous),
+            _ => present.allows_anonymous(listener_of(identity), identity.allow_anonymous),
         }
     }
 
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         let present = self.now();
         // Without users, no client can prove a name that was proven by a password.
-        let is_nobodys = !present.has_users() && !owner.is_certified && owner.grant.is_none();
+        let is_nobodys = !present.general.has_users() && !owner.is_certified && owner.grant.is_none();
         present.options.shares_sessions || is_nobodys || is_its(owner, newcomer) || !self.may_stay(owner)
     }
 
     fn knows_user(&self, name: &str) -> bool {
-        let present = self.now();
-        present.knows(name) || present.acl.as_ref().is_some_and(|acl| acl.names_user(name))
+        self.now().all().any(|realm| realm.names(name))
     }
 
     fn is_slow(&self) -> bool {
-        self.now().has_users()
+        self.now().all().any(Realm::has_users)
     }
 
     fn credentials(&self, username: &str) -> Option<Credentials> {
-        self.now().users.get(username).cloned()
+        self.now().general.users.get(username).cloned()
     }
 
     fn offers_scram(&self) -> bool {
-        !self.now().users.is_empty()
+        !self.now().general.users.is_empty()
     }
 }
 
 impl Decider for Guard {
     fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
-        let present = self.now();
-        let by_grant = identity.grant.as_ref().filter(|_| action == Action::Read || !is_sys(topic)).and_then(|grant| {
-            let rights = Rights { acl: present.acl.as_ref(), client: client(identity), grant };
-            rights.explain(&rule_topic(topic), action == Action::Write)
-        });
-        if let Some(rule) = by_grant {
-            return rule;
-        }
-        let file = present.acl.as_ref().zip(present.options.acl_file.as_deref());
-        let Some((acl, path)) = file.filter(|_| action == Action::Read || !is_sys(topic)) else {
-            return Open.explain(identity, topic, action);
-        };
-        let who = identity
-            .proven()
-            .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
-        let who = match identity.grant.as_ref().filter(|grant| !grant.groups.is_empty()) {
-            Some(grant) => format!("{who} (groups: {})", grant.groups.join(", ").escape_debug()),
-            None => who,
-        };
-        match acl.denying_line(client(identity), &rule_topic(topic)) {
-            Some((line, text)) => format!("{}, line {line}: {text}", path.display()),
-            None => format!(
-                "no line of {} lets {who} {} it",
-                path.display(),
-                if action == Action::Read { "read" } else { "write" }
-            ),
-        }
+        let is_ruled = action == Action::Read || !is_sys(topic);
+        let rule = self.now().realm_of(identity).explain(identity, &rule_topic(topic), action);
+        rule.filter(|_| is_ruled).unwrap_or_else(|| Open.explain(identity, topic, action))
     }
 
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
-        let ask = |acl: &Acl| !is_sys(topic) && acl.may_write(client(identity), &rule_topic(topic));
-        let with_grant =
-            |rights: Rights<'_>| Some(rights.may_write(&rule_topic(topic), qos as u8, retain)? && !is_sys(topic));
-        self.decide(identity, with_grant, ask).unwrap_or_else(|| Open.may_publish(identity, topic, qos, retain))
+        match self.decide(identity, |realm| realm.may_write(identity, &rule_topic(topic), qos as u8, retain)) {
+            Some(may) => may && !is_sys(topic),
+            None => Open.may_publish(identity, topic, qos, retain),
+        }
     }
 
     fn may_subscribe(&self, identity: &Identity, filter: &str) -> Reading {
-        self.decide(identity, |rights| rights.reading(filter), |acl| acl.reading(client(identity), filter))
-            .unwrap_or(Reading::All)
+        self.decide(identity, |realm| realm.reading(identity, filter)).unwrap_or(Reading::All)
     }
 
     fn may_read(&self, identity: &Identity, topic: &str) -> bool {
-        self.decide(identity, |rights| rights.may_read(topic), |acl| acl.may_read(client(identity), topic))
-            .unwrap_or(true)
+        self.decide(identity, |realm| realm.may_read(identity, topic)).unwrap_or(true)
     }
 
     fn scope(&self, identity: &Identity, filter: &str) -> Option<Scope> {
-        self.decide(identity, |rights| rights.scope(filter), |acl| acl.scope(client(identity), filter))
+        self.decide(identity, |realm| realm.scope(identity, filter))
     }
 
     fn restricts_reading(&self) -> bool {
-        self.0.has_acl.load(Ordering::Acquire)
+        self.0.has_rules.load(Ordering::Acquire)
     }
 }
 
-/// Converts an identity for the ACL. An unverified user name counts as none.
-fn client(identity: &Identity) -> Client<'_> {
-    let groups = identity.grant.as_ref().map_or(&[][..], |grant| &grant.groups);
-    Client { client_id: &identity.client_id, username: identity.proven(), groups }
-}
-
-fn read_passwords(path: &Path) -> Result<Passwords, AccessError> {
-    let (file, is_public) = read(path)?;
-    if is_public {
-        let advice =
-            "anybody on this machine can read the password hashes: chmod 0600, or 0640 with the broker's group";
-        tracing::warn!(file = %path.display(), "{advice}");
-    }
-    Passwords::parse(&file).map_err(|source| AccessError::Passwords { path: path.to_owned(), source })
-}
-
-fn read_acl(path: &Path) -> Result<Acl, AccessError> {
-    let (file, _) = read(path)?;
-    Acl::parse(&file).map_err(|source| AccessError::Acl { path: path.to_owned(), source })
-}
-
-/// Reads a file up to one byte beyond the size limit. Returns its contents, and true if every local user can read it.
-fn read(path: &Path) -> Result<(Vec<u8>, bool), AccessError> {
-    use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-    let failed = |source| AccessError::Read { path: path.to_owned(), source };
-    let kind = std::fs::metadata(path).map_err(failed)?.file_type();
-    if kind.is_fifo() || kind.is_socket() {
-        return Err(failed(io::Error::other("it is no regular file"))); // reading a pipe would block
-    }
-    let file = File::open(path).map_err(failed)?;
-    let is_public = file.metadata().map_err(failed)?.permissions().mode() & 0o004 != 0;
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(failed)?;
-    Ok((bytes, is_public))
+/// Returns the listener of a client, if that has files of its own.
+fn listener_of(identity: &Identity) -> Option<&str> {
+    identity.grant.as_ref()?.realm.as_deref()
 }
 
 #[cfg(test)]

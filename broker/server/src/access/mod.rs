@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 pub use self::{
     authority::{Asking, Authority, Denial, Ruling},
-    guard::{AccessError, AccessOptions, Guard, Loaded},
+    guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
 };
 use primer::Node;
 use primer_access::device_secret::looks_like_secret;
@@ -17,6 +17,9 @@ pub use primer_access::{Grant, Issuer, Reading};
 use primer_core::address::Address;
 pub use primer_core::scope::Scope;
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
+
+/// Beginning of the client identifier under which a bridge publishes.
+pub(crate) const BRIDGE_PREFIX: &str = "$bridge/";
 
 /// Identity of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +51,12 @@ impl Identity {
     /// Returns the size in bytes of the names and the grant.
     pub(crate) fn bytes(&self) -> usize {
         self.names_len() + self.grant.as_deref().map_or(0, Grant::bytes)
+    }
+
+    /// Returns true for a bridge of this broker. A client can choose its names, but has an address.
+    pub(crate) fn is_bridge(&self) -> bool {
+        let has_names = self.client_id.starts_with(BRIDGE_PREFIX) && self.proven() == self.client_id.get(1..);
+        has_names && self.peer.ip().is_unspecified()
     }
 
     /// Returns true for a device without credentials, which may only ask for them.
@@ -134,6 +143,12 @@ pub trait Authenticator: Send + Sync + 'static {
     /// decision to [`authenticate`](Self::authenticate). The [`Decider`] has to enforce the grant, as [`Guard`] does.
     fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<Asking<'a>> {
         None
+    }
+
+    /// Returns true if a listener has users and rules of its own. Its clients then get a grant with its name as the
+    /// [`realm`](Grant::realm), which stays with their sessions and wills.
+    fn is_realm(&self, _listener: &str) -> bool {
+        false
     }
 
     /// Returns true if an admitted client may stay connected. Called for all connected clients after

@@ -14,13 +14,13 @@ use primer::{
     Node,
     face::{RetainedMessage, RetainedPage},
 };
-use primer_core::message::Parts;
+use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;
 
 pub use self::inlet::{Entering, Inlet};
 use crate::{
     Options,
-    access::{Action, Identity, Reading, Standing},
+    access::{Action, BRIDGE_PREFIX, Identity, Reading, Standing},
     hub::Hub,
     limits::SWEEP_SLICE,
     loops::{Exit, Passage},
@@ -35,9 +35,6 @@ pub use crate::{
     outlet::{Outlet, OutletRoute, OutletState},
 };
 
-/// Beginning of the client identifier under which a bridge publishes.
-const CLIENT_ID_PREFIX: &str = "$bridge/";
-
 /// Handle of a broker for bridges. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Bridging(pub(crate) Arc<Hub>);
@@ -47,7 +44,7 @@ impl Bridging {
     #[must_use]
     pub fn identity(name: &str) -> Arc<Identity> {
         Arc::new(Identity {
-            client_id: format!("{CLIENT_ID_PREFIX}{name}").into(),
+            client_id: format!("{BRIDGE_PREFIX}{name}").into(),
             username: Some(format!("bridge/{name}").into()),
             peer: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
             standing: Standing::Proven,
@@ -57,13 +54,6 @@ impl Bridging {
             is_operator: false,
             grant: None,
         })
-    }
-
-    /// Returns true for the [identity](Self::identity) of a bridge. A client can choose its names, but has an address.
-    pub(crate) fn is_bridge(identity: &Identity) -> bool {
-        let has_names =
-            identity.client_id.starts_with(CLIENT_ID_PREFIX) && identity.proven() == identity.client_id.get(1..);
-        has_names && identity.peer.ip().is_unspecified()
     }
 
     /// Returns the node.
@@ -125,6 +115,27 @@ impl Bridging {
         !matches!(plane.retained.look_up(filter, None, &mut steps, plane.clock.now_ms(), |_| false), RetainedPage::End)
     }
 
+    /// Returns the topics below a filter whose retained messages a bridge has brought since a time, in seconds since
+    /// 1970.
+    #[must_use]
+    pub fn retained_by(&self, bridge: &Identity, filter: &str, since_unix_s: u64) -> Vec<String> {
+        let plane = &self.0.plane;
+        let mut topics = Vec::new();
+        let mut after = None;
+        loop {
+            let take = |one: &RetainedMessage| {
+                if one.publisher.as_ref() == Some(&bridge.client_id) && u64::from(one.unix_s) >= since_unix_s {
+                    topics.push(one.message.topic().to_owned());
+                }
+                true
+            };
+            match plane.retained.look_up(filter, after.as_deref(), &mut { SWEEP_SLICE }, plane.clock.now_ms(), take) {
+                RetainedPage::More(last) => after = Some(last),
+                _ => return topics,
+            }
+        }
+    }
+
     /// Puts the retained messages of a route into the route's queue. Returns the number of messages once durable,
     /// and `None` if the disk has failed.
     pub async fn copy_retained(&self, outlet: &Outlet, route: &OutletRoute) -> Option<usize> {
@@ -177,6 +188,24 @@ impl Bridging {
     #[must_use]
     pub fn repeats(&self, repeat: Repeat) -> u64 {
         self.0.loops.repeats[repeat as usize].load(Ordering::Relaxed)
+    }
+
+    /// Returns true if another broker connects to this one by a bridge of its own, as far as clients have shown it.
+    #[must_use]
+    pub fn has_bridge_clients(&self) -> bool {
+        self.0.loops.has_bridge_clients.load(Ordering::Relaxed)
+    }
+
+    /// Publishes a retained message in the name of a bridge, which keeps the message out of the bridge's own outbox.
+    /// An empty payload deletes the message.
+    pub fn retain_as(&self, bridge: &Identity, topic: &str, payload: &str) {
+        let mut batch = Batch::begin(&self.0);
+        let message =
+            Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS });
+        let publication = Publication::of_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
+        let publication = Publication { publisher: Some(&bridge.client_id), ..publication };
+        pipeline::publish_unacknowledged(&self.0, &mut batch, &publication, pipeline::Via::Destinations);
+        batch.finish(&self.0);
     }
 
     /// Publishes a retained message of the broker itself. An empty payload deletes the message.

@@ -76,6 +76,8 @@ pub(crate) struct Admitted {
     pub(crate) permit: Option<Permit>,
     /// Bytes received after the CONNECT.
     pub(crate) rest: Vec<u8>,
+    /// True if the client compresses its further packets once the broker has accepted that.
+    pub(crate) offers_deflate: bool,
 }
 
 /// Connection with a session. `S` is the byte stream of the listener.
@@ -136,7 +138,7 @@ pub(crate) struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted) -> Self {
-        let Admitted { session, identity, terms, permit, mut rest } = admitted;
+        let Admitted { session, identity, terms, permit, mut rest, .. } = admitted;
         rest.shrink_to_fit(); // usually empty, and the buffer of the handshake is not kept
         let limiter = Limiter::of(&hub, permit);
         let (silence_ms_max, queue) = {

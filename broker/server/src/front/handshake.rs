@@ -80,6 +80,9 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             Ok(admitted) => admission = admitted,
             Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
         }
+    } else if hub.authenticator.is_realm(origin.listener.name()) {
+        let why = "the users of this listener log in with their passwords";
+        return refuse(hub, stream, &request, origin, ReasonCode::BAD_AUTHENTICATION_METHOD, why).await;
     } else {
         match authenticate(front, stream, &mut buffer, &request).await {
             Ok((username, data)) => {
@@ -107,7 +110,8 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
                 session.lock().access_changed(hub);
             }
             bans::enforcing::enforce_on(hub, &session);
-            Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer })
+            let offers_deflate = request.offers_deflate && buffer.is_empty();
+            Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer, offers_deflate })
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
@@ -123,7 +127,7 @@ fn judge(
     request: &mut Request,
     origin: &Origin,
     standing: Standing,
-    grant: Option<Grant>,
+    mut grant: Option<Grant>,
 ) -> Result<(Identity, Option<Permit>), Denial> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let username = request.username.as_ref().filter(|name| !name.is_empty());
@@ -131,6 +135,9 @@ fn judge(
         request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
     let mut identity = identity(request, origin, standing);
+    if hub.authenticator.is_realm(origin.listener.name()) {
+        grant.get_or_insert_with(|| Grant::new(Issuer::Groups)).realm = Some(origin.listener.name().to_owned());
+    }
     let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
     identity.grant =
         grant.map_err(|_| (ReasonCode::NOT_AUTHORIZED, "the names are too long for the rules"))?.map(Arc::new);

@@ -59,6 +59,8 @@ pub(super) struct Request {
     pub(super) password: Option<Vec<u8>>,
     /// Name of this broker, if the client is the bridge of another Primer.
     pub(super) own_name: Option<BrokerName>,
+    /// True if the client offers to compress all further packets.
+    pub(super) offers_deflate: bool,
     /// Number of unanswered messages that the client wants from each queue.
     pub(super) prefetch: Option<u32>,
 }
@@ -122,6 +124,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
         own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
+        offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
         terms,
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ORIGIN.NUMBER/HOP/HOP;RULES     ORIGIN, HOP  names of brokers: 8 letters or digits
-//!                                 NUMBER       decimal, unique for the origin
+//!                                 NUMBER       decimal, unique for the origin; ends with four check digits
 //!                                 ;RULES       number of rules that have made the message; left out for 0
 //! ```
 //! The name of a Primer begins with a small letter, and the name that stands for a foreign broker with a capital.
@@ -121,6 +121,26 @@ impl<'a> Mark<'a> {
         if self.path.is_empty() { self.origin == broker } else { self.path.as_bytes().ends_with(&broker.0) }
     }
 
+    /// Returns true if the message has begun at `broker`, and has passed no other broker.
+    #[must_use]
+    pub fn is_fresh_from(&self, broker: BrokerName) -> bool {
+        self.origin == broker && self.path.is_empty()
+    }
+
+    /// Returns the origin and the number, which together identify the message.
+    #[must_use]
+    pub const fn id(&self) -> (BrokerName, u64) {
+        (self.origin, self.number)
+    }
+
+    /// Appends `properties` to `out`, without any mark.
+    pub fn strip(properties: &[u8], out: &mut Vec<u8>) {
+        for property in Properties::of(properties).filter(|one| !matches!(one, Property::User(VIA, _))) {
+            // The property was encoded before, and so fits.
+            let _ = put(out, property);
+        }
+    }
+
     /// Appends `properties` to `out`, with this mark in place of any other. Adds the missing `hops` to the path.
     ///
     /// Returns the new path.
@@ -130,10 +150,7 @@ impl<'a> Mark<'a> {
         properties: &[u8],
         out: &'o mut Vec<u8>,
     ) -> &'o [u8] {
-        for property in Properties::of(properties).filter(|one| !matches!(one, Property::User(VIA, _))) {
-            // The property was encoded before, and so fits.
-            let _ = put(out, property);
-        }
+        Self::strip(properties, out);
         // The value is written in place, and its length afterwards.
         let before = out.len();
         // An empty value always fits.

@@ -41,6 +41,9 @@ const CONTENTS: usize = 1 << 15;
 /// Number of rules and answers in a row beyond which a message is looping across brokers.
 const RULES_MAX: u8 = 64;
 
+/// Modulus of the check digits at the end of a mark's number, which bind the mark to its message.
+const CHECK: u64 = 10_000;
+
 /// Reason why a message from another broker is acknowledged and not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repeat {
@@ -128,6 +131,8 @@ pub(crate) struct Loops {
     number: AtomicU64,
     /// True once messages can arrive with lost marks.
     pub(crate) watches_rings: AtomicBool,
+    /// True once a client has behaved like the bridge of another broker, which is a way back into this one.
+    pub(crate) has_bridge_clients: AtomicBool,
     /// Time until which bridges send nothing, because of a probe.
     pub(crate) held_until_ms: AtomicU64,
     /// Counters by [`Repeat`].
@@ -150,9 +155,18 @@ fn hash(value: impl Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
 }
 
+/// Returns the number for a mark: a count, followed by check digits of the local topic and the payload. The origin can
+/// tell from them that a mark has returned on another message, also after a restart or at another node.
+fn bound(count: u64, message: &Parts<'_>) -> u64 {
+    let mut sum = crc32fast::Hasher::new(); // unlike `hash`, the same in every version and on every machine
+    sum.update(message.topic.as_bytes());
+    sum.update(message.payload);
+    (count * CHECK).saturating_add(u64::from(sum.finalize()) % CHECK)
+}
+
 impl Loops {
     pub(crate) fn new(random: &[u8], directory: Option<&Path>) -> Self {
-        let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 12);
+        let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 18);
         Self { number, place: host::place(directory), ..Self::default() }
     }
 
@@ -188,9 +202,11 @@ impl Loops {
     ) -> Result<(Passage, u8, Option<Claim>), Repeat> {
         let mut mark = Mark::of(message.properties);
         let mut state = self.state.lock();
-        let is_local = source.came_from.is_none() && mark.is_some_and(|mark| !mark.has_passed(own));
+        // Bridges change topics, so only a broker that has sent the mark out knows the topic that belongs to it.
+        let knows_topic = mark.is_some_and(|mark| source.came_from.is_none() || mark.has_passed(own));
+        let is_misplaced = |mark: &Mark<'_>| mark.origin == own && mark.number != bound(mark.number / CHECK, message);
         let rules = mark.map_or(0, |mark| mark.rules);
-        let is_anew = mark.take_if(|mark| state.is_answer(mark, message, is_local)).is_some();
+        let is_anew = mark.take_if(|mark| is_misplaced(mark) || state.is_answer(mark, message, knows_topic)).is_some();
         let rules = rules.saturating_add(is_anew.into());
         let came_from = source.came_from;
         let is_believed = source.trust == Trust::Number;
@@ -236,8 +252,10 @@ impl Loops {
         let came_from = passage.came_from.filter(|_| !passage.is_anew);
         let known = Mark::of(message.properties).filter(|_| !passage.is_anew);
         let mut mark = known.unwrap_or_else(|| Mark::new(came_from.unwrap_or(own), 0));
-        if known.is_none() || !passage.is_believed {
-            mark.number = self.next_number();
+        if known.is_none() {
+            mark.number = bound(self.next_number(), message);
+        } else if !passage.is_believed {
+            mark.number = self.next_number() * CHECK + mark.number % CHECK; // the check digits are those of the origin
         }
         mark.rules = rules;
         let path = mark.write(came_from.into_iter().chain([own]), message.properties, out);
@@ -282,11 +300,9 @@ impl LoopState {
 
     /// Returns true if the very same mark has passed with another message. Some programs, such as Node-RED, copy the
     /// user properties of a request into the answer.
-    ///
-    /// Bridges change topics, so another topic counts only with `is_local`: for a client at the request's last stop.
-    fn is_answer(&self, mark: &Mark<'_>, message: &Parts<'_>, is_local: bool) -> bool {
+    fn is_answer(&self, mark: &Mark<'_>, message: &Parts<'_>, knows_topic: bool) -> bool {
         let (slot, [id, topic, payload]) = Self::content(mark, message);
         let known = self.contents.get(slot).filter(|known| known[0] == id);
-        known.is_some_and(|known| known[2] != payload || is_local && known[1] != topic)
+        known.is_some_and(|known| known[2] != payload || knows_topic && known[1] != topic)
     }
 }

@@ -185,7 +185,7 @@ fn route_of<'o>(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>, outlet: &'o 
         outlet.state.denied.fetch_add(count, Ordering::Relaxed);
         return None;
     }
-    if route.is_live_only && !outlet.state.is_connected.load(Ordering::Relaxed) {
+    if route.lasting_queue(first.retain).is_none() && !outlet.state.is_connected.load(Ordering::Relaxed) {
         hub.plane.drops.add(Reason::Offline, count);
         return None;
     }
@@ -210,7 +210,8 @@ fn give_to_outbox(
     };
     let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
     let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
-    enqueue::enqueue_in_transit(hub, batch, burst, &route.queue, terms, |index, delivered| {
+    let queue = route.lasting_queue(burst.first().retain).unwrap_or(&route.queue);
+    enqueue::enqueue_in_transit(hub, batch, burst, queue, terms, |index, delivered| {
         if !route.is_live_only {
             collector.count_queue(index, delivered);
         }

@@ -109,6 +109,7 @@ fn is_left_out(
     let is_for_all =
         batch.marking.as_ref().map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
     if !batch.is_foreign && gets_mark(batch, burst, key, subscription, is_for_all) {
+        hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
         batch.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
         return true;
     }

@@ -70,6 +70,7 @@ pub(crate) fn publish(
     arrivals: &[Arrival<'_, '_>],
 ) {
     if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
+        hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
         bridged::publish(hub, batch, acks, from, bridged::trust(hub, from.identity), arrivals);
     } else {
         route(hub, batch, acks, from, arrivals);

@@ -11,7 +11,6 @@ use primer_core::commit::Refused;
 
 use crate::{
     bans,
-    bridging::Bridging,
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
@@ -91,7 +90,7 @@ fn is_allowed(hub: &Hub, later: &Later) -> bool {
     let present = hub.devices.service().and_then(|service| service.present_identity(by));
     let by = present.as_ref().unwrap_or(by);
     // A bridge does not log in, so no list of users has it.
-    (Bridging::is_bridge(by) || hub.may_stay(by))
+    (by.is_bridge() || hub.may_stay(by))
         && !bans::is_banned(&hub.plane.node, by)
         && hub.decider.may_publish(by, later.message.topic(), later.qos, later.retain)
 }

@@ -35,7 +35,7 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     };
     let mut files: Vec<(PathBuf, Vec<u8>)> = imported.copies.iter().map(read).collect::<anyhow::Result<_>>()?;
     let configuration = directory.join("primer.toml");
-    files.push((configuration.clone(), imported.toml.into_bytes()));
+    files.push((configuration.clone(), imported.toml.clone().into_bytes()));
     for (path, bytes) in &files {
         place(path, bytes, group).with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -48,7 +48,7 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     println!("  primer config check -c {}", configuration.display());
     println!("  primer import --from mqtt://localhost -u NAME -P PASSWORD --data {}", service.data.display());
     println!("  systemctl disable --now mosquitto && systemctl enable --now primer");
-    Ok(ExitCode::SUCCESS)
+    Ok(super::exit_code(&imported))
 }
 
 /// Writes a file for the service. A file with other contents is kept as NAME.old.

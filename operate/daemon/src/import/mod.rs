@@ -15,7 +15,7 @@ use crate::machine::ThisMachine;
 /// Options of `primer import`.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// Path of a mosquitto.conf. Included files are also read.
+    /// Path of a mosquitto.conf. Included files are also read. Exits with 3 if the result behaves differently.
     #[arg(value_name = "FILE", required_unless_present = "from")]
     file: Option<PathBuf>,
     /// Output file for the primer.toml, or for the dump with --from; must not exist [default: standard output]. Options
@@ -52,5 +52,10 @@ pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
             file.write_all(imported.toml.as_bytes()).with_context(|| format!("{}", output.display()))?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(&imported))
+}
+
+/// Returns 3 if clients can notice a difference from mosquitto, so that a script does not switch over unawares.
+fn exit_code(imported: &mosquitto::Imported) -> ExitCode {
+    if imported.differs() { ExitCode::from(3) } else { ExitCode::SUCCESS }
 }

@@ -27,8 +27,9 @@ pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<Ac
     let users = access.users.iter().map(|(name, password)| Ok((name.clone(), credentials(name, password)?)));
     Ok(AccessOptions {
         allow_anonymous: access.allow_anonymous,
-        password_file: access.password_file.clone(),
-        acl_file: access.acl_file.clone(),
+        files: access.files.clone(),
+        realms: access.realms.clone(),
+        exempts_bridges: !access.restrict_bridges,
         users: users.collect::<anyhow::Result<_>>()?,
         shares_sessions: access.share_sessions,
         authorities: authorities(access, memory)?,

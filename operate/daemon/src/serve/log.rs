@@ -8,7 +8,7 @@ use primer_config::Log;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
-use super::log_level::LogLevel;
+use super::log_level::{LogLevel, QUIET};
 
 /// Environment variable with the log level of each part of the program. Overrides the configuration.
 const VARIABLE: &str = "PRIMER_LOG";
@@ -34,7 +34,7 @@ pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     let filter = match &named {
         Some(text) => EnvFilter::try_new(text)
             .with_context(|| format!("{VARIABLE}=`{text}` is not a log filter; examples: info, primer_broker=debug"))?,
-        None => EnvFilter::new(&log.level),
+        None => EnvFilter::new(format!("{QUIET},{}", log.level)),
     };
     let (filter, handle) = reload::Layer::new(filter);
     let (output, writer) = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).finish(std::io::stderr());

@@ -16,6 +16,10 @@ use tokio::{
 };
 use tracing_subscriber::{EnvFilter, Registry, reload::Handle};
 
+/// Libraries whose log is left out unless the level names them. The Kafka client tells of every attempt, and the
+/// bridge already says what matters in its own words.
+pub(super) const QUIET: &str = "rskafka=off";
+
 const LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
 
 #[derive(Debug, Clone)]
@@ -36,7 +40,9 @@ impl Levels {
 
     fn apply(&self) {
         // A later directive wins, and parts that a filter does not name keep their level.
-        if let Err(error) = self.handle.reload(EnvFilter::new(format!("{},{}", self.configured, self.present()))) {
+        if let Err(error) =
+            self.handle.reload(EnvFilter::new(format!("{QUIET},{},{}", self.configured, self.present())))
+        {
             tracing::warn!(%error, "cannot change the log level");
         }
     }

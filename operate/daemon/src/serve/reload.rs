@@ -24,6 +24,28 @@ pub(super) struct Running<'b> {
     pub(super) started: &'b Settings,
 }
 
+/// Returns the reason for refusing new settings that admit all clients where the old ones have users. A line that is
+/// missing by mistake must not open the broker.
+fn opening(old: &Settings, new: &Settings) -> Option<String> {
+    if old.asks_for_passwords() && !new.asks_for_passwords() && !new.says_allow_anonymous() {
+        let why = "the configuration names no users any more and would admit all clients; the old one stays in effect. \
+                   To admit all clients, set access.allow_anonymous = true";
+        return Some(why.to_owned());
+    }
+    // A connected client knows only whether its listener had files of its own when the client came.
+    if !old.access.realms.keys().eq(new.access.realms.keys()) {
+        let why = "other listeners have access settings of their own than before, and that needs a restart; the old \
+                   configuration stays in effect";
+        return Some(why.to_owned());
+    }
+    let mut realms = old.access.realms.iter().zip(new.access.realms.values());
+    let ((name, _), _) = realms.find(|((_, before), after)| before.has_users() && !after.has_users())?;
+    Some(format!(
+        "the listener {name} names no users any more; the old configuration stays in effect. Restart the broker if \
+         that is wanted"
+    ))
+}
+
 impl Running<'_> {
     /// Reads the configuration and the files that it names, and applies the changes. Returns true if the configuration
     /// is valid. Blocks on the disk.
@@ -35,11 +57,8 @@ impl Running<'_> {
                 return false;
             }
         };
-        if settings.asks_for_passwords() && !new.asks_for_passwords() && !new.says_allow_anonymous() {
-            tracing::error!(
-                "the configuration names no users any more and would admit all clients; the old one stays in effect. \
-                 To admit all clients, set access.allow_anonymous = true"
-            );
+        if let Some(why) = opening(settings, &new) {
+            tracing::error!("{why}");
             return false;
         }
         if let Some(admin) = self.admin {

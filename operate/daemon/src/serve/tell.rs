@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use primer_broker::{Broker, options::CertificateName};
+use primer_broker::{Broker, access::AccessFiles, options::CertificateName};
 use primer_config::{Access, Settings};
 
 /// Logs the listeners and the storage.
@@ -40,8 +40,13 @@ fn who(settings: &Settings, listener: &str) -> &'static str {
     if options.is_some_and(|options| options.trusts_operators) {
         return "root and the broker's user with all rights, and other clients as usual";
     }
-    let allow_anonymous = options.and_then(|options| options.allow_anonymous).unwrap_or(*allow_anonymous);
-    match (is_certified, settings.asks_for_passwords(), allow_anonymous) {
+    let own = settings.access.realms.get(listener);
+    let allow_anonymous = options
+        .and_then(|options| options.allow_anonymous)
+        .or(own.map(|files| files.allows_anonymous(*allow_anonymous)))
+        .unwrap_or(*allow_anonymous);
+    let has_users = own.map_or(settings.asks_for_passwords(), AccessFiles::has_users);
+    match (is_certified, has_users, allow_anonymous) {
         (true, ..) => "clients with a certificate",
         (_, true, true) => "anonymous clients, and users with passwords",
         (_, true, false) => "users with passwords",

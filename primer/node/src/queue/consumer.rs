@@ -419,6 +419,22 @@ impl Delivery {
         &self.lease.place.shared_queue.name
     }
 
+    /// Returns 16 bytes that tell this message from all others of its queue, also from those with equal contents. They
+    /// are the same at each delivery: after a restart, and at any node of a cluster. They change only when a lone node
+    /// becomes part of a cluster.
+    #[must_use]
+    pub fn serial(&self) -> [u8; 16] {
+        let position = self.lease.position.0;
+        let dot = match &self.lease.dealer {
+            Some(dealer) => dealer.dot,
+            None => {
+                let state = self.lease.place.shared_queue.state.lock();
+                state.replicated.as_ref().and_then(|replicated| replicated.replica.dot_at(position))
+            }
+        };
+        dot.map_or(u128::from(position).to_le_bytes(), |dot| dot.to_bytes())
+    }
+
     /// Returns the message itself, which can be kept after the delivery is settled.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {

@@ -1,7 +1,7 @@
 //! A user with narrow rights does whatever MQTT allows. All other users get what they get without that user.
 
 use primer::{Definition, cluster::FEATURE_LEVEL};
-use primer_broker::access::{AccessOptions, Guard};
+use primer_broker::access::{AccessFiles, AccessOptions, Guard};
 use primer_harness::{
     ScratchDir,
     wire::{self, Connect, Packet, Publish, Version, Will, prop},
@@ -146,7 +146,10 @@ fn honest_publish(step: u64) -> Vec<u8> {
 fn access(memory_bytes_max: usize) -> Access {
     let folder = ScratchDir::new("hostile");
     folder.write("acl", ACL);
-    let rights = Guard::load(AccessOptions { acl_file: Some(folder.file("acl")), ..AccessOptions::default() });
+    let rights = Guard::load(AccessOptions {
+        files: AccessFiles { acl_file: Some(folder.file("acl")), ..AccessFiles::default() },
+        ..AccessOptions::default()
+    });
     Access { rights: rights.unwrap(), memory_bytes_max }
 }
 

@@ -37,10 +37,32 @@ fn edge_nodes_are_online_from_birth_to_death_and_their_births_are_retained() {
     let will = host.recv_publishes(2).remove(1).payload;
     assert!(will.len() == payload(2).len() + 5 && will.windows(13).any(|bytes| bytes == &payload(2)[2..]), "{will:?}");
     eventually("all are dead", || listed(&broker, "--online").is_empty());
-    assert_eq!(device(&broker, "show spBv1.0/g/n/d1")["reason"], "NDEATH");
+    assert_eq!(device(&broker, "show spBv1.0/g/n/d1")["reason"], "tcp_closed", "the end comes before the will");
     assert_eq!(device(&broker, "rm spBv1.0/g/n")["cleared"], 3);
     assert_eq!(listed(&broker, ""), [""; 0]);
     watch(&broker, "$sparkplug/#").expect_no_publish_before_ping();
+}
+
+/// Regression: a node without a will, or one that left with DISCONNECT, stayed online for ever.
+#[test]
+fn an_edge_node_whose_connection_has_ended_is_not_online() {
+    let place = Place::new();
+    let broker = start(&place, "[devices]\nsparkplug = true");
+    let born = |topics: &[&str]| {
+        let mut edge = Client::v5(broker.addr(), "");
+        topics
+            .iter()
+            .for_each(|topic| assert_eq!(edge.publish(&format!("spBv1.0/g/{topic}"), payload(2), 1) & 0x80, 0));
+        edge
+    };
+    let first = born(&["NBIRTH/n", "DBIRTH/n/d", "NBIRTH/moved"]);
+    let second = born(&["NBIRTH/moved"]);
+    let _third = born(&["NBIRTH/polite", "NDEATH/polite"]);
+    assert_eq!(device(&broker, "show spBv1.0/g/polite")["reason"], "NDEATH");
+    first.disconnect();
+    eventually("only the later birth counts", || listed(&broker, "--online") == ["spBv1.0/g/moved"]);
+    second.abort();
+    eventually("none is online", || listed(&broker, "--online").is_empty());
 }
 
 #[test]

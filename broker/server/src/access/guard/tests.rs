@@ -56,7 +56,12 @@ fn users_of_the_file_and_of_the_list_are_let_in() {
     let place = ScratchDir::new("guard");
     let password_file = Some(place.write("passwords", line("alice", "secret") + &line("both", "file")));
     let users = vec![("bob".to_owned(), credentials("bobs")), ("both".to_owned(), credentials("list"))];
-    let guard = Guard::load(AccessOptions { password_file, users, ..AccessOptions::default() }).unwrap();
+    let guard = Guard::load(AccessOptions {
+        files: AccessFiles { password_file, ..AccessFiles::default() },
+        users,
+        ..AccessOptions::default()
+    })
+    .unwrap();
     let enter = |name, password| guard.authenticate(&attempt(Some(name), Some(password)));
     assert_eq!(enter("alice", "secret"), Ok(Standing::Proven));
     assert_eq!(enter("bob", "bobs"), Ok(Standing::Proven));
@@ -78,7 +83,11 @@ fn who_has_no_name_is_let_in_where_that_is_allowed_and_the_listener_decides() {
     let password_file = Some(place.write("passwords", line("alice", "secret")));
     for allow_anonymous in [false, true] {
         let password_file = password_file.clone();
-        let options = AccessOptions { allow_anonymous, password_file, ..AccessOptions::default() };
+        let options = AccessOptions {
+            files: AccessFiles { password_file, ..AccessFiles::default() },
+            allow_anonymous,
+            ..AccessOptions::default()
+        };
         let guard = Guard::load(options).unwrap();
         for (listener, wanted) in [(None, allow_anonymous), (Some(true), true), (Some(false), false)] {
             let attempt = Attempt { allow_anonymous: listener, ..attempt(None, None) };
@@ -97,7 +106,12 @@ fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
     // A client that only claims a user name does not get the permissions of that user.
     let place = ScratchDir::new("guard");
     let acl_file = Some(place.write("acl", "topic read a\nuser alice\ntopic write b\npattern read c/%u\n"));
-    let guard = Guard::load(AccessOptions { allow_anonymous: true, acl_file, ..AccessOptions::default() }).unwrap();
+    let guard = Guard::load(AccessOptions {
+        files: AccessFiles { acl_file, ..AccessFiles::default() },
+        allow_anonymous: true,
+        ..AccessOptions::default()
+    })
+    .unwrap();
     let alice = identity(Some("alice"), HERE);
     let rights = |identity: &Identity| {
         let writes = guard.may_publish(identity, "b", QoS::AtMostOnce, false);
@@ -111,7 +125,11 @@ fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
 fn a_certificate_stands_for_a_password_and_not_for_a_name() {
     let place = ScratchDir::new("guard");
     let password_file = Some(place.write("passwords", line("alice", "secret")));
-    let guard = Guard::load(AccessOptions { password_file, ..AccessOptions::default() }).unwrap();
+    let guard = Guard::load(AccessOptions {
+        files: AccessFiles { password_file, ..AccessFiles::default() },
+        ..AccessOptions::default()
+    })
+    .unwrap();
     let certified = |username| Attempt { is_certified: true, ..attempt(username, None) };
     assert_eq!(guard.authenticate(&certified(Some("device-7"))), Ok(Standing::Proven));
     assert_eq!(guard.authenticate(&certified(None)), NOT);
@@ -131,7 +149,10 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
     let load = |password_file: Option<&PathBuf>, acl_file: Option<&PathBuf>| {
         let password_file = password_file.cloned();
         let acl_file = acl_file.cloned();
-        let options = AccessOptions { password_file, acl_file, ..AccessOptions::default() };
+        let options = AccessOptions {
+            files: AccessFiles { password_file, acl_file, ..AccessFiles::default() },
+            ..AccessOptions::default()
+        };
         whole(&Guard::load(options).unwrap_err())
     };
     let error = load(Some(&passwords), None);
@@ -152,8 +173,11 @@ fn a_reload_changes_all_or_nothing() {
     let passwords = place.write("passwords", line("alice", "secret"));
     let rules = place.write("acl", "topic a\n");
     let options = AccessOptions {
-        password_file: Some(passwords.clone()),
-        acl_file: Some(rules.clone()),
+        files: AccessFiles {
+            password_file: Some(passwords.clone()),
+            acl_file: Some(rules.clone()),
+            ..AccessFiles::default()
+        },
         ..AccessOptions::default()
     };
     let guard = Guard::load(options.clone()).unwrap();
@@ -176,7 +200,9 @@ fn a_reload_changes_all_or_nothing() {
     std::fs::remove_file(&rules).unwrap();
     assert!(guard.reload().is_err(), "a file that is gone allows nothing new");
     assert_eq!(says(&guard), (false, true, false, true));
-    let loaded = guard.reload_with(AccessOptions { acl_file: None, ..options }).unwrap();
+    let loaded = guard
+        .reload_with(AccessOptions { files: AccessFiles { acl_file: None, ..options.files.clone() }, ..options })
+        .unwrap();
     assert_eq!(loaded.to_string(), "1 users, no ACL file");
     assert_eq!(says(&guard), (false, true, true, true));
     assert!(!guard.restricts_reading() && guard.reload().is_ok());
@@ -191,8 +217,11 @@ fn who_would_not_be_let_in_any_more_may_not_stay() {
         users.iter().map(|(name, password)| ((*name).to_owned(), credentials(password))).collect::<Vec<_>>()
     };
     let options = AccessOptions {
+        files: AccessFiles {
+            password_file: file(&format!("{}{}", line("alice", "secret"), line("bob", "bobs"))),
+            ..AccessFiles::default()
+        },
         allow_anonymous: true,
-        password_file: file(&format!("{}{}", line("alice", "secret"), line("bob", "bobs"))),
         users: listed(&[("carol", "carols"), ("dave", "daves")]),
         ..AccessOptions::default()
     };
@@ -225,7 +254,13 @@ fn guests_may_stay_while_guests_are_let_in() {
     guard.reload_with(AccessOptions::default()).unwrap();
     assert_eq!((guest(None, None), guest(None, Some(true)), guest(None, Some(false))), (false, true, false));
     let password_file = Some(place.write("passwords", line("alice", "secret")));
-    guard.reload_with(AccessOptions { allow_anonymous: true, password_file, ..AccessOptions::default() }).unwrap();
+    guard
+        .reload_with(AccessOptions {
+            files: AccessFiles { password_file, ..AccessFiles::default() },
+            allow_anonymous: true,
+            ..AccessOptions::default()
+        })
+        .unwrap();
     assert!(guest(None, None));
     assert!(!guest(Some("alice"), None), "there are passwords now, and nobody has proved this name");
 }
@@ -247,7 +282,10 @@ fn without_an_acl_the_brokers_own_topics_are_protected_all_the_same() {
 #[test]
 fn with_an_acl_they_need_rules_and_nobody_writes_sys() {
     let place = ScratchDir::new("guard");
-    let acl_file = |text: &str| AccessOptions { acl_file: Some(place.write("acl", text)), ..AccessOptions::default() };
+    let acl_file = |text: &str| AccessOptions {
+        files: AccessFiles { acl_file: Some(place.write("acl", text)), ..AccessFiles::default() },
+        ..AccessOptions::default()
+    };
     let here = identity(None, HERE);
     let away = identity(None, AWAY);
     let guard = Guard::load(acl_file("topic #\n")).unwrap();
@@ -270,7 +308,7 @@ fn a_password_file_that_anybody_can_read_is_noticed() {
     let path = place.write("passwords", "");
     for (mode, wanted) in [(0o644, true), (0o604, true), (0o640, false), (0o600, false)] {
         std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
-        assert_eq!(read(&path).unwrap().1, wanted, "{mode:o}");
+        assert_eq!(realm::read(&path).unwrap().1, wanted, "{mode:o}");
     }
 }
 
@@ -280,9 +318,12 @@ fn a_password_file_that_anybody_can_read_is_noticed() {
 fn an_operator_is_let_in_and_may_do_everything() {
     let place = ScratchDir::new("guard");
     let guard = Guard::load(AccessOptions {
+        files: AccessFiles {
+            password_file: Some(place.write("passwords", line("alice", "secret"))),
+            acl_file: Some(place.write("acl", "user alice\ntopic a\n")),
+            ..AccessFiles::default()
+        },
         allow_anonymous: false,
-        password_file: Some(place.write("passwords", line("alice", "secret"))),
-        acl_file: Some(place.write("acl", "user alice\ntopic a\n")),
         ..AccessOptions::default()
     })
     .unwrap();

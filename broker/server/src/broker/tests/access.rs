@@ -15,7 +15,7 @@ use primer_mqtt::{
 };
 
 use super::{super::*, Client, HERE, PATIENCE};
-use crate::access::{AccessOptions, Attempt, Guard, Identity, Standing};
+use crate::access::{AccessFiles, AccessOptions, Attempt, Guard, Identity, Standing};
 
 /// A broker with an ACL file for one test.
 struct Fixture {
@@ -61,7 +61,11 @@ impl Fixture {
     fn start_with(acl: &str, directory: Option<&Path>) -> Self {
         let folder = ScratchDir::new("acl");
         let acl_file = Some(folder.write("acl", acl));
-        let access = AccessOptions { allow_anonymous: true, acl_file, ..AccessOptions::default() };
+        let access = AccessOptions {
+            files: AccessFiles { acl_file, ..AccessFiles::default() },
+            allow_anonymous: true,
+            ..AccessOptions::default()
+        };
         let guard = Guard::load(access).unwrap();
         let data = directory.map(|directory| {
             let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };

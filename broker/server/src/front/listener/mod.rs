@@ -9,19 +9,20 @@ mod socket;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use primer_dial::deflate::{ACCEPTANCE, Inflating};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpStream, UnixStream},
     time::{Instant, sleep, timeout_at},
 };
 
 use self::{
     heard::{Heard, Listened},
-    origin::Counted,
+    origin::{Counted, Stream},
 };
 use crate::{
     cluster::sessions::connecting,
-    connection::Connection,
+    connection::{Admitted, Connection},
     front::{Front, handshake, request::Refusal, transport::Tls},
     hub::Hub,
     limits,
@@ -208,22 +209,22 @@ fn serve<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let opening = Box::pin(open(front, stream, origin, deadline));
+    let opening = Box::pin(open(front, stream, origin, counted, deadline));
     async move {
-        let _counted = counted;
-        let Some(mut connection) = opening.await else { return };
+        let Some((mut connection, _counted)) = opening.await else { return };
         let ending = (&mut connection).await;
         Box::pin(connection.finish(ending)).await;
     }
 }
 
-/// Opens the session of a byte stream. Returns `None` if the handshake fails.
-async fn open<S: AsyncRead + AsyncWrite + Unpin>(
+/// Opens the session of a byte stream. Returns `None` if the handshake fails, or if another task takes the connection.
+async fn open<S: Stream + 'static>(
     front: Arc<Front>,
     mut stream: S,
     origin: Origin,
+    counted: Counted,
     deadline: Instant,
-) -> Option<Connection<S>> {
+) -> Option<(Connection<S>, Counted)> {
     let hub = &front.hub;
     let peer = origin.peer;
     let mut first = Vec::with_capacity(512);
@@ -256,6 +257,23 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
             return None;
         }
     };
+    if !admitted.offers_deflate {
+        return Some((begin(hub, stream, admitted).await, counted));
+    }
+    // The connection notices by itself if the stream has failed.
+    let _ = timeout_at(deadline, stream.write_all(&[ACCEPTANCE])).await;
+    let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
+    tokio::spawn(serve_inflated(begin(hub, stream, admitted).await, counted));
+    None
+}
+
+async fn serve_inflated(mut connection: Connection<Box<dyn Stream>>, _counted: Counted) {
+    let ending = (&mut connection).await;
+    connection.finish(ending).await;
+}
+
+/// Creates the connection of an admitted client, and announces it.
+async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted) -> Connection<S> {
     let identity = Arc::clone(&admitted.identity);
     let terms = admitted.terms.clone();
     let session = Arc::clone(&admitted.session);
@@ -268,5 +286,5 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     hub.counters.connects_anonymous.add(identity.proven().is_none().into());
     hub.counters.packets_sent.add(1);
     events::connected(hub, &session, &identity, &terms);
-    Some(connection)
+    connection
 }

@@ -113,7 +113,9 @@ impl Material {
             ));
         }
         let mut reader = PemReader { hasher: DefaultHasher::new() };
-        let own = reader.pair(&options.certificates, &options.key, provider)?;
+        let mut own = reader.pair(&options.certificates, &options.key, provider)?;
+        let authorities = options.client_authorities.as_deref().map(|path| reader.authorities(path)).transpose()?;
+        complete_chain(&mut own.key.cert, authorities.as_deref().unwrap_or_default());
         let expires_at_s = own.expires_at_s;
         let mut names = ServerNames::new(Arc::new(own.key));
         for (certificates, key) in &options.others {
@@ -126,9 +128,25 @@ impl Material {
                 names.add(name, &key);
             }
         }
-        let authorities = options.client_authorities.as_deref().map(|path| reader.authorities(path)).transpose()?;
         let revoked = options.revoked.as_deref().map(|path| reader.revoked(path)).transpose()?.unwrap_or_default();
         Ok(Self { names, authorities, revoked, expires_at_s, digest: reader.hasher.finish() })
+    }
+}
+
+/// Appends the intermediate certificates that a chain lacks, as OpenSSL does. Guides for mosquitto name the server's
+/// own certificate in `certfile`, and the rest of its chain in `cafile`.
+fn complete_chain(chain: &mut Vec<CertificateDer<'static>>, authorities: &[CertificateDer<'static>]) {
+    let names = |certificate: &CertificateDer<'_>| {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        Some((parsed.subject().as_raw().to_vec(), parsed.issuer().as_raw().to_vec()))
+    };
+    while chain.len() < CHAIN_MAX
+        && let Some((_, wanted)) = chain.last().and_then(names)
+    {
+        let is_next =
+            |one: &&CertificateDer<'_>| names(one).is_some_and(|(own, issuer)| own == wanted && issuer != own);
+        let Some(next) = authorities.iter().filter(|one| !chain.contains(one)).find(is_next) else { return };
+        chain.push(next.clone());
     }
 }
 

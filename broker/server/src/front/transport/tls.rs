@@ -169,7 +169,8 @@ impl Serving {
                 let path = path.unwrap_or(&options.certificates);
                 let inner = verifier.build().map_err(|error| unusable(path, error.to_string()))?;
                 let algorithms = provider.signature_verification_algorithms;
-                builder.with_client_cert_verifier(Arc::new(AlsoVersion1 { inner, authorities, revoked, algorithms }))
+                let version1 = primer_dial::tls::Version1 { authorities, revoked, algorithms };
+                builder.with_client_cert_verifier(Arc::new(AlsoVersion1 { inner, version1 }))
             }
         };
         let without_alpn = builder.with_cert_resolver(Arc::new(names));

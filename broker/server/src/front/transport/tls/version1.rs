@@ -1,111 +1,20 @@
-//! Client certificates of X.509 version 1, which webpki does not support.
-//!
-//! `openssl x509 -req` creates them by default, and so do most instructions for brokers, so many devices from Mosquitto
-//! installations have such certificates. They have no extensions, and can therefore only be client certificates. A
-//! version 1 certificate is accepted if an authority of the listener has signed it directly. All newer certificates are
-//! passed to webpki unchanged.
+//! Client certificates of X.509 version 1, which many devices from mosquitto installations have.
 
 use std::sync::Arc;
 
+use primer_dial::tls::Version1;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme,
+    DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::WebPkiSupportedAlgorithms,
-    pki_types::{CertificateDer, CertificateRevocationListDer, SubjectPublicKeyInfoDer, UnixTime},
+    pki_types::{CertificateDer, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
-};
-use webpki::RawPublicKeyEntity;
-use x509_parser::{
-    certificate::X509Certificate, prelude::FromDer as _, revocation_list::CertificateRevocationList, x509::X509Version,
 };
 
 /// Verifier that accepts certificates of version 1, and passes all others to another verifier.
 #[derive(Debug)]
 pub(super) struct AlsoVersion1 {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
-    pub(super) authorities: Vec<CertificateDer<'static>>,
-    pub(super) revoked: Vec<CertificateRevocationListDer<'static>>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl AlsoVersion1 {
-    fn verify(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
-        let issuer = certificate.issuer().as_raw();
-        let authorities = self.authorities.iter().filter_map(|authority| parse(authority));
-        let named: Vec<_> = authorities.filter(|authority| authority.subject().as_raw() == issuer).collect();
-        if named.is_empty() {
-            return Err(CertificateError::UnknownIssuer);
-        }
-        let signed = certificate.tbs_certificate.as_ref();
-        let signature = &*certificate.signature_value.data;
-        let signer = named.iter().find(|authority| self.has_signed(authority, signed, signature));
-        let signer = signer.ok_or(CertificateError::BadSignature)?;
-        let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now_s < certificate.validity().not_before.timestamp() {
-            return Err(CertificateError::NotValidYet);
-        }
-        if now_s > certificate.validity().not_after.timestamp() {
-            return Err(CertificateError::Expired);
-        }
-        self.check_revocation(certificate, signer)
-    }
-
-    /// Checks the revocation lists. If there are any, one must be from the certificate's authority, as with webpki.
-    fn check_revocation(
-        &self,
-        certificate: &X509Certificate<'_>,
-        signer: &X509Certificate<'_>,
-    ) -> Result<(), CertificateError> {
-        let lists = self.revoked.iter().filter_map(|list| CertificateRevocationList::from_der(list).ok());
-        let is_signers = |list: &CertificateRevocationList<'_>| {
-            list.issuer().as_raw() == signer.subject().as_raw()
-                && self.has_signed(signer, list.tbs_cert_list.as_ref(), &list.signature_value.data)
-        };
-        let mut is_listed = self.revoked.is_empty();
-        for list in lists.map(|(_, list)| list).filter(is_signers) {
-            is_listed = true;
-            if list.iter_revoked_certificates().any(|revoked| *revoked.serial() == certificate.tbs_certificate.serial) {
-                return Err(CertificateError::Revoked);
-            }
-        }
-        if is_listed { Ok(()) } else { Err(CertificateError::UnknownRevocationStatus) }
-    }
-
-    /// Returns true if the signature over these bytes was made with the authority's key, by any algorithm that the
-    /// provider trusts.
-    fn has_signed(&self, authority: &X509Certificate<'_>, signed: &[u8], signature: &[u8]) -> bool {
-        let key = SubjectPublicKeyInfoDer::from(authority.public_key().raw);
-        RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
-            self.algorithms.all.iter().any(|algorithm| key.verify_signature(*algorithm, signed, signature).is_ok())
-        })
-    }
-
-    /// Verifies that the client has the key of its certificate. The signature scheme must be one that was offered.
-    fn verify_handshake(
-        &self,
-        message: &[u8],
-        certificate: &X509Certificate<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let offered = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signature.scheme);
-        let (_, algorithms) = offered.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-        let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
-        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        if algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok()) {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        Err(CertificateError::BadSignature.into())
-    }
-}
-
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    let (rest, certificate) = X509Certificate::from_der(certificate).ok()?;
-    rest.is_empty().then_some(certificate)
-}
-
-/// Returns the certificate if it has version 1 and no extensions.
-fn version1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    parse(certificate).filter(|parsed| parsed.version() == X509Version::V1 && parsed.extensions().is_empty())
+    pub(super) version1: Version1,
 }
 
 impl ClientCertVerifier for AlsoVersion1 {
@@ -123,12 +32,9 @@ impl ClientCertVerifier for AlsoVersion1 {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match version1(end_entity) {
+        match self.version1.verify(end_entity, now) {
             None => self.inner.verify_client_cert(end_entity, intermediates, now),
-            Some(certificate) => {
-                self.verify(&certificate, now)?;
-                Ok(ClientCertVerified::assertion())
-            }
+            Some(verified) => verified.map(|()| ClientCertVerified::assertion()),
         }
     }
 
@@ -138,10 +44,8 @@ impl ClientCertVerifier for AlsoVersion1 {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match version1(certificate) {
-            None => self.inner.verify_tls12_signature(message, certificate, signature),
-            Some(certificate) => self.verify_handshake(message, &certificate, signature),
-        }
+        let verified = self.version1.verify_handshake(ProtocolVersion::TLSv1_2, message, certificate, signature);
+        verified.unwrap_or_else(|| self.inner.verify_tls12_signature(message, certificate, signature))
     }
 
     fn verify_tls13_signature(
@@ -150,24 +54,13 @@ impl ClientCertVerifier for AlsoVersion1 {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match version1(certificate) {
-            None => self.inner.verify_tls13_signature(message, certificate, signature),
-            Some(certificate) if is_of_tls13(signature.scheme) => {
-                self.verify_handshake(message, &certificate, signature)
-            }
-            Some(_) => Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()),
-        }
+        let verified = self.version1.verify_handshake(ProtocolVersion::TLSv1_3, message, certificate, signature);
+        verified.unwrap_or_else(|| self.inner.verify_tls13_signature(message, certificate, signature))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.inner.supported_verify_schemes()
     }
-}
-
-/// Returns true if TLS 1.3 allows the signature scheme in a handshake: not PKCS#1 v1.5 (RFC 8446, section 4.2.3).
-fn is_of_tls13(scheme: SignatureScheme) -> bool {
-    use SignatureScheme::{RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512};
-    !matches!(scheme, RSA_PKCS1_SHA256 | RSA_PKCS1_SHA384 | RSA_PKCS1_SHA512)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use primer_harness::certificates::{Authority, write};
 use rustls::pki_types::{ServerName, pem::PemObject as _};
+use x509_parser::{parse_x509_certificate, x509::X509Version};
 
 use super::super::tests::{Setup, connect};
 use super::*;
@@ -12,7 +13,7 @@ async fn a_certificate_of_version_1_is_as_good() {
         let mut setup = Setup::new("v1").knows_clients(requires);
         let device = setup.authority.old_client("sensor 7");
         let der = CertificateDer::from_pem_slice(device.certificate_pem.as_bytes()).unwrap();
-        assert!(version1(&der).is_some(), "it is one");
+        assert_eq!(parse_x509_certificate(&der).unwrap().1.version(), X509Version::V1);
         let tls = setup.load();
         for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
             let client = setup.client().with(&device).speaking(version);
@@ -85,12 +86,13 @@ fn damage_to_a_certificate_is_seen_wherever_it_is() {
     let inner = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let algorithms = provider.signature_verification_algorithms;
     let inner = inner.build().unwrap();
-    let verifier = AlsoVersion1 { inner, authorities: vec![own], revoked: Vec::new(), algorithms };
+    let version1 = Version1 { authorities: vec![own], revoked: Vec::new(), algorithms };
+    let verifier = AlsoVersion1 { inner, version1 };
     let good = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
     let verify = |bytes: &[u8]| verifier.verify_client_cert(&CertificateDer::from(bytes), &[], UnixTime::now());
     verify(&good).unwrap();
     // The bytes around the signed part (a tag, lengths, a copy of the algorithm) are not signed, and not trusted.
-    let parsed = version1(&good).unwrap();
+    let (_, parsed) = parse_x509_certificate(&good).unwrap();
     let signed = parsed.tbs_certificate.as_ref();
     let start = good.windows(signed.len()).position(|window| window == signed).unwrap();
     let signature = good.len() - parsed.signature_value.data.len();

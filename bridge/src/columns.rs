@@ -1,0 +1,135 @@
+//! The table of a bridge to PostgreSQL: its name, and where the value of each column comes from.
+#![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
+
+use crate::definition::{BridgeDefinition, DefinitionError, require, wrong};
+
+const DEFAULT_TABLE: &str = "messages";
+const DEFAULT_COLUMNS: [(&str, &str); 4] =
+    [("time", "time"), ("topic", "topic"), ("payload", "text"), ("payload_bytes", "binary")];
+
+/// Longest name in PostgreSQL, which cuts longer ones silently.
+const NAME_BYTES_MAX: usize = 63;
+
+#[derive(Debug)]
+pub(crate) struct Table {
+    /// Name as it stands in SQL, quoted.
+    pub(crate) sql_name: String,
+    /// Columns. The first has the identifier of the message.
+    pub(crate) columns: Vec<Column>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    pub(crate) source: Source,
+    /// Type in a new table, in lower case.
+    pub(crate) sql_type: String,
+}
+
+/// Part of a message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Id,
+    Time,
+    Topic,
+    /// Level of the topic, counted from 0.
+    Level(usize),
+    Payload,
+    /// The payload if it is text, and otherwise null.
+    Text,
+    /// The payload if it is no text, and otherwise null.
+    Binary,
+    /// Part of the payload, by a JSON Pointer (RFC 6901).
+    Json(String),
+    ClientId,
+    Qos,
+    Retain,
+    Property(String),
+}
+
+impl Table {
+    pub(crate) fn new(definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
+        let parts: Vec<&str> = definition.table.as_deref().unwrap_or(DEFAULT_TABLE).split('.').collect();
+        let is_valid = parts.len() <= 2 && parts.iter().all(|part| is_name(part));
+        require(is_valid, "table", format!("it is TABLE or SCHEMA.TABLE, each of 1 to {NAME_BYTES_MAX} bytes"))?;
+        let sql_name = parts.into_iter().map(quoted).collect::<Vec<_>>().join(".");
+
+        let given = definition.columns.iter().map(|(name, text)| (name.as_str(), text.as_str()));
+        let usual = DEFAULT_COLUMNS.into_iter().filter(|_| definition.columns.is_empty());
+        let mut columns = given.chain(usual).map(Column::new).collect::<Result<Vec<_>, _>>()?;
+        if columns.iter().all(|column| column.source != Source::Id) {
+            let why =
+                "`id` is for the identifier of the message: give that another column, such as message_id = \"id\"";
+            require(!definition.columns.contains_key("id"), "columns", why)?;
+            columns.push(Column::new(("id", "id"))?);
+        }
+        columns.sort_by_key(|column| (column.source != Source::Id, column.source != Source::Time));
+        Ok(Self { sql_name, columns })
+    }
+}
+
+impl Column {
+    fn new((name, text): (&str, &str)) -> Result<Self, DefinitionError> {
+        let fault = |why: &str| wrong("columns", format!("{name} = {text:?}: {why}"));
+        if !is_name(name) {
+            return Err(fault(&format!("the name of a column has 1 to {NAME_BYTES_MAX} bytes")));
+        }
+        let (source, sql_type) = text.split_once("::").map_or((text, None), |(source, rest)| (source, Some(rest)));
+        let sources = "the sources are id, time, topic, topic.LEVEL from 1, payload, text, binary, json, json.FIELD, \
+                       client_id, qos, retain and property.NAME";
+        let source = Source::parse(source.trim()).ok_or_else(|| fault(sources))?;
+        let sql_type = sql_type.unwrap_or_else(|| source.usual_type()).trim().to_ascii_lowercase();
+        let is_of_type = |c: char| c.is_ascii_alphanumeric() || " _.,()[]".contains(c);
+        if sql_type.is_empty() || !sql_type.chars().all(is_of_type) {
+            return Err(fault("a type of PostgreSQL follows `::`, such as double precision"));
+        }
+        Ok(Self { name: name.to_owned(), source, sql_type })
+    }
+}
+
+impl Source {
+    fn parse(text: &str) -> Option<Self> {
+        Some(match text.split_once('.') {
+            Some(("topic", level)) => Self::Level(level.parse::<usize>().ok()?.checked_sub(1)?),
+            Some(("json", path)) => {
+                Self::Json(format!("/{}", path.replace('~', "~0").replace('/', "~1").replace('.', "/")))
+            }
+            Some(("property", name)) => Self::Property(name.to_owned()),
+            Some(_) => return None,
+            None => match text {
+                "id" => Self::Id,
+                "time" => Self::Time,
+                "topic" => Self::Topic,
+                "payload" => Self::Payload,
+                "text" => Self::Text,
+                "binary" => Self::Binary,
+                "json" => Self::Json(String::new()),
+                "client_id" => Self::ClientId,
+                "qos" => Self::Qos,
+                "retain" => Self::Retain,
+                _ => return None,
+            },
+        })
+    }
+
+    fn usual_type(&self) -> &'static str {
+        match self {
+            Self::Id => "uuid",
+            Self::Time => "timestamptz",
+            Self::Payload | Self::Binary => "bytea",
+            Self::Json(pointer) if pointer.is_empty() => "jsonb",
+            Self::Qos => "smallint",
+            Self::Retain => "boolean",
+            Self::Topic | Self::Level(_) | Self::Text | Self::Json(_) | Self::ClientId | Self::Property(_) => "text",
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0')
+}
+
+/// Returns a name as a quoted identifier of SQL.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}

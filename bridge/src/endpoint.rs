@@ -1,0 +1,222 @@
+//! One address of a remote: the kind of remote, and the way to connect.
+
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use primer_broker::cluster::is_host;
+use primer_dial::{
+    Server, Tls,
+    url::{self, Url},
+};
+
+use crate::{
+    cloud::Cloud,
+    definition::{BridgeDefinition, DefinitionError, require, shown_url, wrong},
+};
+
+/// Longest name of a topic in Kafka.
+pub(crate) const KAFKA_TOPIC_CHARS_MAX: usize = 249;
+
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    /// URL without secrets.
+    pub(crate) shown: String,
+    pub(crate) server: Server,
+    pub(crate) cloud: Cloud,
+    pub(crate) remote: Remote,
+}
+
+/// Kind of a remote, with the parts of the URL that only this kind has.
+#[derive(Debug)]
+pub(crate) enum Remote {
+    Broker,
+    Http {
+        /// Path and query.
+        target: String,
+    },
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
+    Postgres(Database),
+    Kafka {
+        /// Topic for the mappings without `to`.
+        #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the address is checked in every build"))]
+        topic: Option<String>,
+    },
+}
+
+/// Parts of a URL of PostgreSQL (libpq, "Connection URIs").
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
+pub(crate) struct Database {
+    pub(crate) name: String,
+    pub(crate) username: String,
+    pub(crate) password: Option<String>,
+    /// False if the bridge goes on without TLS when the server has none.
+    pub(crate) requires_tls: bool,
+}
+
+impl std::fmt::Debug for Database {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Database").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Remote {
+    /// Returns the name of the kind, for people.
+    pub(crate) const fn kind(&self) -> &'static str {
+        match self {
+            Self::Broker => "a broker",
+            Self::Http { .. } => "HTTP",
+            Self::Postgres(_) => "PostgreSQL",
+            Self::Kafka { .. } => "Kafka",
+        }
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
+        let shown = shown_url(address);
+        let mut server = Server {
+            bind: definition.bind,
+            proxy: definition.proxy.as_deref().map(proxy).transpose()?,
+            tls: tls(definition)?,
+            patience: Some((definition.ack_timeout.0 / 3).max(Duration::from_secs(2))),
+            dead_after: definition.dead_after.map(|time| time.0),
+            ..Server::default()
+        };
+        let remote = read_address(address, definition, &mut server);
+        let remote = remote.map_err(|why| wrong("address", format!("{shown}: {why}")))?;
+        let cloud = if matches!(remote, Remote::Broker) { Cloud::of(server.host()) } else { Cloud::NONE };
+        if cloud == Cloud::AWS && server.port() == 443 && !server.websocket {
+            server.tls.alpn.get_or_insert_with(|| "x-amzn-mqtt-ca".to_owned());
+        } else if cloud == Cloud::IOT_HUB {
+            server.websocket_path.get_or_insert_with(|| "/$iothub/websocket".to_owned());
+        }
+        Ok(Self { shown, server, cloud, remote })
+    }
+}
+
+/// Puts the parts of a URL into `server`, and returns the remote.
+fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Server) -> Result<Remote, String> {
+    // A `?` in a password is no query, and must not make the password show as a port in an error.
+    let with_query =
+        address.rsplit_once('?').filter(|(_, query)| address.starts_with("postgres") && !query.contains('@'));
+    let (address, query) = with_query.unwrap_or((address, ""));
+    let url = parse_url(address)?;
+    let (is_tls, port) = match url.scheme.as_str() {
+        "mqtt" | "tcp" => (false, 1883),
+        "mqtts" | "ssl" => (true, 8883),
+        "ws" | "http" => (false, 80),
+        "wss" | "https" => (true, 443),
+        "postgres" | "postgresql" if cfg!(feature = "postgres") => (true, 5432),
+        "kafka" if cfg!(feature = "kafka") => (false, 9092),
+        "kafkas" if cfg!(feature = "kafka") => (true, 9093),
+        "postgres" | "postgresql" => return Err("this program was built without the feature `postgres`".to_owned()),
+        "kafka" | "kafkas" => return Err("this program was built without the feature `kafka`".to_owned()),
+        _ => return Err("the schemes are mqtt, mqtts, ws, wss, http, https, postgres, kafka and kafkas".to_owned()),
+    };
+    if !url.host.contains(':') && !is_host(&url.host) {
+        return Err("it names no valid host".to_owned());
+    }
+    server.host = Some(url.host.clone());
+    server.port = Some(url.port.unwrap_or(port));
+    server.tls.is_off = !is_tls;
+    if url.scheme.starts_with("postgres") {
+        return database(&url, query, definition, &mut server.tls).map(Remote::Postgres);
+    }
+    if url.username.is_some() {
+        return Err("give the login with `username` and `password`".to_owned());
+    }
+    if has_certificates(&server.tls) && !is_tls {
+        let why = "the bridge has certificates, and this scheme has no TLS: write mqtts, wss, https or kafkas";
+        return Err(why.to_owned());
+    }
+    if url.scheme.starts_with("kafka") {
+        return kafka_topic(url.path).map(|topic| Remote::Kafka { topic });
+    }
+    let path = url.path.map(|path| format!("/{path}"));
+    if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {
+        return Err("its path has characters that need percent-encoding".to_owned());
+    }
+    if url.scheme.starts_with("http") {
+        return Ok(Remote::Http { target: path.unwrap_or_else(|| "/".to_owned()) });
+    }
+    server.websocket = url.scheme.starts_with("ws");
+    server.websocket_path = path;
+    Ok(Remote::Broker)
+}
+
+const fn has_certificates(tls: &Tls) -> bool {
+    tls.cafile.is_some() || tls.capath.is_some() || tls.cert.is_some()
+}
+
+pub(crate) const fn is_kafka_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
+}
+
+fn kafka_topic(path: Option<String>) -> Result<Option<String>, String> {
+    match path.filter(|topic| !topic.is_empty()) {
+        Some(topic) if topic.len() > KAFKA_TOPIC_CHARS_MAX || !topic.chars().all(is_kafka_char) => {
+            Err(format!("a topic of Kafka has up to {KAFKA_TOPIC_CHARS_MAX} letters, digits, -, _ and ."))
+        }
+        topic => Ok(topic),
+    }
+}
+
+/// Reads the login and the name of a database, and applies `sslmode` as libpq does. One default is stricter: a bridge
+/// that names whom it trusts checks the server in full.
+fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls) -> Result<Database, String> {
+    let has_authorities = definition.cafile.is_some() || definition.capath.is_some() || definition.tls_use_os_certs;
+    let mut mode = if has_authorities { "verify-full" } else { "prefer" };
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let advice = "the only parameter is sslmode; certificates are the keys cafile, certfile and keyfile";
+        mode = pair.strip_prefix("sslmode=").ok_or(advice)?;
+    }
+    match mode {
+        "disable" if has_certificates(tls) => return Err("the bridge has certificates, and TLS is disabled".to_owned()),
+        "disable" => tls.is_off = true,
+        "allow" | "prefer" | "require" if !has_authorities => tls.is_unverified = true,
+        "allow" | "prefer" | "require" | "verify-ca" => tls.insecure = true,
+        "verify-full" => {}
+        _ => return Err("sslmode is disable, prefer, require, verify-ca or verify-full".to_owned()),
+    }
+    let decoded = |text: &String| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let username = definition.username.clone().or_else(|| url.username.as_ref().map(decoded));
+    let username = username.ok_or("it names no user: write postgres://USER@HOST/DATABASE, or give `username`")?;
+    Ok(Database {
+        name: url.path.as_ref().filter(|name| !name.is_empty()).map_or_else(|| username.clone(), decoded),
+        username,
+        password: url.password.as_ref().map(decoded),
+        requires_tls: !matches!(mode, "disable" | "allow" | "prefer"),
+    })
+}
+
+/// Parses a URL. The error never quotes a password.
+fn parse_url(text: &str) -> Result<Url, String> {
+    let advice = "it is no valid URL; percent-encode /, ? and @ in a password";
+    url::parse(text).map_err(|why| if text.contains('@') { advice.to_owned() } else { why })
+}
+
+fn proxy(text: &str) -> Result<Url, DefinitionError> {
+    let url = parse_url(text).map_err(|why| wrong("proxy", why))?;
+    require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "the schemes are http and socks5h")?;
+    Ok(url)
+}
+
+fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
+    let version = match definition.tls_version.as_deref().map(|text| text.trim_start_matches("tlsv")) {
+        None | Some("1.2") => None,
+        Some("1.3") => Some(13),
+        Some(_) => return Err(wrong("tls_version", "it is \"1.2\" or \"1.3\"")),
+    };
+    Ok(Tls {
+        cafile: definition.cafile.clone(),
+        capath: definition.capath.clone(),
+        os_certs: definition.tls_use_os_certs || definition.cafile.is_none() && definition.capath.is_none(),
+        cert: definition.certfile.clone(),
+        key: definition.keyfile.clone(),
+        insecure: definition.insecure,
+        version,
+        ciphers: definition.ciphers.clone(),
+        alpn: definition.alpn.clone(),
+        ..Tls::default()
+    })
+}

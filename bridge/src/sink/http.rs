@@ -1,0 +1,217 @@
+//! HTTP as a sink: a POST for each batch.
+
+use std::time::Duration;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Collected, Full, Limited};
+use hyper::{
+    Request, StatusCode,
+    client::conn::http1::{self, SendRequest},
+    header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT},
+};
+use hyper_util::rt::TokioIo;
+use primer::Delivery;
+use primer_broker::bridging::VIA;
+use serde_json::{Map, Value, json};
+use tokio::time::timeout;
+
+use super::{Refusal, Sink, Target, Verdict, Write};
+use crate::{
+    cloud::percent_encoded,
+    definition::Body,
+    endpoint::{Endpoint, Remote},
+    greeting,
+    limits::{RESPONSE_BYTES, RESPONSE_PATIENCE, RETRY_AFTER_MAX},
+    plan::Plan,
+};
+
+type Connection = SendRequest<Full<Bytes>>;
+
+#[derive(Debug)]
+struct Answer {
+    status: StatusCode,
+    retry_after: Duration,
+    /// Beginning of the body.
+    text: String,
+    /// Connection for the next request; `None` if the body has not ended.
+    connection: Option<Connection>,
+}
+
+pub(super) struct Http {
+    connection: Option<Connection>,
+}
+
+impl Http {
+    pub(super) async fn open(target: &Target) -> Result<Self, String> {
+        Ok(Self { connection: Some(connect(target).await?) })
+    }
+
+    async fn post(
+        &mut self,
+        target: &Target,
+        request: impl Fn() -> Result<Request<Full<Bytes>>, String>,
+    ) -> Result<Answer, String> {
+        // A server closes an idle connection at any time.
+        if let Some(known) = self.connection.take().filter(|known| !known.is_closed()) {
+            match exchange(target.patience, known, request()?).await {
+                Err((_, false)) => {}
+                done => return done.map_err(|(why, _)| why),
+            }
+        }
+        exchange(target.patience, connect(target).await?, request()?).await.map_err(|(why, _)| why)
+    }
+}
+
+impl Sink for Http {
+    fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
+        let (body, content_type) = body(&target.plan, batch);
+        let body = Bytes::from(body);
+        let topic = batch.first().map(|first| percent_encoded(&target.plan.map_out(first.topic()).0, "/"));
+        let topic = topic.unwrap_or_default();
+        Write::new(body.len(), async move {
+            let password = greeting::password(&target.plan).await?;
+            let request =
+                || request(&target.plan, target.endpoint(), &topic, password.as_deref(), &content_type, body.clone());
+            let answer = self.post(&target, request).await?;
+            let verdict = answer.verdict();
+            self.connection = answer.connection;
+            Ok((self as Box<dyn Sink>, verdict))
+        })
+    }
+}
+
+impl Answer {
+    fn verdict(&self) -> Verdict {
+        let status = self.status;
+        if status.is_success() {
+            return Verdict::Accepted;
+        }
+        let refusal = Refusal {
+            reason: format!("http_{}", status.as_u16()),
+            summary: format!("the remote answers {status}"),
+            detail: self.text.clone(),
+        };
+        // A login or a proxy that fails says nothing about the messages.
+        let blames_messages = status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429);
+        if blames_messages { Verdict::Refused(refusal) } else { Verdict::Postponed(refusal, self.retry_after) }
+    }
+}
+
+async fn connect(target: &Target) -> Result<Connection, String> {
+    let stream = TokioIo::new((target.dialer)(target.endpoint().server.clone()).await?);
+    let (connection, driver) = http1::handshake(stream).await.map_err(|error| error.to_string())?;
+    tokio::spawn(driver); // ends with the connection
+    Ok(connection)
+}
+
+/// Sends a request. The flag of an error is true after a time-out.
+async fn exchange(
+    patience: Duration,
+    mut connection: Connection,
+    request: Request<Full<Bytes>>,
+) -> Result<Answer, (String, bool)> {
+    let response = async {
+        connection.ready().await?;
+        connection.send_request(request).await
+    };
+    let (head, body) = match timeout(patience, response).await {
+        Ok(Ok(response)) => response.into_parts(),
+        Ok(Err(error)) => return Err((format!("the request has failed: {error}"), false)),
+        Err(_) => return Err(("the remote has not answered a request in time (ack_timeout)".to_owned(), true)),
+    };
+    let body =
+        timeout(RESPONSE_PATIENCE, Limited::new(body, RESPONSE_BYTES.0).collect()).await.ok().and_then(Result::ok);
+    let connection = body.is_some().then_some(connection);
+    let body = body.map(Collected::to_bytes).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body[..body.len().min(RESPONSE_BYTES.1)]).trim().escape_debug().to_string();
+    let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?));
+    Ok(Answer {
+        status: head.status,
+        retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
+        text,
+        connection,
+    })
+}
+
+/// Reads seconds or a date (RFC 9110, 10.2.3).
+fn retry_after(value: &str) -> Option<Duration> {
+    let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(primer::system::wall_time()).ok();
+    value.trim().parse().ok().map(Duration::from_secs).or_else(by_date)
+}
+
+fn request(
+    plan: &Plan,
+    Endpoint { server, remote, .. }: &Endpoint,
+    topic: &str,
+    password: Option<&str>,
+    content_type: &str,
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, String> {
+    let definition = &plan.definition;
+    let login = match (&definition.username, password) {
+        (Some(user), _) => {
+            Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{}", password.unwrap_or_default()))))
+        }
+        (None, token) => token.map(|token| format!("Bearer {token}")),
+    };
+    let place = server.place();
+    let host = place.strip_suffix(if server.is_tls() { ":443" } else { ":80" }).unwrap_or(&place);
+    let path = if let Remote::Http { target } = remote { target.as_str() } else { "/" };
+    let mut request = Request::post(path).body(Full::new(body)).map_err(|error| error.to_string())?;
+    let own = [
+        (HOST, Some(host)),
+        (USER_AGENT, Some(concat!("primer/", env!("CARGO_PKG_VERSION")))),
+        (CONTENT_TYPE, Some(content_type)),
+        (AUTHORIZATION, login.as_deref()),
+        (HeaderName::from_static("primer-topic"), Some(topic).filter(|_| definition.body == Body::Payload)),
+    ];
+    let given = definition.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, Some(value.as_str()))));
+    for (name, value) in own.into_iter().chain(given) {
+        value
+            .and_then(|value| HeaderValue::try_from(value).ok())
+            .map(|value| request.headers_mut().insert(name, value));
+    }
+    Ok(request)
+}
+
+/// Returns the body and the content type for a batch.
+fn body(plan: &Plan, batch: &[Delivery]) -> (Vec<u8>, String) {
+    match (plan.definition.body, batch) {
+        (Body::Payload, [one]) => {
+            (one.payload().to_vec(), one.content_type().unwrap_or("application/octet-stream").to_owned())
+        }
+        (Body::Lines | Body::Payload, _) => {
+            let lines =
+                batch.iter().flat_map(|one| [one.payload().strip_suffix(b"\n").unwrap_or(one.payload()), b"\n"]);
+            (lines.collect::<Vec<_>>().concat(), "text/plain; charset=utf-8".to_owned())
+        }
+        (Body::Json, _) => {
+            let all: Value = batch.iter().map(|one| object(plan, one)).collect();
+            (all.to_string().into_bytes(), "application/json".to_owned())
+        }
+    }
+}
+
+fn object(plan: &Plan, delivery: &Delivery) -> Value {
+    let topic = plan.map_out(delivery.topic()).0;
+    let sent = delivery.sent();
+    let mut all = json!({"topic": topic, "time_ms": delivery.time_unix_ms(), "qos": sent.qos, "retain": sent.retain});
+    match delivery.text() {
+        Some(text) => all["payload"] = text.into(),
+        None => all["payload_base64"] = BASE64_STANDARD.encode(delivery.payload()).into(),
+    }
+    let id = delivery.header(VIA).and_then(|mark| mark.split(['/', ';']).next());
+    for (key, value) in [("id", id), ("client_id", delivery.publisher()), ("content_type", delivery.content_type())] {
+        value.into_iter().for_each(|value| all[key] = value.into());
+    }
+    let headers: Map<_, _> = delivery
+        .headers()
+        .filter(|(name, _)| *name != VIA)
+        .map(|(name, value)| (name.to_owned(), value.into()))
+        .collect();
+    if !headers.is_empty() {
+        all["user_properties"] = headers.into();
+    }
+    all
+}

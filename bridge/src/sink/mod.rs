@@ -1,0 +1,109 @@
+//! Remotes that take messages in batches: HTTP services, PostgreSQL and Kafka.
+//!
+//! A [`Sink`] knows how to write one batch. The [`Batcher`] does the rest for all sinks: it takes the messages from the
+//! outbox, finds those that the remote refuses, and settles them.
+
+mod batcher;
+mod http;
+#[cfg(any(feature = "postgres", feature = "kafka"))]
+mod id;
+#[cfg(feature = "kafka")]
+mod kafka;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "postgres")]
+mod rows;
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use primer::Delivery;
+
+pub(crate) use self::batcher::Batcher;
+use crate::{
+    bridge::Dialer,
+    endpoint::{Endpoint, Remote},
+    plan::Plan,
+};
+
+/// Open connection to a remote.
+pub(crate) trait Sink: Send {
+    /// Encodes a batch, and returns the write. The write owns the sink, and so outlives a cancelled wait for it.
+    fn write(self: Box<Self>, target: Target, batch: &[Delivery]) -> Write;
+}
+
+/// The sink and the remote's answer, or the reason why there is no answer.
+type Outcome = Result<(Box<dyn Sink>, Verdict), String>;
+
+/// Write of one batch.
+pub(crate) struct Write {
+    /// Size of the batch, for the rate limit.
+    bytes: usize,
+    outcome: Pin<Box<dyn Future<Output = Outcome> + Send>>,
+}
+
+impl Write {
+    fn new(bytes: usize, outcome: impl Future<Output = Outcome> + Send + 'static) -> Self {
+        Self { bytes, outcome: Box::pin(outcome) }
+    }
+}
+
+/// Answer of a remote to a batch.
+#[derive(Debug)]
+enum Verdict {
+    Accepted,
+    /// The remote will never take at least one of the messages.
+    Refused(Refusal),
+    /// The remote takes nothing now, and asks for at least this pause.
+    Postponed(Refusal, Duration),
+}
+
+#[derive(Debug)]
+struct Refusal {
+    /// Name for the counters.
+    reason: String,
+    /// Sentence for the status.
+    summary: String,
+    /// The remote's own words. They may repeat payloads, which not everybody who sees the status may read.
+    detail: String,
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.detail.is_empty() { f.write_str(&self.summary) } else { write!(f, "{}: {}", self.summary, self.detail) }
+    }
+}
+
+/// One address of a bridge, with all that a sink needs to reach it.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) plan: Arc<Plan>,
+    /// Index of the address.
+    pub(crate) address: usize,
+    pub(crate) dialer: Dialer,
+    /// Time for an answer.
+    pub(crate) patience: Duration,
+}
+
+impl Target {
+    fn endpoint(&self) -> &Endpoint {
+        &self.plan.endpoints[self.address]
+    }
+
+    /// Connects, logs in, and makes sure that the remote can take messages as far as that shows without any.
+    pub(crate) async fn open(&self) -> Result<Box<dyn Sink>, String> {
+        Ok(match &self.endpoint().remote {
+            Remote::Http { .. } => Box::new(http::Http::open(self).await?),
+            #[cfg(feature = "postgres")]
+            Remote::Postgres(database) => Box::new(self.in_time(postgres::Postgres::open(self, database)).await?),
+            #[cfg(feature = "kafka")]
+            Remote::Kafka { .. } => Box::new(self.in_time(kafka::Kafka::open(self)).await?),
+            other => return Err(format!("this program cannot write batches to {}", other.kind())),
+        })
+    }
+
+    #[cfg(any(feature = "postgres", feature = "kafka"))]
+    async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        let late = |_| "the remote has not answered in time (ack_timeout)".to_owned();
+        tokio::time::timeout(self.patience, work).await.map_err(late)?
+    }
+}

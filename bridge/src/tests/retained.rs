@@ -1,0 +1,96 @@
+//! Retained state after a reconnect, where no queue has kept the changes.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{SECOND, Site, changes::retained, network::Cable, outages::edge, simulate};
+
+fn state(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(topic, value)| ((*topic).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Regression: a retained `closed` became `open` during an outage, and the other side went on saying `closed`.
+#[test]
+fn changes_and_deletions_of_an_outage_cross_in_both_directions_at_qos_0() {
+    for (version, session_expiry) in [("5.0", "never"), ("3.1.1", "never"), ("5.0", "0"), ("3.1.1", "0")] {
+        simulate(2, async |network| {
+            let far = Site::start(network, "far", json!({}));
+            let all = json!([{"topic": "a/#", "qos": 0}]);
+            let keys = json!({
+                "version": version, "session_expiry": session_expiry, "retry": ["100ms"], "out": all, "in": all,
+            });
+            let edge = edge(network, &keys);
+            let mut writers = [("here", edge.device(&[]).await), ("there", far.device(&[]).await)];
+            edge.await_connected().await;
+            for (side, writer) in &mut writers {
+                for name in ["door", "gone", "same"] {
+                    writer.publish(&format!("a/{side}/{name}"), "closed", 1, true).await;
+                }
+            }
+            sleep(5 * SECOND).await;
+            let watcher = edge.device(&["a/there/same"]).await;
+            network.set("far", Cable::Down);
+            sleep(SECOND).await;
+            for (side, writer) in &mut writers {
+                for (name, value) in [("door", "ajar"), ("door", "open"), ("gone", "")] {
+                    writer.publish(&format!("a/{side}/{name}"), value, 1, true).await;
+                }
+            }
+            network.set("far", Cable::Up);
+            sleep(10 * SECOND).await;
+            let expected = [
+                ("a/here/door", "open"),
+                ("a/here/same", "closed"),
+                ("a/there/door", "open"),
+                ("a/there/same", "closed"),
+            ];
+            let mut here = retained(&edge).await;
+            // Without a session, a deletion looks like a remote that has lost its data.
+            assert_eq!(here.remove("a/there/gone").is_some(), session_expiry == "0");
+            assert_eq!(here, state(&expected), "{version}, {session_expiry}");
+            assert_eq!(retained(&far).await, state(&expected), "{version}, {session_expiry}");
+            assert_eq!(watcher.count(), 1, "an unchanged message is not delivered again");
+        });
+    }
+}
+
+#[test]
+fn a_remote_that_has_lost_its_data_gets_the_retained_messages_again_and_deletes_none() {
+    simulate(2, async |network| {
+        let far = Site::start(network, "far", json!({}));
+        let edge = edge(network, &json!({"retry": ["100ms"], "in": [{"topic": "a/#"}]}));
+        far.device(&[]).await.publish("a/theirs", "kept", 1, true).await;
+        for topic in ["a/ours", "a/both"] {
+            edge.device(&[]).await.publish(topic, "old", 1, true).await;
+        }
+        sleep(SECOND).await; // shorter than the replay
+        network.set("far", Cable::Down);
+        let new = Site::start(network, "new", json!({}));
+        new.device(&[]).await.publish("a/both", "new", 1, true).await;
+        network.listen("far", {
+            let broker = new.broker.clone();
+            move |stream| broker.serve_stream(stream, ([10, 0, 0, 1], 1).into())
+        });
+        sleep(10 * SECOND).await;
+        assert_eq!(retained(&new).await, state(&[("a/both", "new"), ("a/ours", "old")]));
+        assert_eq!(retained(&edge).await, state(&[("a/both", "new"), ("a/ours", "old"), ("a/theirs", "kept")]));
+    });
+}
+
+#[test]
+fn the_state_of_the_bridge_is_at_both_sides() {
+    simulate(1, async |network| {
+        let far = Site::start(network, "far", json!({}));
+        let edge = edge(network, &json!({"notify": "a/%c/state", "retry": ["100ms"], "in": [{"topic": "a/#"}]}));
+        let watcher = edge.device(&["a/edge/state"]).await;
+        for (cable, value) in [(Cable::Up, "1"), (Cable::Down, "0"), (Cable::Up, "1")] {
+            network.set("far", cable);
+            sleep(5 * SECOND).await;
+            assert_eq!(retained(&edge).await, state(&[("a/edge/state", value)]));
+            assert_eq!(retained(&far).await, state(&[("a/edge/state", value)]));
+        }
+        assert_eq!(watcher.numbers("a/edge/state"), [0, 1, 0, 1]);
+    });
+}

@@ -1,0 +1,192 @@
+//! Compression of one direction of a stream, from a bridge to another Primer.
+//!
+//! ```text
+//! bridge   CONNECT, with the user property primer-compress = deflate
+//! remote   the byte 0x00, which begins no packet of MQTT; then CONNACK and all further packets as usual
+//! bridge   all further packets as one DEFLATE stream (RFC 1951), with a sync flush wherever it stops writing
+//! ```
+//! A remote that does not know the property sends CONNACK at once, and nothing is compressed. The other direction is
+//! never compressed: a compressor takes 300 KB, and a remote may have thousands of bridges.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// User property with which a CONNECT offers compression.
+pub const OFFER: (&str, &str) = ("primer-compress", "deflate");
+
+/// Byte with which a remote accepts the offer.
+pub const ACCEPTANCE: u8 = 0;
+
+/// Bytes that are compressed at a time, so that a writer sees progress on a slow link.
+const PIECE_BYTES: usize = 16 << 10;
+const READ_BYTES: usize = 4 << 10;
+
+/// Level of compression. Higher levels take twice the time for a few percent of the bytes.
+const LEVEL: u32 = 2;
+
+/// Stream that compresses what is written to it.
+#[derive(Debug)]
+pub struct Deflating<S> {
+    stream: S,
+    compressor: Compress,
+    /// Compressed bytes that wait for the stream.
+    output: Vec<u8>,
+    /// True if the compressor may hold bytes back.
+    needs_flush: bool,
+}
+
+impl<S: AsyncWrite + Unpin> Deflating<S> {
+    /// Begins to compress.
+    pub fn new(stream: S) -> Self {
+        let compressor = Compress::new(Compression::new(LEVEL), false);
+        Self { stream, compressor, output: Vec::new(), needs_flush: false }
+    }
+
+    fn compress(&mut self, mut input: &[u8], flush: FlushCompress) -> io::Result<()> {
+        loop {
+            self.output.reserve(PIECE_BYTES);
+            let before = self.compressor.total_in();
+            self.compressor.compress_vec(input, &mut self.output, flush)?;
+            input = &input[(self.compressor.total_in() - before) as usize..];
+            // A compressor that leaves room in the output has nothing more to give.
+            if input.is_empty() && self.output.len() < self.output.capacity() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => drop(self.output.drain(..count)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Deflating<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_drain(cx))?;
+        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
+        // Without a flush, the compressor would hide several pieces from a writer that watches its progress.
+        let has_more = piece.len() < bytes.len();
+        self.compress(piece, if has_more { FlushCompress::Sync } else { FlushCompress::None })?;
+        self.needs_flush = !has_more;
+        Poll::Ready(Ok(piece.len()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.needs_flush) {
+            self.compress(&[], FlushCompress::Sync)?;
+        }
+        ready!(self.poll_drain(cx))?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.as_mut().poll_flush(cx))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Deflating<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+/// Stream that decompresses what is read from it. A read yields no more than its buffer takes, whatever the ratio.
+#[derive(Debug)]
+pub struct Inflating<S> {
+    stream: S,
+    decompressor: Decompress,
+    /// Compressed bytes that are not used yet.
+    input: Vec<u8>,
+}
+
+impl<S> Inflating<S> {
+    /// Begins to decompress.
+    pub fn new(stream: S) -> Self {
+        Self { stream, decompressor: Decompress::new(false), input: Vec::new() }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, decompressor, input } = &mut *self;
+        // Readers take a short read for the end of the waiting bytes, so the buffer is filled as far as possible.
+        let filled_before = buffer.filled().len();
+        while buffer.remaining() > 0 {
+            let in_before = decompressor.total_in();
+            let out_before = decompressor.total_out();
+            let room = buffer.initialize_unfilled_to(buffer.remaining().min(PIECE_BYTES));
+            let status = decompressor.decompress(input, room, FlushDecompress::None)?;
+            let used = (decompressor.total_in() - in_before) as usize;
+            let made = (decompressor.total_out() - out_before) as usize;
+            input.drain(..used);
+            buffer.advance(made);
+            if used + made > 0 {
+                continue;
+            }
+            if status == Status::StreamEnd {
+                break;
+            }
+            let mut piece = [0; READ_BYTES];
+            let mut piece = ReadBuf::new(&mut piece);
+            match Pin::new(&mut *stream).poll_read(cx, &mut piece) {
+                Poll::Ready(Ok(())) if !piece.filled().is_empty() => input.extend_from_slice(piece.filled()),
+                _ if buffer.filled().len() > filled_before => break, // the next read meets the end or the error again
+                other => return other,
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Inflating<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn each_flush_brings_all_bytes_through_a_narrow_pipe() {
+        let (near, far) = duplex(7);
+        let mut near = Deflating::new(near);
+        let mut far = Inflating::new(far);
+        for len in [1, 100, PIECE_BYTES, PIECE_BYTES + 1, 200_000] {
+            let sent: Vec<u8> = (0..len as u64).map(|at| (at.wrapping_mul(at * at) >> 9) as u8).collect();
+            let mut arrived = vec![0; len];
+            let writing = async { near.write_all(&sent).await.and(near.flush().await) };
+            tokio::try_join!(writing, far.read_exact(&mut arrived)).unwrap();
+            assert!(arrived == sent, "{len}");
+        }
+    }
+
+    #[tokio::test]
+    async fn bytes_that_are_not_deflated_are_an_error() {
+        assert!(Inflating::new(&[0xFF; 9][..]).read(&mut [0; 9]).await.is_err());
+    }
+}

@@ -1,0 +1,234 @@
+//! Users and rules of a realm: of one listener, or of all listeners without files of their own.
+//!
+//! A client with rules in its grant is judged by those and the ACL file. For any other client the roles of the dynamic
+//! security file come first, and then the ACL file. The methods about topics return `None` if there are no rules.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
+};
+
+use primer::Node;
+use primer_access::{Acl, Client, DynamicSecurity, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX};
+use primer_mqtt::{ReasonCode, auth::scram::Credentials};
+
+use super::{AccessError, AccessFiles, AccessOptions};
+use crate::access::{Action, Attempt, Authority, Identity, Ruling, Scope};
+
+#[derive(Debug)]
+pub(super) struct Realm {
+    files: AccessFiles,
+    passwords: Option<Passwords>,
+    acl: Option<Acl>,
+    security: Option<DynamicSecurity>,
+    pub(super) users: BTreeMap<Box<str>, Credentials>,
+    pub(super) authorities: Vec<Arc<dyn Authority>>,
+}
+
+impl Realm {
+    pub(super) fn read(files: &AccessFiles) -> Result<Self, AccessError> {
+        Ok(Self {
+            files: files.clone(),
+            passwords: files.password_file.as_deref().map(read_passwords).transpose()?,
+            acl: files.acl_file.as_deref().map(read_acl).transpose()?,
+            security: files.dynamic_security_file.as_deref().map(read_security).transpose()?,
+            users: BTreeMap::new(),
+            authorities: Vec::new(),
+        })
+    }
+
+    /// Adds the users and the authorities that are in no file.
+    pub(super) fn with_logins(self, options: &AccessOptions) -> Self {
+        let listed = options.users.iter().map(|(name, credentials)| (name.as_str().into(), credentials.clone()));
+        Self { users: listed.collect(), authorities: options.authorities.clone(), ..self }
+    }
+
+    pub(super) fn users_in_files(&self) -> Option<usize> {
+        let with_passwords = self.passwords.as_ref().map(|file| file.users().len());
+        with_passwords
+            .into_iter()
+            .chain(self.security.as_ref().map(DynamicSecurity::users))
+            .reduce(usize::saturating_add)
+    }
+
+    pub(super) fn acl_rules(&self) -> Option<usize> {
+        self.acl.as_ref().map(Acl::rules)
+    }
+
+    pub(super) const fn has_rules(&self) -> bool {
+        self.acl.is_some() || self.security.is_some()
+    }
+
+    /// Returns true if there are users, so that a user name can be verified.
+    pub(super) fn has_users(&self) -> bool {
+        self.files.has_users() || !self.users.is_empty()
+    }
+
+    /// Returns true if a user name needs a proof.
+    pub(super) fn checks_names(&self) -> bool {
+        self.has_users() || !self.authorities.is_empty()
+    }
+
+    /// Returns true if the user exists, regardless of the password.
+    pub(super) fn knows(&self, username: &str) -> bool {
+        self.users.contains_key(username)
+            || self.passwords.as_ref().is_some_and(|file| file.knows(username))
+            || self.security_of(username).is_some()
+    }
+
+    /// Returns true if the user exists, or has rights.
+    pub(super) fn names(&self, username: &str) -> bool {
+        self.knows(username) || self.acl.as_ref().is_some_and(|acl| acl.names_user(username))
+    }
+
+    /// Returns true if the user exists, is not disabled, and may use the client identifier.
+    pub(super) fn admits(&self, username: &str, client_id: &str) -> bool {
+        self.security_of(username).map_or_else(|| self.knows(username), |file| file.admits(username, client_id))
+    }
+
+    pub(super) fn is_right(&self, username: &str, password: &[u8], scratch: &mut Scratch) -> bool {
+        // Each name takes the time of all checks, so that clients cannot find out which names exist.
+        let by_file = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
+        let by_security = self.security.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
+        let listed = self.users.get(username);
+        let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
+        match (listed, self.security_of(username)) {
+            (Some(_), _) => by_list,
+            (None, Some(_)) => by_security,
+            (None, None) => by_file,
+        }
+    }
+
+    pub(super) async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+        let mut pending = None;
+        for authority in &self.authorities {
+            match authority.ask(node, attempt).await {
+                Ruling::NotMine(denial) => pending = pending.or(denial),
+                Ruling::Yes { user: Some(user), .. } if self.knows(&user) => {
+                    return Ruling::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
+                }
+                ruling => return ruling,
+            }
+        }
+        Ruling::NotMine(pending)
+    }
+
+    pub(super) fn may_write(&self, identity: &Identity, topic: &str, qos: u8, retain: bool) -> Option<bool> {
+        let by_acl = || match self.rights(identity) {
+            Some(rights) => rights.may_write(topic, qos, retain),
+            None => Some(self.acl.as_ref()?.may_write(client(identity), topic)),
+        };
+        let Some(roles) = self.roles_for(identity) else { return by_acl() };
+        roles.may_write(client(identity), topic).or_else(by_acl).or(Some(false))
+    }
+
+    pub(super) fn may_read(&self, identity: &Identity, topic: &str) -> Option<bool> {
+        let by_acl = || match self.rights(identity) {
+            Some(rights) => rights.may_read(topic),
+            None => Some(self.acl.as_ref()?.may_read(client(identity), topic)),
+        };
+        let Some(roles) = self.roles_for(identity) else { return by_acl() };
+        roles.may_read(client(identity), topic).or_else(by_acl).or(Some(false))
+    }
+
+    pub(super) fn reading(&self, identity: &Identity, filter: &str) -> Option<Reading> {
+        let by_acl = || match self.rights(identity) {
+            Some(rights) => rights.reading(filter),
+            None => Some(self.acl.as_ref()?.reading(client(identity), filter)),
+        };
+        let Some(roles) = self.roles_for(identity) else { return by_acl() };
+        // The roles may still deny single topics of a subscription that the ACL file allows.
+        let deferred = || Some(by_acl()?.min(Reading::Some));
+        roles.reading(client(identity), filter).or_else(deferred).or(Some(Reading::None))
+    }
+
+    pub(super) fn scope(&self, identity: &Identity, filter: &str) -> Option<Scope> {
+        match self.rights(identity) {
+            _ if self.roles_for(identity).is_some() => None,
+            Some(rights) => rights.scope(filter),
+            None => Some(self.acl.as_ref()?.scope(client(identity), filter)),
+        }
+    }
+
+    /// Returns the rule behind a denial; `None` if there are no rules.
+    pub(super) fn explain(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+        if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == Action::Write)) {
+            return Some(rule);
+        }
+        let who = identity
+            .proven()
+            .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
+        let who = match identity.grant.as_ref().filter(|grant| !grant.groups.is_empty()) {
+            Some(grant) => format!("{who} (groups: {})", grant.groups.join(", ").escape_debug()),
+            None => who,
+        };
+        let verb = if action == Action::Read { "read" } else { "write" };
+        if let Some(path) = &self.files.dynamic_security_file {
+            return Some(format!("the roles in {} do not let {who} {verb} it", path.display()));
+        }
+        let path = self.files.acl_file.as_ref()?.display();
+        Some(match self.acl.as_ref()?.denying_line(client(identity), topic) {
+            Some((line, text)) => format!("{path}, line {line}: {text}"),
+            None => format!("no line of {path} lets {who} {verb} it"),
+        })
+    }
+
+    /// Returns the dynamic security file if it has the user.
+    fn security_of(&self, username: &str) -> Option<&DynamicSecurity> {
+        self.security.as_ref().filter(|file| file.knows(username))
+    }
+
+    /// Returns the dynamic security file, unless the client has brought its own rights.
+    fn roles_for(&self, identity: &Identity) -> Option<&DynamicSecurity> {
+        let has_own = identity.grant.as_ref().is_some_and(|grant| grant.is_superuser || grant.restricts());
+        self.security.as_ref().filter(|_| !has_own)
+    }
+
+    fn rights<'r>(&'r self, identity: &'r Identity) -> Option<Rights<'r>> {
+        Some(Rights { acl: self.acl.as_ref(), client: client(identity), grant: identity.grant.as_ref()? })
+    }
+}
+
+/// Converts an identity for the ACL. An unverified user name counts as none.
+fn client(identity: &Identity) -> Client<'_> {
+    let groups = identity.grant.as_ref().map_or(&[][..], |grant| &grant.groups);
+    Client { client_id: &identity.client_id, username: identity.proven(), groups }
+}
+
+fn read_passwords(path: &Path) -> Result<Passwords, AccessError> {
+    let (file, is_public) = read(path)?;
+    if is_public {
+        let advice =
+            "anybody on this machine can read the password hashes: chmod 0600, or 0640 with the broker's group";
+        tracing::warn!(file = %path.display(), "{advice}");
+    }
+    Passwords::parse(&file).map_err(|source| AccessError::Passwords { path: path.to_owned(), source })
+}
+
+fn read_acl(path: &Path) -> Result<Acl, AccessError> {
+    let (file, _) = read(path)?;
+    Acl::parse(&file).map_err(|source| AccessError::Acl { path: path.to_owned(), source })
+}
+
+fn read_security(path: &Path) -> Result<DynamicSecurity, AccessError> {
+    let (file, _) = read(path)?;
+    DynamicSecurity::parse(&file).map_err(|source| AccessError::DynamicSecurity { path: path.to_owned(), source })
+}
+
+/// Reads a file up to one byte beyond the size limit. Returns its contents, and true if every local user can read it.
+pub(super) fn read(path: &Path) -> Result<(Vec<u8>, bool), AccessError> {
+    use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+    let failed = |source| AccessError::Read { path: path.to_owned(), source };
+    let kind = std::fs::metadata(path).map_err(failed)?.file_type();
+    if kind.is_fifo() || kind.is_socket() {
+        return Err(failed(io::Error::other("it is no regular file"))); // reading a pipe would block
+    }
+    let file = File::open(path).map_err(failed)?;
+    let is_public = file.metadata().map_err(failed)?.permissions().mode() & 0o004 != 0;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(failed)?;
+    Ok((bytes, is_public))
+}

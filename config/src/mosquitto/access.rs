@@ -1,0 +1,183 @@
+//! Converts who may log in at each listener, and which rules apply there.
+//!
+//! mosquitto has these settings for the whole broker, for each listener, and in plugins. They are first worked out for
+//! each listener. What all listeners have in common goes into `[access]`, and the rest into the listeners.
+
+use std::{collections::BTreeMap, path::Path};
+
+use primer_access::{Acl, DynamicSecurity, Passwords};
+
+use super::{
+    convert::{boolean, path},
+    listener::Listener,
+    plugins::Plugin,
+    reader::Line,
+    report::Report,
+    written::Written,
+};
+use crate::{Machine, value::quoted};
+
+const NOBODY: &str = "mosquitto 2 lets nobody in here, because there are no users and allow_anonymous is not true; \
+                      mosquitto 1 let everybody in. The listener is off: add users, or allow_anonymous = true, and \
+                      remove `enabled`";
+const UNCHECKED_NAMES: &str = "the file has rules for user names, and nothing checks the names. Primer gives such \
+                               clients the rules for clients without a name: add a password_file";
+const SHARED_RULES: &str = "the file has rules for `$share/GROUP/FILTER`, and Primer applies such a rule to FILTER in \
+                            any group and without one. The listeners are off: check these rules, and remove `enabled`";
+
+/// Users and rules of one listener.
+#[derive(Debug, Default)]
+pub(super) struct Security {
+    /// Lines that name files, by the keys for those files.
+    files: BTreeMap<&'static str, Line>,
+    /// Keys of `[hook]` with their values.
+    pub(super) hook: Vec<(&'static str, String)>,
+    allows_anonymous: bool,
+    /// True if the listener would let more through than in mosquitto, or nothing at all.
+    pub(super) is_off: bool,
+    /// Keys to write into the listener, with their values.
+    pub(super) own_keys: Vec<(&'static str, String)>,
+}
+
+/// Lines and plugins from which the settings of the listeners follow.
+pub(super) struct Sources<'s> {
+    pub(super) global: &'s [Line],
+    pub(super) plugins: &'s [Plugin<'s>],
+    pub(super) machine: &'s dyn Machine,
+}
+
+impl Security {
+    pub(super) fn add_file(&mut self, key: &'static str, line: &Line, report: &mut Report) {
+        if let Some(first) = self.files.insert(key, line.clone()).filter(|first| first.value != line.value) {
+            let says =
+                format!("a listener has one such file, and {} is another: it is off; merge the two", first.value);
+            self.block(line, &says, report);
+        }
+    }
+
+    /// Turns the listener off because of a line.
+    pub(super) fn block(&mut self, line: &Line, says: &str, report: &mut Report) {
+        report.different(&line.origin, line.key(), says);
+        self.is_off = true;
+    }
+
+    /// Works out the settings of the listener with this index.
+    fn of(index: usize, listener: &Listener, from: &Sources<'_>, written: &mut Written, report: &mut Report) -> Self {
+        let last = |word: &str| listener.get(word).or(from.global.iter().rev().find(|line| line.word == word));
+        let mut security = Self::default();
+        for key in ["password_file", "acl_file"] {
+            last(key).into_iter().for_each(|line| security.add_file(key, line, report));
+        }
+        for plugin in from.plugins.iter().filter(|plugin| plugin.is_used_by(index)) {
+            plugin.apply(&mut security, from.machine, written, report);
+        }
+        // Only the listener that mosquitto opens by itself, for this machine, takes anonymous clients by default.
+        let said = last("listener_allow_anonymous").or(last("allow_anonymous")).and_then(|line| boolean(line, report));
+        security.allows_anonymous = said.map_or(!listener.is_said(), |said| said == "true");
+        let checks_names = security.has_users() || listener.names_by_certificate();
+        if !security.is_off && !security.allows_anonymous && !checks_names {
+            report.different(&listener.origin(), "listener", NOBODY);
+            security.is_off = true;
+        }
+        let has_shares =
+            |line: &&Line| from.machine.read(Path::new(&line.value)).is_ok_and(|text| text.contains("$share/"));
+        if let Some(line) = security.files.get("dynamic_security_file").filter(has_shares).cloned() {
+            security.block(&line, SHARED_RULES, report);
+        }
+        for (key, line) in &security.files {
+            check_file(key, line, checks_names, from.machine, report);
+        }
+        security
+    }
+
+    fn has_users(&self) -> bool {
+        !self.hook.is_empty() || self.files.keys().any(|key| *key != "acl_file")
+    }
+
+    fn has_rules(&self) -> bool {
+        self.files.keys().any(|key| *key != "password_file")
+    }
+
+    fn has_sources_of(&self, other: &Self) -> bool {
+        let named = |(key, line): (&&'static str, &Line)| (*key, line.value.clone());
+        self.hook == other.hook && self.files.iter().map(named).eq(other.files.iter().map(named))
+    }
+
+    fn file_keys(&self, report: &mut Report) -> Vec<(&'static str, String)> {
+        self.files.iter().filter_map(|(key, line)| Some((*key, path(line, report)?))).collect()
+    }
+}
+
+/// Writes the settings of the whole broker. Returns those of each listener, which is given with its index in the file.
+pub(super) fn convert(
+    listeners: &[(usize, &Listener)],
+    from: &Sources<'_>,
+    written: &mut Written,
+    report: &mut Report,
+) -> Vec<Security> {
+    let mut all: Vec<Security> =
+        listeners.iter().map(|(index, listener)| Security::of(*index, listener, from, written, report)).collect();
+    let Some(first) = all.first() else { return all };
+    if all.iter().any(Security::has_rules) {
+        // Before MQTT 5.0, clients written for mosquitto expect that a denied publish is acknowledged and dropped.
+        written.set("access.denied_publish", quoted("drop"));
+    }
+    // A hook can only be a setting of the whole broker.
+    let is_common = all.iter().all(|one| one.has_sources_of(first));
+    let general = if is_common { Some(first) } else { all.iter().find(|one| !one.hook.is_empty()) };
+    if let Some(general) = general {
+        general.file_keys(report).into_iter().for_each(|(key, value)| written.set(&format!("access.{key}"), value));
+        general.hook.iter().for_each(|(key, value)| written.set(key, value.clone()));
+        if general.has_rules() && !written.bridges.is_empty() {
+            written.set("access.restrict_bridges", "false".to_owned());
+        }
+    }
+    let is_anonymous_common = is_common && all.iter().all(|one| one.allows_anonymous == first.allows_anonymous);
+    let is_usual = first.allows_anonymous && !first.has_users() && listeners.iter().all(|(_, one)| !one.is_said());
+    if is_anonymous_common && !is_usual {
+        written.set("access.allow_anonymous", first.allows_anonymous.to_string());
+    }
+    let is_general: Vec<bool> =
+        all.iter().map(|one| general.is_some_and(|general| one.has_sources_of(general))).collect();
+    for ((security, is_general), (_, listener)) in all.iter_mut().zip(is_general).zip(listeners) {
+        if !is_general {
+            security.own_keys = security.file_keys(report);
+            security.own_keys.push(("own_access", "true".to_owned()));
+        }
+        if !is_general && !security.hook.is_empty() {
+            let says = "Primer has one hook, and this listener has other settings for it than the first: it is off";
+            report.different(&listener.origin(), "listener", says);
+            security.is_off = true;
+        }
+        if !is_anonymous_common {
+            security.own_keys.push(("allow_anonymous", security.allows_anonymous.to_string()));
+        }
+    }
+    all
+}
+
+/// Notes a file that Primer would refuse, or would read otherwise than mosquitto.
+fn check_file(key: &str, line: &Line, checks_names: bool, machine: &dyn Machine, report: &mut Report) {
+    let text = match machine.read(Path::new(&line.value)) {
+        Ok(text) if text.len() as u64 > crate::limits::FILE_BYTES_MAX => return, // only its beginning was read
+        Ok(text) => text,
+        Err(error) => return report.other(&line.origin, line.key(), format!("the file was not checked: {error}")),
+    };
+    let fault = match key {
+        "password_file" => Passwords::parse(text.as_bytes()).err().map(|error| error.to_string()),
+        "acl_file" => Acl::parse(text.as_bytes()).err().map(|error| error.to_string()),
+        _ => DynamicSecurity::parse(text.as_bytes()).err().map(|error| error.to_string()),
+    };
+    if let Some(fault) = fault {
+        report.different(&line.origin, line.key(), format!("Primer does not start with this file: {fault}"));
+    }
+    let is_of_2_1 = text.contains("\"changeIndex\"");
+    if key == "dynamic_security_file" && !is_of_2_1 && (text.contains("%u") || text.contains("%c")) {
+        let says = "Primer replaces %u and %c in the rules by the client's names, as mosquitto does only from 2.1 on";
+        report.different(&line.origin, line.key(), says);
+    }
+    let mut rules = text.lines().map(str::trim_start).filter(|rule| key == "acl_file" && !rule.starts_with('#'));
+    if !checks_names && rules.any(|rule| rule.starts_with("user ") || rule.contains("%u")) {
+        report.different(&line.origin, line.key(), UNCHECKED_NAMES);
+    }
+}

@@ -1,0 +1,179 @@
+//! Plugins of a mosquitto.conf: which listeners use them, and what the known ones amount to.
+
+use std::path::Path;
+
+use super::{access::Security, reader::Line, report::Report, words, written::Written};
+use crate::{Machine, value::quoted};
+
+const UNKNOWN: &str = "Primer cannot load this plugin, which may keep clients out: its listeners are off. Give them a \
+                       password_file and an acl_file, or a [hook], and remove `enabled`";
+const ASKS_TOPICS: &str = "Primer asks the service about logins, but not about each topic, so clients could use all \
+                           topics: the listeners are off. Write an acl_file, and remove `enabled`";
+
+/// Plugin with its options.
+#[derive(Debug)]
+pub(super) struct Plugin<'l> {
+    line: &'l Line,
+    options: Vec<&'l Line>,
+    /// Indexes of the listeners that use the plugin; `None` for all listeners.
+    users: Option<Vec<usize>>,
+}
+
+/// Returns the plugins. With `per_listener`, a `plugin` line belongs to the listener before it.
+pub(super) fn read<'l>(lines: &'l [Line], per_listener: bool, report: &mut Report) -> Vec<Plugin<'l>> {
+    let mut plugins = Vec::<Plugin<'_>>::new();
+    let mut listener = 0;
+    for line in lines {
+        let mut add = |users| plugins.push(Plugin { line, options: Vec::new(), users });
+        match line.word.as_str() {
+            "listener" => listener += 1,
+            "plugin" | "auth_plugin" => add(per_listener.then(|| vec![listener])),
+            "global_plugin" => add(None),
+            "plugin_load" => add(Some(Vec::new())),
+            "plugin_use" => match plugins.iter_mut().find(|plugin| plugin.name() == Some(&line.value)) {
+                Some(plugin) => plugin.users.get_or_insert_default().push(listener),
+                None => report.fault(&line.origin, line.key(), "no `plugin_load` before this line has that name"),
+            },
+            word if words::option_of_plugin(word).is_some() => {
+                plugins.last_mut().into_iter().for_each(|plugin| plugin.options.push(line));
+            }
+            _ => {}
+        }
+    }
+    plugins
+}
+
+impl Plugin<'_> {
+    pub(super) fn is_used_by(&self, listener: usize) -> bool {
+        self.users.as_ref().is_none_or(|users| users.contains(&listener))
+    }
+
+    /// Adds the effect of the plugin to the settings of a listener.
+    pub(super) fn apply(
+        &self,
+        security: &mut Security,
+        machine: &dyn Machine,
+        written: &mut Written,
+        report: &mut Report,
+    ) {
+        let mut take = |option: &str, key| match self.option(option) {
+            Some(line) => security.add_file(key, line, report),
+            None => {
+                security.block(self.line, &format!("plugin_opt_{option} is missing: its listeners are off"), report);
+            }
+        };
+        match self.library().as_str() {
+            "mosquitto_dynamic_security" => {
+                take("config_file", "dynamic_security_file");
+                let says = "Primer reads the plugin's file, also at SIGHUP, but takes no commands of mosquitto_ctrl. A \
+                            shared subscription needs only the rights of its filter";
+                report.other(&self.line.origin, self.line.key(), says);
+            }
+            "mosquitto_password_file" => take("password_file", "password_file"),
+            "mosquitto_acl_file" => take("acl_file", "acl_file"),
+            "mosquitto_sparkplug_aware" => written.set("devices.sparkplug", "true".to_owned()),
+            "mosquitto_persist_sqlite" => {} // see `convert::storage`
+            "go_auth" | "mosquitto_go_auth" => self.apply_go_auth(security, machine, report),
+            _ => security.block(self.line, UNKNOWN, report),
+        }
+    }
+
+    /// Returns the line of the plugin if it stores messages.
+    pub(super) fn storing(&self) -> Option<&Line> {
+        Some(self.line).filter(|_| self.library() == "mosquitto_persist_sqlite")
+    }
+
+    /// Returns the name under which `plugin_use` finds the plugin.
+    fn name(&self) -> Option<&str> {
+        self.line.value.split_whitespace().next().filter(|_| self.line.word == "plugin_load")
+    }
+
+    /// Returns the name of the library without its folder and its extension.
+    fn library(&self) -> String {
+        let file = self.line.value.rsplit(['/', '\\', ' ']).next().unwrap_or_default();
+        file.split('.').next().unwrap_or_default().replace('-', "_")
+    }
+
+    fn option(&self, name: &str) -> Option<&Line> {
+        self.options.iter().rev().find(|line| words::option_of_plugin(&line.word) == Some(name)).copied()
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        self.option(name).map(|line| line.value.as_str())
+    }
+
+    /// Converts mosquitto-go-auth with the backends `files` and `http`.
+    fn apply_go_auth(&self, security: &mut Security, machine: &dyn Machine, report: &mut Report) {
+        let backends: Vec<&str> = self.value("backends").unwrap_or_default().split(',').map(str::trim).collect();
+        if let Some(other) = backends.iter().find(|backend| !["files", "http"].contains(backend)) {
+            let says = format!("the backend `{other}` of go-auth is not there. {UNKNOWN}");
+            return security.block(self.option("backends").unwrap_or(self.line), &says, report);
+        }
+        let usual = [("check_prefix", "false"), ("hasher_salt_encoding", "base64"), ("http_params_mode", "json")];
+        for (name, usual) in
+            usual.into_iter().chain([("files_hasher_salt_encoding", "base64"), ("http_method", "POST")])
+        {
+            if let Some(line) = self.option(name).filter(|line| line.value != usual) {
+                security.block(line, &format!("Primer has only `{usual}` here: the listeners are off"), report);
+            }
+        }
+        // A backend without `register` answers all questions.
+        let answers = |backend: &str, question: &str| {
+            backends.contains(&backend)
+                && self.value(&format!("{backend}_register")).is_none_or(|all| all.contains(question))
+        };
+        let file = |name: &str| self.option(&format!("files_{name}")).or(self.option(name));
+        if let Some(line) = file("password_path").filter(|_| answers("files", "user")) {
+            security.add_file("password_file", line, report);
+        }
+        if let Some(line) = file("acl_path").filter(|_| answers("files", "acl")) {
+            security.add_file("acl_file", line, report);
+            if let Some(why) = go_auth_acl_fault(machine, &line.value) {
+                security.block(line, &format!("{why}. The listeners are off until you remove `enabled`"), report);
+            }
+        }
+        if answers("http", "user") {
+            security.hook = self.hook();
+        }
+        if answers("http", "acl") {
+            security.block(self.option("http_aclcheck_uri").unwrap_or(self.line), ASKS_TOPICS, report);
+        } else if let Some(line) = self.option("http_superuser_uri").filter(|_| answers("http", "superuser")) {
+            report.different(&line.origin, line.key(), "the service is not asked about superusers: the ACL binds them");
+        }
+    }
+
+    /// Returns the keys of `[hook]` for the backend `http`.
+    fn hook(&self) -> Vec<(&'static str, String)> {
+        let value = |name| self.value(name).unwrap_or_default();
+        let scheme = if value("http_with_tls") == "true" { "https" } else { "http" };
+        let port = self.value("http_port").map(|port| format!(":{port}")).unwrap_or_default();
+        let url = format!("{scheme}://{}{port}{}", value("http_host"), value("http_getuser_uri"));
+        let response = self.value("http_response_mode").unwrap_or("status");
+        vec![("hook.url", quoted(&url)), ("hook.style", quoted("go_auth")), ("hook.response", quoted(response))]
+    }
+}
+
+/// Returns the reason if an ACL file of go-auth has another meaning in mosquitto's format, with the remedy.
+fn go_auth_acl_fault(machine: &dyn Machine, file: &str) -> Option<String> {
+    let text = match machine.read(Path::new(file)) {
+        Ok(text) => text,
+        Err(error) => return Some(format!("cannot check the file: {error}")),
+    };
+    let mut has_user = false;
+    for (number, line) in (1..).zip(text.lines()) {
+        let mut words = line.split_whitespace();
+        match (words.next(), words.next()) {
+            (Some("user"), _) => has_user = true,
+            (Some("topic" | "pattern"), Some("subscribe")) => {
+                return Some(format!(
+                    "line {number} has `subscribe`, which `read` includes in Primer: remove the line"
+                ));
+            }
+            (Some("topic"), _) if !has_user => {
+                return Some(format!("line {number} is for all users, which is `pattern` in Primer: replace `topic`"));
+            }
+            _ => {}
+        }
+    }
+    None
+}

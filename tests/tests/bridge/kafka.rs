@@ -1,0 +1,183 @@
+//! Kafka as a remote. The mock cluster of librdkafka stands in for the server, and `kcat` reads the records back.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{BufRead, BufReader, Write},
+    process::{Child, ChildStdout, Stdio},
+};
+
+use primer_harness::{
+    Client, ScratchDir,
+    certificates::Authority,
+    peers,
+    ran::against,
+    wire::{self, Version, prop},
+};
+
+use crate::bridge::fixture::{Edge, number_of, publish_numbers};
+
+struct Kafka {
+    process: Child,
+    lines: BufReader<ChildStdout>,
+    /// Addresses of the brokers, with commas.
+    brokers: String,
+}
+
+#[derive(Debug)]
+struct Record {
+    partition: String,
+    key: String,
+    /// Headers as `NAME=VALUE`, with commas.
+    headers: String,
+    value: String,
+}
+
+impl Kafka {
+    fn start(arguments: &[&str]) -> Option<Self> {
+        peers::kcat()?;
+        let mut python = peers::python_with("ctypes")?;
+        python.args(["-c", include_str!("kafka.py")]).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = python.spawn().expect("Python starts");
+        let lines = BufReader::new(process.stdout.take().expect("a pipe"));
+        let mut kafka = Self { process, lines, brokers: String::new() };
+        kafka.brokers = kafka.line();
+        Some(kafka)
+    }
+
+    fn line(&mut self) -> String {
+        (&mut self.lines).lines().next().expect("a line").expect("text")
+    }
+
+    fn order(&mut self, line: &str) {
+        writeln!(self.process.stdin.as_ref().expect("a pipe"), "{line}").expect("the cluster listens");
+        assert_eq!(self.line(), "done");
+    }
+
+    fn kcat(&self, options: &str, input: &str) -> String {
+        let mut kcat = peers::kcat().expect("installed");
+        kcat.args(["-q", "-b", &self.brokers]).args(options.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = kcat.spawn().expect("kcat starts");
+        child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("kcat reads");
+        String::from_utf8(child.wait_with_output().expect("kcat ends").stdout).expect("text")
+    }
+
+    /// Returns all records of a topic, those of each partition in order.
+    fn records(&self, topic: &str) -> Vec<Record> {
+        let text = self.kcat(&format!("-C -e -o beginning -t {topic} -f %p|%k|%h|%s\\n"), "");
+        let record = |line: &str| {
+            let mut parts = line.split('|').map(str::to_owned);
+            let mut next = || parts.next().expect("four parts");
+            Record { partition: next(), key: next(), headers: next(), value: next() }
+        };
+        text.lines().map(record).collect()
+    }
+
+    fn edge(&self, keys: &str) -> Edge {
+        let first = self.brokers.split(',').next().expect("a broker");
+        Edge::start(ScratchDir::new("edge"), &format!("address = \"kafka://{first}/readings\"\n{keys}"))
+    }
+}
+
+impl Drop for Kafka {
+    fn drop(&mut self) {
+        self.process.kill().and_then(|()| self.process.wait()).expect("the cluster ends");
+    }
+}
+
+impl Record {
+    fn id(&self) -> &str {
+        self.headers.split(',').find_map(|header| header.strip_prefix("primer-id=")).expect("an identifier")
+    }
+}
+
+#[test]
+fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
+    let Some(kafka) = Kafka::start(&[]) else { return };
+    let edge = kafka.edge(r#"out = [{ topic = "a/+/t", key = "{1}" }, { topic = "alarms/+", to = "site/alarms/+" }]"#);
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    let keys: Vec<String> = (1..40).map(|len| "kéy0123456789".chars().cycle().take(len).collect()).collect();
+    for key in &keys {
+        sensor.publish(&format!("a/{key}/t"), "1", 1);
+    }
+    sensor.publish_packet(
+        wire::publish(Version::V5, "alarms/hall", b"fire").props(&[prop::user_property("unit", "C")]),
+        1,
+    );
+    edge.await_status("backlog", 0);
+
+    let lines: String = keys.iter().flat_map(|key| [key, ":1\n"]).collect();
+    kafka.kcat("-P -t reference -K: -X partitioner=murmur2", &lines);
+    let partitions =
+        |topic| kafka.records(topic).into_iter().map(|one| (one.key, one.partition)).collect::<BTreeMap<_, _>>();
+    assert_eq!(partitions("readings").len(), keys.len());
+    assert_eq!(partitions("readings"), partitions("reference"));
+
+    let alarm = kafka.records("site.alarms.hall").pop().expect("a record");
+    assert_eq!((&*alarm.key, &*alarm.value), ("alarms/hall", "fire"));
+    assert_eq!(alarm.headers, format!("primer-id={},primer-topic=alarms/hall,unit=C", alarm.id()));
+}
+
+#[test]
+fn each_key_keeps_its_order_while_leaders_change_brokers_fail_and_the_edge_is_killed() {
+    let Some(mut kafka) = Kafka::start(&[]) else { return };
+    let mut edge = kafka.edge("out = [{ topic = \"a/#\" }]\nbatch = 20\nack_timeout = \"4s\"");
+    let faults = ["leaders 2", "down 2", "leaders 3", "up 2", "leaders 1", "leaders 2"];
+    for (round, fault) in (0..).zip(faults) {
+        for key in 0..4 {
+            publish_numbers(edge.addr(), &format!("a/{key}"), round * 200..(round + 1) * 200, 1);
+        }
+        kafka.order(fault);
+        if round % 2 == 0 {
+            edge.broker.restart();
+        }
+    }
+    edge.await_status("backlog", 0);
+    let mut seen = BTreeSet::new();
+    let mut numbers = BTreeMap::<String, Vec<u32>>::new();
+    for record in kafka.records("readings").iter().filter(|record| seen.insert(record.id().to_owned())) {
+        numbers.entry(record.key.clone()).or_default().push(number_of(record.value.as_bytes()));
+    }
+    assert_eq!(numbers.len(), 4);
+    assert!(numbers.values().all(|numbers| numbers.iter().copied().eq(0..1_200)), "{numbers:?}");
+}
+
+#[test]
+fn the_bridge_logs_in_over_tls_with_each_mechanism() {
+    let files = ScratchDir::new("kafka");
+    let mut authority = Authority::new("kafka");
+    let issued = authority.server(&["localhost"]);
+    files.write("front.pem", &issued.certificate_pem);
+    files.write("front.key", &issued.key_pem);
+    files.write("ca.pem", &authority.certificate_pem);
+    let Some(mut kafka) = Kafka::start(&[&files.arg("front.pem"), &files.arg("front.key")]) else { return };
+    let common = format!("address = \"kafkas://{}/readings\"\ncafile = {:?}", kafka.line(), files.arg("ca.pem"));
+    for (number, sasl) in (0..).zip(["plain", "scram-sha-256", "scram-sha-512"]) {
+        let keys = |password: &str| {
+            let login = format!("username = \"primer\"\npassword = \"{password}\"\nsasl = \"{sasl}\"");
+            format!("{common}\n{login}\nack_timeout = \"4s\"\nout = [{{ topic = \"a/#\" }}]")
+        };
+        let mut edge = Edge::start(ScratchDir::new("edge"), &keys("wrong"));
+        publish_numbers(edge.addr(), "a/1", number..number + 1, 1);
+        edge.await_error("SaslAuthenticationFailed");
+        edge.configure(&keys("secret"));
+        edge.broker.restart();
+        edge.await_status("backlog", 0);
+        against(&edge.broker, "bridge test up").printed(0, &["Kafka accepts"]);
+    }
+    let numbers: Vec<u32> = kafka.records("readings").iter().map(|one| number_of(one.value.as_bytes())).collect();
+    assert_eq!(numbers, [0, 1, 2]);
+}
+
+#[test]
+fn a_topic_that_a_device_has_made_up_blocks_nothing_and_one_of_the_operator_is_waited_for() {
+    let Some(kafka) = Kafka::start(&[]) else { return };
+    let out = r#"out = [{ topic = "a/+", to = "alarms/+" }, { topic = "b", to = "alarms.unknown" }]"#;
+    let edge = kafka.edge(&format!("ack_timeout = \"4s\"\n{out}"));
+    for topic in ["a/unknown", "a/hall", "b"] {
+        publish_numbers(edge.addr(), topic, 0..1, 1);
+        edge.await_status("backlog", usize::from(topic == "b"));
+    }
+    edge.await_error("Kafka has no topic \"alarms.unknown\"");
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 1);
+    assert_eq!(kafka.records("alarms.hall").len(), 1);
+}

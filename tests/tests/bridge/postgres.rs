@@ -1,0 +1,152 @@
+//! A real PostgreSQL as a remote.
+
+use primer_harness::{
+    Client, ScratchDir, eventually,
+    ran::against,
+    wire::{self, Version, prop},
+};
+
+use crate::bridge::{
+    database::Database,
+    fixture::{Edge, publish_numbers, reader},
+};
+
+fn edge(address: &str, keys: &str) -> Edge {
+    Edge::start(ScratchDir::new("edge"), &format!("address = \"{address}\"\nout = [{{ topic = \"a/#\" }}]\n{keys}"))
+}
+
+#[test]
+fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
+    let Some(mut database) = Database::start() else { return };
+    let mut edge = edge(&database.address(), "batch = 50");
+    let mut rows = database.await_rows("messages", 0);
+    for round in 0..20 {
+        // A backlog makes sure that both kills meet a bridge at work.
+        database.kill9();
+        publish_numbers(edge.addr(), "a/1", round * 5_000..(round + 1) * 5_000, 1);
+        database.start_again();
+        rows = database.await_rows("messages", rows + 1);
+        edge.broker.restart();
+        rows = database.await_rows("messages", (rows + 1).min((round + 1) * 5_000));
+    }
+    database.await_rows("messages", 100_000);
+    edge.await_status("backlog", 0);
+    database.expect_each_once(100_000);
+    assert!(database.log().contains("duplicate key"), "no kill has made a batch come again");
+}
+
+#[test]
+fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_own() {
+    let Some(database) = Database::start() else { return };
+    let edge = edge(&database.address(), "");
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    for payload in [&b"21.5"[..], b"21.5", b"tab\tand\\N\n\\.", b"\xFF\x00", b"nul\x00", b""] {
+        sensor.publish_retained("a/t", payload, 1);
+    }
+    database.await_rows("messages", 6);
+    let rows = database.query("SELECT topic, to_json(payload), payload_bytes FROM messages ORDER BY id");
+    let expected = [r#""21.5"|"#, r#""21.5"|"#, r#""tab\tand\\N\n\\."|"#, r"|\xff00", r"|\x6e756c00", r#"""|"#];
+    assert_eq!(rows, expected.map(|rest| format!("a/t|{rest}")).join("\n"));
+    assert_eq!(database.query("SELECT bool_and(time > now() - interval '1 hour') FROM messages"), "t");
+    assert_eq!(
+        database
+            .query("SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'primer'"),
+        "t"
+    );
+}
+
+#[test]
+fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone() {
+    let Some(database) = Database::start() else { return };
+    database.query(
+        "CREATE TABLE readings (id uuid UNIQUE, at timestamptz, room text, unit text,
+         celsius float8 CHECK (celsius < 100))",
+    );
+    let columns = r#"at = "json.ts::timestamptz", room = "topic.2", celsius = "json.air.t", unit = "property.unit""#;
+    let edge = edge(&database.address(), &format!("table = \"public.readings\"\ncolumns = {{ {columns} }}"));
+    against(&edge.broker, "bridge pause up").printed(0, &[]);
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    let first = wire::publish(Version::V5, "a/hall", br#"{"ts":1700000000500,"air":{"t":21.5}}"#);
+    sensor.publish_packet(first.props(&[prop::user_property("unit", "C")]), 1);
+    for payload in [r#"{"air":{"t":500}}"#, r#"{"air":{"t":"warm"}}"#, "no JSON", r#"{"ts":1700000001}"#] {
+        sensor.publish("a/cellar", payload, 1);
+    }
+    against(&edge.broker, "bridge resume up").printed(0, &[]);
+    edge.await_status("backlog", 0);
+    assert_eq!(
+        database.query("SELECT at, room, celsius, unit FROM readings ORDER BY at"),
+        "2023-11-14 22:13:20.5+00|hall|21.5|C\n2023-11-14 22:13:21+00|cellar||"
+    );
+    let mut dead = reader(edge.addr(), "$queue/$dead/bridge/up");
+    for words in ["violates check constraint", "invalid input syntax for type double precision", "is no JSON"] {
+        let letter = format!("{:?}", dead.recv());
+        assert!(letter.contains(words), "{letter}");
+    }
+}
+
+#[test]
+fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
+    let Some(database) = Database::start() else { return };
+    database.query("CREATE TABLE plain (id uuid, time timestamptz, topic text, payload text, payload_bytes bytea)");
+    database.query("CREATE TABLE drifting (LIKE plain, at timestamptz DEFAULT now(), PRIMARY KEY (id, at))");
+    database.query("CREATE TABLE counted (id bigserial PRIMARY KEY)");
+    let address = database.address();
+    let trusted = format!("cafile = {:?}", database.files.arg("ca.pem"));
+    let mut edge = edge(&address, "password = \"wrong\"");
+    publish_numbers(edge.addr(), "a/1", 0..10, 1);
+    edge.await_error("password authentication failed");
+    for (address, keys, words) in [
+        (format!("{address}?sslmode=verify-full"), "", "TLS with localhost"),
+        (address.replace("localhost", "127.0.0.1"), &*trusted, "TLS with 127.0.0.1"),
+        (address.clone(), "table = \"plain\"", "CREATE UNIQUE INDEX ON \"plain\""),
+        (address.clone(), "table = \"drifting\"", "CREATE UNIQUE INDEX ON \"drifting\""),
+        (address.clone(), "table = \"counted\"", "of the type uuid"),
+        (address.clone(), &*trusted, ""),
+    ] {
+        edge.configure(&format!("address = \"{address}\"\nout = [{{ topic = \"a/#\" }}]\n{keys}"));
+        edge.broker.restart();
+        if !words.is_empty() {
+            edge.await_error(words);
+            against(&edge.broker, "bridge test up").printed(3, &[words]);
+        }
+    }
+    edge.await_status("backlog", 0);
+    database.expect_each_once(10);
+    against(&edge.broker, "bridge test up").printed(0, &["the table takes rows"]);
+    assert!(!format!("{}{}", edge.status(), edge.broker.stderr()).contains("p%40ss"));
+    // A table that goes away is made again.
+    database.query("DROP TABLE messages");
+    publish_numbers(edge.addr(), "a/1", 0..5, 1);
+    eventually("the rows", || database.await_rows("messages", 0) == 5);
+}
+
+#[test]
+fn a_user_with_few_rights_writes_past_a_policy_and_a_trigger_that_each_refuse_a_row() {
+    let Some(database) = Database::start() else { return };
+    database.query(
+        "CREATE TABLE messages (id uuid UNIQUE, time timestamptz, topic text, payload text, payload_bytes bytea);
+         CREATE USER gateway PASSWORD 'few';
+         GRANT INSERT, SELECT ON messages TO gateway;
+         ALTER TABLE messages ENABLE ROW LEVEL SECURITY;
+         CREATE POLICY small ON messages USING (payload::int <> 10);
+         CREATE FUNCTION judge() RETURNS trigger LANGUAGE plpgsql
+             AS $$ BEGIN IF NEW.payload::int = 11 THEN RAISE SQLSTATE 'U0001'; END IF; RETURN NEW; END $$;
+         CREATE TRIGGER judge BEFORE INSERT ON messages FOR EACH ROW EXECUTE FUNCTION judge()",
+    );
+    let edge = edge(&database.address(), "username = \"gateway\"\npassword = \"few\"");
+    publish_numbers(edge.addr(), "a/1", 0..12, 1);
+    edge.await_status("backlog", 0);
+    database.expect_each_once(10);
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 2);
+}
+
+#[test]
+fn an_address_in_another_form_is_refused_without_its_password() {
+    for address in ["host=h password=SEKRET", "postgres://h/db?user=a@b&password=SEKRET", "postgres://u:SEK?RET@h/db?x"]
+    {
+        let files = ScratchDir::new("address");
+        files.write("primer.toml", format!("[bridges.up]\naddress = \"{address}\""));
+        let ran = primer_harness::ran::run(&["config", "check", "-c", &files.arg("primer.toml")], b"");
+        assert!(ran.code == Some(1) && !format!("{ran:?}").contains("SEK"), "{ran:?}");
+    }
+}
