@@ -36,7 +36,7 @@ pub(crate) struct Call {
     pub(crate) origin: Arc<Origin>,
     pub(crate) outputs: Vec<Output>,
     pub(crate) failed: Option<(Fault, Position)>,
-    fan_out: usize,
+    pub(crate) fan_out: usize,
     memory_left: usize,
     variables_max: usize,
     memory_max: usize,

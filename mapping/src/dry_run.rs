@@ -19,6 +19,9 @@ use crate::{
     state::{RuleState, StateChange},
 };
 
+/// Number of calls of a timer after which a dry run skips to its last tick.
+const TICK_CALLS_MAX: usize = 1_000;
+
 /// Rules that get a message of a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum To<'g> {
@@ -92,13 +95,28 @@ impl<'s> DryRun<'s> {
         self.now_unix_ms
     }
 
-    /// Lets time pass, and calls rules for the topics that are silent by then.
+    /// Lets time pass, and calls rules for the topics that are silent by then, and for the ticks of their timers.
     pub fn pass_time(&mut self, now_unix_ms: u64, observe: Observe<'_>) {
+        let before_unix_ms = if self.seen == 0 && self.now_unix_ms == 0 { now_unix_ms } else { self.now_unix_ms };
         self.now_unix_ms = self.now_unix_ms.max(now_unix_ms); // messages of a dump are not in the order of their times
         for index in 0..self.runs.len() {
             let silent = |run: &RuleRun<'_>| run.rule.silent(&run.state, self.now_unix_ms, usize::MAX);
             for message in self.runs.get(index).map(silent).unwrap_or_default() {
                 self.call(index, &message, observe);
+            }
+            self.tick(index, before_unix_ms, observe);
+        }
+    }
+
+    /// Calls a rule for each tick after a time. Of very many ticks, only the first ones and the last one are made.
+    fn tick(&mut self, index: usize, mut last_unix_ms: u64, observe: Observe<'_>) {
+        let rule = self.runs[index].rule;
+        for call in 0..2 * TICK_CALLS_MAX {
+            let next_unix_ms = rule.next_tick_unix_ms(last_unix_ms).filter(|_| call < TICK_CALLS_MAX);
+            let until_unix_ms = next_unix_ms.map_or(self.now_unix_ms, |next| next.min(self.now_unix_ms));
+            let Some(tick) = rule.tick(last_unix_ms, until_unix_ms) else { return };
+            if self.call(index, &tick, observe).is_none_or(|called| !rule.has_more(&called)) {
+                last_unix_ms = until_unix_ms;
             }
         }
     }

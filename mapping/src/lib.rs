@@ -38,6 +38,7 @@ mod state;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod values;
 
 pub use rhai;

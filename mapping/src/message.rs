@@ -38,6 +38,8 @@ pub struct Origin {
     pub dead: Option<(Arc<str>, &'static str, u32)>,
     /// True if the message is the last message of a silent topic, and not a new message.
     pub is_silent: bool,
+    /// True if the message is the tick of a timer, and no publish.
+    pub is_tick: bool,
 }
 
 /// Message with copy-on-write content.

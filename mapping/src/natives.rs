@@ -59,6 +59,14 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
              time is kept in 256 parts: it is exact but for its oldest 1/256.",
             state::module(),
         ),
+        section(
+            "Windows of the clock",
+            "Windows that do not overlap, such as the minutes of the clock (tumbling windows). A message counts at the \
+             time of its publish, also if the rule is behind. Give the rule the option `every`, so that a window \
+             closes without a next message.",
+            state::tumbling::module(),
+        ),
+        section("Sparkplug B", "", state::sparkplug::module()),
     ];
     sections.extend(functions::modules().map(|(title, module)| section(title, "", module)));
     sections

@@ -11,6 +11,7 @@ use crate::{
     limits::Limits,
     message::Stage,
     rule::Source,
+    timer,
 };
 
 /// Delivery guarantee of a rule.
@@ -93,10 +94,12 @@ pub struct RuleOptions {
     pub wall: Option<Duration>,
     /// Maximum number of outputs per call; the default of the stage if `None`.
     pub fan_out: Option<usize>,
+    /// Period of the rule's timer, if it has one.
+    pub every: Option<Duration>,
 }
 
 /// Options for the reference: name, values, description.
-pub(crate) const OPTIONS: [(&str, &str, &str); 14] = [
+pub(crate) const OPTIONS: [(&str, &str, &str); 15] = [
     (
         "stage",
         "`\"group\"`, `\"ingress\"`",
@@ -128,6 +131,11 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 14] = [
     ("operations", "a number", "The most operations of a call."),
     ("wall", "a duration", "The most time of a call."),
     ("fan_out", "a number", "The most outputs of a call."),
+    (
+        "every",
+        "a duration, from `\"100ms\"`",
+        "The rule is also called at the end of each such period of the clock (UTC), with `msg.tick`.",
+    ),
 ];
 
 /// Options allowed for a rule of stage `group` on a topic.
@@ -145,10 +153,22 @@ const GROUP_TOPIC: &[&str] = &[
     "operations",
     "wall",
     "fan_out",
+    "every",
 ];
 /// Options allowed for a rule of stage `group` on a queue.
-const GROUP_QUEUE: &[&str] =
-    &["stage", "mode", "on_error", "retries", "retry_delay", "from", "may_loop", "operations", "wall", "fan_out"];
+const GROUP_QUEUE: &[&str] = &[
+    "stage",
+    "mode",
+    "on_error",
+    "retries",
+    "retry_delay",
+    "from",
+    "may_loop",
+    "operations",
+    "wall",
+    "fan_out",
+    "every",
+];
 /// Options allowed for a rule of stage `ingress`.
 const INGRESS: &[&str] = &["stage", "on_error", "may_loop", "operations", "wall", "fan_out"];
 
@@ -171,6 +191,7 @@ impl RuleOptions {
             operations: None,
             wall: None,
             fan_out: None,
+            every: None,
         }
     }
 
@@ -245,6 +266,7 @@ impl RuleOptions {
                 let most = i64::try_from(most.fan_out).unwrap_or(i64::MAX);
                 self.fan_out = Some(number(name, value, 0, most)? as usize);
             }
+            "every" => self.every = Some(timer::period(value)?),
             _ => {}
         }
         Ok(())

@@ -22,6 +22,7 @@ use crate::{
     shard::SHARDS,
     silence::{self, Silence},
     state::{RuleState, StateChange},
+    timer::EVERY,
 };
 
 /// Maximum length of a rule identifier in bytes.
@@ -317,6 +318,19 @@ pub(crate) mod declarations {
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
         declare(&ctx, &id, &source, Some(options), None, function)
+    }
+
+    /// Makes a rule without messages, whose function is called at the end of each period of the clock (as `"1m"`). A
+    /// rule that needs both has the option `every`.
+    #[rhai_fn(name = "every", return_raw)]
+    pub fn every(
+        ctx: NativeCallContext,
+        id: ImmutableString,
+        period: Dynamic,
+        function: FnPtr,
+    ) -> Result<(), Box<EvalAltResult>> {
+        let options = Map::from([("every".into(), period)]);
+        declare(&ctx, &id, &format!("{QUEUE}{EVERY}{id}"), Some(options), None, function)
     }
 
     /// Makes a rule that notices silence: its function is called once for each topic that has sent nothing for a time

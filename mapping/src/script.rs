@@ -135,6 +135,9 @@ fn rule(
     if silence.is_some() && options.stage == Stage::Ingress {
         return Err(format!("rule {id:?}: silence is noticed behind the routing: leave out stage: \"ingress\""));
     }
+    if silence.is_some() && options.every.is_some() {
+        return Err(format!("rule {id:?}: a silence has a timer of its own: leave out `every`"));
+    }
     let limits = host.limits_of(options.stage);
     let limits = Limits {
         operations: options.operations.unwrap_or(limits.operations),

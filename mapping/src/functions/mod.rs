@@ -9,6 +9,7 @@ mod binary;
 mod encoding;
 mod formats;
 mod hash;
+mod influx;
 mod numbers;
 mod patterns;
 mod structure;
@@ -32,9 +33,10 @@ const SIZE_A_LOOK: usize = 16 << 10;
 type Outcome<T> = Result<T, Box<EvalAltResult>>;
 
 /// Returns all function modules with their titles, in the order of the reference.
-pub(crate) fn modules() -> [(&'static str, Module); 10] {
+pub(crate) fn modules() -> [(&'static str, Module); 11] {
     [
         ("JSON and CBOR", formats::module()),
+        ("InfluxDB", influx::module()),
         ("Texts", text::module()),
         ("Regular expressions", patterns::module()),
         ("Numbers and units", numbers::module()),

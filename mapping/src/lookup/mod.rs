@@ -5,10 +5,14 @@
 //!   and all other cells are texts, such as `007`.
 //! - `devices.json` is an object of keys and their values, or an array of objects. The key of an object is its member
 //!   `key`, or else `id` or `name`.
+//! - `plant.desc` or `plant.binpb` is a set of descriptors, as `protoc --descriptor_set_out` writes it. It has no rows,
+//!   and gives its message types to the function `protobuf`.
 //!
 //! Reading a file does not block lookups: the new table replaces the old table once it is complete. A file that cannot
 //! be read leaves the old table in place.
 
+#[cfg(feature = "protobuf")]
+mod protobuf;
 mod read;
 mod script;
 
@@ -52,6 +56,20 @@ pub(crate) struct Table {
     pub(crate) rows: HashMap<String, Dynamic>,
     /// Names of the columns; empty for JSON tables.
     pub(crate) columns: Vec<String>,
+    /// Message types of a file with descriptors.
+    #[cfg(feature = "protobuf")]
+    pub(crate) types: prost_reflect::DescriptorPool,
+}
+
+impl Table {
+    fn of_rows(rows: HashMap<String, Dynamic>, columns: Vec<String>) -> Self {
+        Self {
+            rows,
+            columns,
+            #[cfg(feature = "protobuf")]
+            types: prost_reflect::DescriptorPool::new(),
+        }
+    }
 }
 
 /// Result of reading a table file after a change.
@@ -96,6 +114,9 @@ pub enum LookupError {
         /// Description of the error.
         what: String,
     },
+    /// The file has no descriptors that can be used.
+    #[error("{0}")]
+    Descriptors(String),
 }
 
 /// Table files found by the last scan of the directory.
@@ -124,6 +145,20 @@ pub enum LookupFormat {
     Csv,
     /// JSON with one object or array.
     Json,
+    /// A `FileDescriptorSet` of Protocol Buffers.
+    Descriptors,
+}
+
+impl LookupFormat {
+    /// Returns the format that the extension of a file stands for.
+    pub(crate) fn of(file: &Path) -> Option<Self> {
+        match file.extension()?.to_str()? {
+            "csv" => Some(Self::Csv),
+            "json" => Some(Self::Json),
+            "desc" | "binpb" => Some(Self::Descriptors),
+            _ => None,
+        }
+    }
 }
 
 impl Lookups {
@@ -218,11 +253,7 @@ fn stamps(directory: &Path) -> io::Result<BTreeMap<String, Found>> {
     let mut found: BTreeMap<String, Found> = BTreeMap::new();
     for entry in directory.read_dir()? {
         let file = entry?.path();
-        let format = match file.extension().and_then(|extension| extension.to_str()) {
-            Some("csv") => LookupFormat::Csv,
-            Some("json") => LookupFormat::Json,
-            _ => continue,
-        };
+        let Some(format) = LookupFormat::of(&file) else { continue };
         let Some(table) = file.file_stem().map(|stem| stem.to_string_lossy().into_owned()) else { continue };
         // The file may be gone by now, and directories are not tables.
         let Some(status) = file.metadata().ok().filter(std::fs::Metadata::is_file) else { continue };

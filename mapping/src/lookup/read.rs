@@ -19,6 +19,10 @@ pub(super) fn table(format: LookupFormat, text: &[u8]) -> Result<Table, LookupEr
     match format {
         LookupFormat::Csv => csv(text),
         LookupFormat::Json => json(text),
+        #[cfg(feature = "protobuf")]
+        LookupFormat::Descriptors => super::protobuf::table(text),
+        #[cfg(not(feature = "protobuf"))]
+        LookupFormat::Descriptors => Err(LookupError::Descriptors(super::script::NO_PROTOBUF.to_owned())),
     }
 }
 
@@ -44,7 +48,7 @@ fn csv(text: &[u8]) -> Result<Table, LookupError> {
             return Err(LookupError::Rows);
         }
     }
-    Ok(Table { rows, columns })
+    Ok(Table::of_rows(rows, columns))
 }
 
 /// Returns the value of a CSV cell, by the rules in the documentation of the module `lookup`.
@@ -82,7 +86,7 @@ fn json(text: &[u8]) -> Result<Table, LookupError> {
             what: format!("{found}; an object, or an array of objects, is needed"),
         })?)?
     };
-    if rows.len() > ROWS_MAX { Err(LookupError::Rows) } else { Ok(Table { rows, columns: Vec::new() }) }
+    if rows.len() > ROWS_MAX { Err(LookupError::Rows) } else { Ok(Table::of_rows(rows, Vec::new())) }
 }
 
 fn keyed(elements: Vec<Dynamic>) -> Result<HashMap<String, Dynamic>, LookupError> {

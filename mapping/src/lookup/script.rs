@@ -1,9 +1,11 @@
-//! Script functions `lookup` and `lookup_table`.
+//! Script functions `lookup`, `lookup_table` and `protobuf`.
 
 use std::sync::Arc;
 
-use rhai::{Dynamic, EvalAltResult, FuncRegistration, Map, Module, NativeCallContext, Position};
+use rhai::{Blob, Dynamic, EvalAltResult, FuncRegistration, Map, Module, NativeCallContext, Position};
 
+#[cfg(feature = "protobuf")]
+use super::protobuf::decode;
 use super::{Lookups, Table, read::key_of};
 
 type Outcome<T> = Result<T, Box<EvalAltResult>>;
@@ -46,7 +48,27 @@ pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
             "/// All of a table: its keys and their rows. Tables of more entries than a map may have are an error.",
         ])
         .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str| all(&ctx, &tables, table));
+    let tables = Arc::clone(lookups);
+    FuncRegistration::new("protobuf")
+        .in_global_namespace()
+        .with_params_info(["message_type: &str", "bytes: Blob", "Map"])
+        .with_comments([
+            "/// Decodes a message of Protocol Buffers, such as `protobuf(\"plant.Reading\", msg.payload)`. The type \
+             comes from a file `NAME.desc` beside the tables. Fields have their names from the `.proto` file, values \
+             of enums are texts, and an absent field is its default, or `()` if the format can tell the two apart.",
+        ])
+        .set_into_module(&mut module, move |name: &str, bytes: Blob| -> Outcome<Dynamic> {
+            decode(&tables, name, &bytes).map_err(|why| format!("protobuf: {why}").into())
+        });
     module
+}
+
+#[cfg(not(feature = "protobuf"))]
+pub(super) const NO_PROTOBUF: &str = "this program was built without the feature `protobuf`";
+
+#[cfg(not(feature = "protobuf"))]
+fn decode(_: &Lookups, _: &str, _: &[u8]) -> Result<Dynamic, String> {
+    Err(NO_PROTOBUF.to_owned())
 }
 
 fn declared(params: &[&str], comments: &[&str]) -> FuncRegistration {

@@ -340,6 +340,13 @@ pub(crate) mod message_functions {
         msg.content().origin.is_silent
     }
 
+    /// `true` if the rule is called by its timer (the option `every`); `msg` is then empty, and `msg.time` is the end
+    /// of the period. `false` for a message.
+    #[rhai_fn(get = "tick", pure)]
+    pub fn tick(msg: &mut Msg) -> bool {
+        msg.content().origin.is_tick
+    }
+
     /// Time of the publish, in milliseconds since 1970 (UTC).
     #[rhai_fn(get = "time", pure)]
     pub fn time(msg: &mut Msg) -> i64 {

@@ -41,6 +41,7 @@ fn origin() -> impl Strategy<Value = Origin> {
             hops,
             dead,
             is_silent: false,
+            is_tick: false,
         },
     )
 }

@@ -30,6 +30,7 @@ pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64) -> Msg {
         hops: sent.hops,
         dead,
         is_silent: false,
+        is_tick: false,
     };
     let left_ms = message.expires_at_ms().saturating_sub(now_ms);
     let expires = message.expires_at_ms() != primer_core::message::NEVER_MS;

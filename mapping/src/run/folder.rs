@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{limits::SCRIPT_BYTES_MAX, stamp::Stamp};
+use crate::{limits::SCRIPT_BYTES_MAX, lookup::LookupFormat, stamp::Stamp};
 
 /// File extension of scripts.
 pub(crate) const EXTENSION: &str = "rhai";
@@ -123,8 +123,7 @@ fn stamps(directory: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     for entry in directory.read_dir()? {
         let file = entry?.path();
         let is_hidden = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
-        let is_ours = file.extension().and_then(|extension| extension.to_str());
-        let is_ours = is_ours.is_some_and(|extension| matches!(extension, EXTENSION | "csv" | "json"));
+        let is_ours = file.extension().is_some_and(|known| known == EXTENSION) || LookupFormat::of(&file).is_some();
         // The file may be gone by now. Directories are ignored, and links are followed.
         if let Some(status) = file.metadata().ok().filter(|status| status.is_file() && is_ours && !is_hidden) {
             found.insert(file, Stamp::of(&status));

@@ -38,6 +38,8 @@ pub(crate) struct Member {
     pub(crate) last_failure: Mutex<Option<String>>,
     /// Time of the last log entry about a failure, in milliseconds of the node's clock.
     pub(crate) told_ms: AtomicU64,
+    /// Time of the last tick of the rule's timer, or of the rule's start, in milliseconds since 1970.
+    pub(crate) ticked_unix_ms: AtomicU64,
     /// Offset from the node's clock to the total running time of the rule, in milliseconds.
     earlier_ms: Mutex<i128>,
     /// [`Table::foreign_changes`] when the state was read.
@@ -63,6 +65,7 @@ impl Member {
             history: Mutex::default(),
             last_failure: Mutex::default(),
             told_ms: AtomicU64::new(0),
+            ticked_unix_ms: node.backend().clock().unix_ms().into(),
             changed: Notify::new(),
             rule: RwLock::new(Arc::clone(rule)),
         }
@@ -129,7 +132,9 @@ impl Member {
         let is_traced = tracers.wants(&self.id, &message.content().topic);
         // A message is left out if another thread holds the history. Last messages of silent topics are in
         // the history already.
-        if !message.content().origin.is_silent
+        let origin = &message.content().origin;
+        if !origin.is_silent
+            && !origin.is_tick
             && let Some(mut history) = self.history.try_lock()
         {
             history.add(message);

@@ -1,7 +1,10 @@
-//! Execution of silence rules. A check for silent topics runs when the next topic is due. The task that processes the
-//! rule's messages also runs the checks, so a message and a silence of the same topic cannot race.
+//! Execution of silence rules and of timers. A check runs when the next topic or tick is due. The task that processes
+//! the rule's messages also runs the checks, so a message cannot race with a silence of its topic, or with a tick.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use primer::{Consumer, face::Product};
 use tokio::time::Instant;
@@ -25,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(60);
 /// this time, or by an eighth of its length if that is longer.
 const NOTE_MIN: Duration = Duration::from_secs(60);
 
-/// Time between two checks of a rule that does not wait for silence.
+/// Time between two checks of a rule that has neither a silence nor a timer.
 const IDLE: Duration = Duration::from_secs(3600);
 
 /// Time without messages after which the messages to process before the check are counted again.
@@ -80,7 +83,7 @@ impl Watch {
             return;
         }
         let rule = member.rule();
-        if rule.silence().is_none() {
+        if !rule.needs_clock() {
             self.look_at = Instant::now() + IDLE;
             return;
         }
@@ -107,7 +110,7 @@ impl Watch {
 async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Duration {
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(member);
-    let Ok(Looked { calls, noted, has_more }) =
+    let Ok(Looked { calls, noted, has_more, ticked_unix_ms }) =
         primer::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
         tracing::error!(rule = &*member.id, "a look for silent topics ended in a panic");
@@ -119,6 +122,7 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
     let mut pause = LOOK_MAX;
     // Topics whose calls always fail must not delay the others.
     let goes_on = has_more && calls.iter().any(|called| !called.changes.is_empty());
+    let is_retried = calls.iter().any(|called| matches!(called.result, Ok(Verdict::Retry(_))));
     let mut calls = calls.into_iter();
     while let Some(mut called) = calls.next() {
         let made = std::mem::take(&mut called.changes);
@@ -156,14 +160,25 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
         return AGAIN;
     }
     Stats::add(&member.stats.outputs, outputs as u64);
+    if let Some(unix_ms) = ticked_unix_ms {
+        if is_retried || pause == AGAIN {
+            return pause; // the tick stays due
+        } else if !goes_on {
+            member.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
+        }
+    }
     if goes_on && pause != AGAIN { Duration::ZERO } else { until_next(shared, member, running_ms, pause) }
 }
 
 /// Returns the time until the next check. Topics still due after a call wait for `pause`.
 fn until_next(shared: &Shared, member: &Member, running_ms: u64, pause: Duration) -> Duration {
-    let now_ms = member.running_ms(shared.node.backend().clock().now_ms());
-    let next_ms = member.rule().next_silence_ms(&member.state.lock(), running_ms);
-    next_ms.map_or(pause, |at_ms| pause.min(Duration::from_millis(at_ms.saturating_sub(now_ms))))
+    let clock = shared.node.backend().clock();
+    let rule = member.rule();
+    let now_ms = member.running_ms(clock.now_ms());
+    let silence_ms = rule.next_silence_ms(&member.state.lock(), running_ms).map(|at_ms| at_ms.saturating_sub(now_ms));
+    let tick_unix_ms = rule.next_tick_unix_ms(member.ticked_unix_ms.load(Ordering::Relaxed));
+    let tick_ms = tick_unix_ms.map(|at_ms| at_ms.saturating_sub(clock.unix_ms()).max(1));
+    silence_ms.or(tick_ms).map_or(pause, |ms| pause.min(Duration::from_millis(ms)))
 }
 
 /// Results of a check.
@@ -171,8 +186,10 @@ struct Looked {
     calls: Vec<Called>,
     /// Record of the rule's running time, if one was made.
     noted: Vec<StateChange>,
-    /// True if more topics are due.
+    /// True if more topics are due, or if the tick has to come again.
     has_more: bool,
+    /// Time of the tick among the calls.
+    ticked_unix_ms: Option<u64>,
 }
 
 /// Calls the rule for topics that are due until the time slice is over.
@@ -181,7 +198,16 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     let clock = shared.node.backend().clock();
     let rule = member.rule();
     let mut state = member.state.lock();
-    let due = rule.silent(&state, running_ms, BATCH_MAX);
+    let mut due = rule.silent(&state, running_ms, BATCH_MAX);
+    // Only the messages up to the time at which the check was due have been processed.
+    let late_ms = member.running_ms(clock.now_ms()).saturating_sub(running_ms);
+    let due_unix_ms = clock.unix_ms().saturating_sub(late_ms);
+    let last_unix_ms = member.ticked_unix_ms.load(Ordering::Relaxed);
+    // The two clocks round differently, so a time just before the last tick is no jump backwards.
+    let is_behind = (1..=1_000).contains(&last_unix_ms.saturating_sub(due_unix_ms));
+    let tick = rule.tick(last_unix_ms, due_unix_ms).filter(|_| !is_behind);
+    let ticked_unix_ms = tick.as_ref().map(|tick| tick.content().origin.time_unix_ms);
+    due.extend(tick);
     let mut calls = Vec::with_capacity(due.len());
     for message in &due {
         let mut called = member.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
@@ -204,5 +230,7 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     if rule.next_silence_ms(&state, 0).is_some() && running_ms.saturating_sub(state.running_ms()) >= apart_ms {
         noted = state.note_running(running_ms);
     }
-    Looked { has_more: calls.len() < due.len() || due.len() == BATCH_MAX, calls, noted }
+    let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(|called| rule.has_more(called));
+    let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
+    Looked { calls, noted, has_more, ticked_unix_ms }
 }

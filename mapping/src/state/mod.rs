@@ -7,6 +7,8 @@
 //! changed it, and one user gets four fifths of the room that others leave. Restored entries count for nobody.
 
 mod script;
+pub(crate) mod sparkplug;
+pub(crate) mod tumbling;
 mod windows;
 
 #[cfg(test)]

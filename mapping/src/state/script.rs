@@ -33,7 +33,7 @@ pub(crate) struct StateHandle;
 
 /// Error of a function of `state`.
 #[derive(Debug, thiserror::Error)]
-enum StateError {
+pub(super) enum StateError {
     #[error(transparent)]
     Full(#[from] StateFull),
     #[error(transparent)]
@@ -49,10 +49,10 @@ pub(crate) fn module() -> Module {
     rhai::exported_module!(state_functions)
 }
 
-type Outcome<T> = Result<T, Box<EvalAltResult>>;
+pub(super) type Outcome<T> = Result<T, Box<EvalAltResult>>;
 
 /// Runs a function on the state of the call. Errors contain the name of the function.
-fn within<R>(
+pub(super) fn within<R>(
     ctx: &NativeCallContext,
     key: &str,
     act: impl FnOnce(&mut RuleState, u64) -> Result<R, StateError>,
@@ -98,7 +98,7 @@ pub(crate) fn shown(key: &str, kept: &[u8]) -> serde_json::Value {
     values::from_cbor(kept).map_or(serde_json::Value::Null, |value| json(&value))
 }
 
-fn broken() -> StateError {
+pub(super) fn broken() -> StateError {
     StateError::Other("what is kept there cannot be read".to_owned())
 }
 
@@ -110,13 +110,13 @@ fn get(state: &RuleState, key: &str) -> Result<Option<(u64, Dynamic)>, StateErro
     state.get(key).map(read_value).transpose()
 }
 
-fn number(value: &Dynamic) -> Result<FLOAT, StateError> {
+pub(super) fn number(value: &Dynamic) -> Result<FLOAT, StateError> {
     as_float(value).filter(|number| number.is_finite()).ok_or_else(|| {
         StateError::Other(format!("the value is {value} ({}); a finite number is needed", value.type_name()))
     })
 }
 
-fn length_ms(text: &str) -> Result<u64, StateError> {
+pub(super) fn length_ms(text: &str) -> Result<u64, StateError> {
     match duration::parse_ms(text) {
         Some(ms) if ms > 0 => Ok(ms),
         Some(_) => Err(StateError::Other("a length of time of 0 holds nothing".to_owned())),
@@ -210,7 +210,7 @@ fn same(one: &Dynamic, other: &Dynamic) -> Result<bool, ValueError> {
 }
 
 #[expect(clippy::cast_possible_wrap, reason = "milliseconds and counts are far below 2^63")]
-fn int(value: u64) -> INT {
+pub(super) fn int(value: u64) -> INT {
     value as INT
 }
 

@@ -111,3 +111,14 @@ pub(crate) fn as_float(value: &Dynamic) -> Option<FLOAT> {
     }
     value.read_lock::<Number>().map(|number| number.to_float())
 }
+
+/// Returns a 32-bit float with the digits that its sender has meant: 21.3, and not 21.299999237060547.
+pub(crate) fn from_single(float: f32) -> Dynamic {
+    float.to_string().parse().unwrap_or(FLOAT::from(float)).into()
+}
+
+/// Returns an unsigned integer, with all its digits.
+pub(crate) fn from_unsigned(number: u64) -> Dynamic {
+    let beyond_int = |_| from_json(number.to_string().as_bytes()).unwrap_or_default();
+    i64::try_from(number).map_or_else(beyond_int, Dynamic::from_int)
+}

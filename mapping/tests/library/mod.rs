@@ -3,6 +3,7 @@
 
 mod any;
 mod devices;
+mod factory;
 mod player;
 mod queues;
 mod shapes;

@@ -91,6 +91,20 @@ impl Player {
         said
     }
 
+    /// Lets time pass, and returns the outputs for the ticks that are due then.
+    pub(crate) fn tick(&mut self, ms: u64) -> Vec<String> {
+        let last_ms = self.now_ms;
+        self.now_ms += ms;
+        let how = How { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
+        let mut said = Vec::new();
+        for rule in self.rules.rules() {
+            if let Some((tick, state)) = rule.tick(last_ms, self.now_ms).zip(self.states.get_mut(rule.id())) {
+                said.extend(rule.call(&tick, state, how).outputs.iter().map(line));
+            }
+        }
+        said
+    }
+
     /// Checks that none of these payloads leads to a failure or an output.
     pub(crate) fn ignores(&mut self, topic: &str, payloads: &[&[u8]]) {
         for payload in payloads {

@@ -69,3 +69,31 @@ async fn a_silence_goes_on_over_the_end_of_the_process() {
     mapping.stop().await;
     node.shutdown(LONG).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timer_closes_more_windows_than_one_call_may_put_out() {
+    const WINDOWS: &str = r#"rule("windows", "t/+", #{ every: "200ms" }, |msg| {
+        if msg.tick {
+            for window in state.closed() { enqueue("sums", window.key); }
+        } else {
+            for key in 1000..1250 { state.collect(`${key}`, 1, "200ms"); }
+        }
+        ok
+    });"#;
+    let node = memory().await;
+    let mapping = with_script(&node, WINDOWS).await;
+    let mut sums = consumer(&node, "sums");
+    publish(&node, "t/1", "").await;
+    assert_eq!(texts(&mut sums, 250).await, (1000..1250).map(|key| key.to_string()).collect::<Vec<_>>());
+    mapping.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rule_without_messages_is_called_once_at_the_end_of_each_period() {
+    let node = memory().await;
+    let mut ticks = consumer(&node, "ticks");
+    let mapping = with_script(&node, r#"every("clock", "100ms", |msg| { enqueue("ticks", msg.time); ok });"#).await;
+    let times: Vec<u64> = texts(&mut ticks, 5).await.iter().map(|text| text.parse().unwrap()).collect();
+    assert!(times.is_sorted_by(|a, b| a < b) && times.iter().all(|time| time % 100 == 0), "{times:?}");
+    mapping.stop().await;
+}

@@ -85,6 +85,7 @@ fn in_queue(message: &Perused<'_>, place: &PerusedPlace) -> anyhow::Result<Msg> 
         hops: place.hops,
         dead,
         is_silent: false,
+        is_tick: false,
     };
     let expires = message.expires_unix_ms.into_iter().chain(place.expires_unix_ms).min();
     Ok(Msg::new(Content {

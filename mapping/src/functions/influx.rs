@@ -1,0 +1,76 @@
+//! Script function for InfluxDB's line protocol (InfluxDB manual, "Line protocol").
+
+use rhai::{Dynamic, INT, ImmutableString, Map, Module, NativeCallContext, plugin::*};
+
+use super::{Outcome, failed, shown, text_fits};
+use crate::values;
+
+pub(super) fn module() -> Module {
+    exported_module!(influx_functions)
+}
+
+/// Returns a text with a backslash before each special character.
+///
+/// # Errors
+/// The format has no way to write a line break, and a name that ends with a backslash would swallow its separator.
+fn escaped(text: &str, special: &str) -> Result<String, String> {
+    if text.contains(['\n', '\r']) || text.ends_with('\\') && !special.contains('\\') {
+        return Err(format!("{} has a line break, or ends with a backslash", shown(&text.into())));
+    }
+    Ok(text.chars().flat_map(|c| special.contains(c).then_some('\\').into_iter().chain([c])).collect())
+}
+
+/// Returns the value of a field; `None` for one to leave out.
+fn field(value: &Dynamic) -> Result<Option<String>, String> {
+    if let Some(number) = values::as_float(value) {
+        Ok(number.is_finite().then(|| number.to_string()))
+    } else if let Ok(text) = value.as_immutable_string_ref() {
+        Ok(Some(format!("\"{}\"", escaped(&text, "\"\\")?)))
+    } else if value.is_bool() || value.is_unit() {
+        Ok(value.as_bool().ok().map(|is| is.to_string()))
+    } else {
+        Err(format!("the field {} is no number, text or boolean; see `flatten`", shown(value)))
+    }
+}
+
+fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ms: INT) -> Result<String, String> {
+    if measurement.is_empty() || measurement.starts_with('#') {
+        return Err("the measurement is empty, or begins with #, which makes the line a comment".to_owned());
+    }
+    let mut series = vec![escaped(measurement, ", ")?];
+    for (name, value) in tags {
+        let value = value.to_string();
+        if !value.is_empty() {
+            series.push(format!("{}={}", escaped(name, ",= ")?, escaped(&value, ",= ")?));
+        }
+    }
+    let mut pairs = Vec::new();
+    for (name, value) in fields {
+        if let Some(value) = field(value)? {
+            pairs.push(format!("{}={value}", escaped(name, ",= ")?));
+        }
+    }
+    if pairs.is_empty() {
+        return Err("a line needs at least one field with a value".to_owned());
+    }
+    Ok(format!("{} {} {}", series.join(","), pairs.join(","), i128::from(time_unix_ms) * 1_000_000))
+}
+
+#[export_module]
+#[expect(unreachable_pub, reason = "the macro registers what is public")]
+mod influx_functions {
+    /// Returns a line for InfluxDB, with a time in milliseconds such as `msg.time`. All numbers are written as floats,
+    /// since InfluxDB refuses a field that changes its type from 21 to 21.5. A tag or field of `()` is left out.
+    #[rhai_fn(return_raw)]
+    pub fn line_protocol(
+        ctx: NativeCallContext,
+        measurement: &str,
+        tags: Map,
+        fields: Map,
+        time: INT,
+    ) -> Outcome<ImmutableString> {
+        let line = line(measurement, &tags, &fields, time).map_err(|why| failed(&ctx, why))?;
+        text_fits(&ctx, line.len())?;
+        Ok(line.into())
+    }
+}

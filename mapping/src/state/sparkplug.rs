@@ -1,0 +1,232 @@
+//! Script function for the payloads of Sparkplug B (Sparkplug 3.0, chapter 6).
+//!
+//! A birth tells the name and the type of each metric, and later messages may have only an alias. What they lack is
+//! kept in the state: under `~sparkplug/GROUP/NODE/DEVICE/#ALIAS`, or for a signed integer without an alias under
+//! `~sparkplug/GROUP/NODE/DEVICE/=NAME`.
+
+use prost::Message;
+use rhai::{Array, Dynamic, INT, Map, Module, NativeCallContext, plugin::*};
+
+use super::{
+    RuleState,
+    script::{Outcome, StateError, StateHandle, broken},
+};
+use crate::{call::with_call, message::Msg, meter, values};
+
+/// Maximum size of a payload. Decoding takes up to twelve times as much memory.
+const PAYLOAD_BYTES_MAX: usize = 2 << 20;
+/// Maximum number of metrics in a message. With four members each, they fit into the default limit for maps.
+const METRICS_MAX: usize = 4_000;
+/// Maximum depth of templates in each other.
+const DEPTH_MAX: usize = 8;
+/// Maximum length of a name, which has to fit into keys of the state.
+const NAME_BYTES_MAX: usize = 400;
+
+/// Data types (6.4.16) whose values come as unsigned numbers.
+const INT8: u32 = 1;
+const INT16: u32 = 2;
+const INT32: u32 = 3;
+const INT64: u32 = 4;
+
+/// The parts of a payload, or of a template, that rules read. Both have their metrics in field 2.
+#[derive(Message)]
+struct Payload {
+    #[prost(uint64, optional, tag = "1")]
+    timestamp: Option<u64>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    metrics: Vec<Vec<u8>>,
+}
+
+#[derive(Message)]
+struct Template {
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    metrics: Vec<Vec<u8>>,
+    #[prost(bool, tag = "5")]
+    is_definition: bool,
+}
+
+#[derive(Message)]
+struct Metric {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(uint64, optional, tag = "2")]
+    alias: Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    timestamp: Option<u64>,
+    #[prost(uint32, tag = "4")]
+    datatype: u32,
+    #[prost(bool, tag = "5")]
+    is_historical: bool,
+    #[prost(bool, tag = "7")]
+    is_null: bool,
+    #[prost(oneof = "Value", tags = "10, 11, 12, 13, 14, 15, 16, 18")]
+    value: Option<Value>,
+}
+
+#[derive(prost::Oneof)]
+enum Value {
+    #[prost(uint32, tag = "10")]
+    Int(u32),
+    #[prost(uint64, tag = "11")]
+    Long(u64),
+    #[prost(float, tag = "12")]
+    Float(f32),
+    #[prost(double, tag = "13")]
+    Double(f64),
+    #[prost(bool, tag = "14")]
+    Boolean(bool),
+    #[prost(string, tag = "15")]
+    Text(String),
+    #[prost(bytes, tag = "16")]
+    Bytes(Vec<u8>),
+    #[prost(message, tag = "18")]
+    Template(Template),
+}
+
+/// Reader of one message.
+struct Reader<'r> {
+    state: &'r mut RuleState,
+    /// `GROUP/NODE`, or `GROUP/NODE/DEVICE`.
+    sender: String,
+    /// Beginning of the sender's keys in the state.
+    prefix: String,
+    is_birth: bool,
+    /// Time of the metrics that have none of their own.
+    time_unix_ms: u64,
+    metrics: Array,
+}
+
+fn read(state: &mut RuleState, message: &Msg) -> Result<Array, StateError> {
+    let content = message.content();
+    let levels: Vec<&str> = content.topic.splitn(6, '/').collect();
+    let (group, kind, node, device) = match levels[..] {
+        ["spBv1.0", group, kind @ ("NBIRTH" | "NDATA"), node] => (group, kind, node, None),
+        ["spBv1.0", group, kind @ ("DBIRTH" | "DDATA"), node, device] => (group, kind, node, Some(device)),
+        _ => return Ok(Array::new()),
+    };
+    if content.payload.len() > PAYLOAD_BYTES_MAX || content.topic.len() > NAME_BYTES_MAX {
+        let why = format!("a payload has {PAYLOAD_BYTES_MAX} bytes at most, and a topic {NAME_BYTES_MAX}");
+        return Err(StateError::Other(why));
+    }
+    let payload = Payload::decode(&content.payload[..]).map_err(|error| malformed(&error))?;
+    let mut reader = Reader {
+        state,
+        sender: [group, node].into_iter().chain(device).collect::<Vec<_>>().join("/"),
+        prefix: format!("~sparkplug/{group}/{node}/{}/", device.unwrap_or_default()),
+        is_birth: kind.ends_with("BIRTH"),
+        time_unix_ms: payload.timestamp.unwrap_or(content.origin.time_unix_ms),
+        metrics: Array::new(),
+    };
+    if reader.is_birth {
+        reader.forget();
+    }
+    reader.read_all(&payload.metrics, "", 0)?;
+    Ok(reader.metrics)
+}
+
+fn malformed(error: &prost::DecodeError) -> StateError {
+    StateError::Other(format!("the payload is no Sparkplug B: {error}"))
+}
+
+impl Reader<'_> {
+    /// Forgets the last birth, since an alias may now stand for another metric.
+    fn forget(&mut self) {
+        let known: Vec<String> = self.state.beginning_with(&self.prefix).map(|(key, _)| key.to_owned()).collect();
+        for key in known {
+            self.state.remove(&key);
+        }
+    }
+
+    /// Reads encoded metrics. `folder` is the name of their template with a slash, or empty.
+    fn read_all(&mut self, encoded: &[Vec<u8>], folder: &str, depth: usize) -> Result<(), StateError> {
+        if depth > DEPTH_MAX || self.metrics.len() + encoded.len() > METRICS_MAX {
+            let why = format!("a message has at most {METRICS_MAX} metrics, in {DEPTH_MAX} levels of templates");
+            return Err(StateError::Other(why));
+        }
+        for bytes in encoded {
+            let mut metric = Metric::decode(&bytes[..]).map_err(|error| malformed(&error))?;
+            if !metric.name.is_empty() {
+                metric.name.insert_str(0, folder);
+            }
+            self.resolve(&mut metric)?;
+            match &metric.value {
+                Some(Value::Template(template)) if template.is_definition => {}
+                Some(Value::Template(template)) if !metric.name.is_empty() => {
+                    self.read_all(&template.metrics, &format!("{}/", metric.name), depth + 1)?;
+                }
+                _ => self.push(metric),
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the name and the type of a metric in a birth, and adds them to a later metric.
+    fn resolve(&mut self, metric: &mut Metric) -> Result<(), StateError> {
+        if metric.name.len() > NAME_BYTES_MAX {
+            return Err(StateError::Other(format!("the name of a metric has {NAME_BYTES_MAX} bytes at most")));
+        }
+        let by_name = format!("{}={}", self.prefix, metric.name);
+        let key = metric.alias.map_or(by_name, |alias| format!("{}#{alias}", self.prefix));
+        if self.is_birth {
+            if metric.alias.is_some() || (INT8..=INT64).contains(&metric.datatype) {
+                let told = minicbor::to_vec((&metric.name, metric.datatype)).map_err(|_| broken())?;
+                self.state.put(&key, &told)?;
+            }
+        } else if let Some(kept) = self.state.get(&key) {
+            (metric.name, metric.datatype) = minicbor::decode(kept).map_err(|_| broken())?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, Metric { name, timestamp, datatype, is_historical, is_null, value, .. }: Metric) {
+        let known = |text: String| if name.is_empty() { Dynamic::UNIT } else { text.into() };
+        let path = format!("{}/{}", self.sender, name.replace(['+', '#'], "_"));
+        let value = value.filter(|_| !is_null).map_or(Dynamic::UNIT, |value| script_value(value, datatype));
+        let time = timestamp.unwrap_or(self.time_unix_ms).cast_signed();
+        let members = [("name", known(name.clone())), ("path", known(path)), ("time", time.into()), ("value", value)];
+        let members = members.into_iter().chain(is_historical.then(|| ("is_historical", true.into())));
+        self.metrics.push(members.map(|(key, value)| (key.into(), value)).collect::<Map>().into());
+    }
+}
+
+fn script_value(value: Value, datatype: u32) -> Dynamic {
+    let integer = |bits: u64| match datatype {
+        INT8 => INT::from((bits as u8).cast_signed()).into(),
+        INT16 => INT::from((bits as u16).cast_signed()).into(),
+        INT32 => INT::from((bits as u32).cast_signed()).into(),
+        INT64 => bits.cast_signed().into(),
+        _ => values::from_unsigned(bits),
+    };
+    match value {
+        Value::Int(bits) => integer(bits.into()),
+        Value::Long(bits) => integer(bits),
+        Value::Float(float) => values::from_single(float),
+        Value::Double(float) => float.into(),
+        Value::Boolean(is) => is.into(),
+        Value::Text(text) => text.into(),
+        Value::Bytes(bytes) => Dynamic::from_blob(bytes),
+        Value::Template(_) => Dynamic::UNIT,
+    }
+}
+
+pub(crate) fn module() -> Module {
+    exported_module!(sparkplug_functions)
+}
+
+#[export_module]
+#[expect(
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "the macro registers what is public, and takes what it checked"
+)]
+mod sparkplug_functions {
+    /// Returns the metrics of a birth or of a data message, 4,000 at most, and none for other topics. Each is a map of
+    /// `name`, `path` (`GROUP/NODE/DEVICE/NAME`, fit for a topic), `value` and `time`, and `is_historical` if that is
+    /// `true`. Members of a template are named `TEMPLATE/MEMBER`; arrays are blobs, and data sets are `()`. Aliases are
+    /// resolved by the last birth, so the rule has to get the births too. Until then, `name` and `path` are `()`.
+    #[rhai_fn(return_raw, pure)]
+    pub fn sparkplug(ctx: NativeCallContext, _state: &mut StateHandle, msg: Msg) -> Outcome<Array> {
+        meter::look_soon();
+        with_call(&ctx, |call| read(&mut call.state, &msg))?.map_err(|error| format!("state.sparkplug: {error}").into())
+    }
+}
