@@ -19,6 +19,7 @@ import threading
 
 PARTITIONS = 6
 USER, PASSWORD = b"primer", b"secret"
+ITERATIONS = 16  # Kafka's 4,096 take an unoptimised client seconds on a busy machine
 HANDSHAKE, VERSIONS, AUTHENTICATE = 17, 18, 36
 UNKNOWN_TOPIC, AUTHENTICATION_FAILED = 3, 58
 
@@ -40,9 +41,9 @@ def scram(message, digest):
     """RFC 5802."""
     first = message.split(b",", 2)[2]
     nonce = first.split(b",r=")[1]
-    challenge = b"r=" + nonce + b"server,s=" + base64.b64encode(b"salt") + b",i=4096"
+    challenge = b"r=" + nonce + b"server,s=" + base64.b64encode(b"salt") + b",i=%d" % ITERATIONS
     last, proof = (yield challenge).split(b",p=")
-    salted = hashlib.pbkdf2_hmac(digest, PASSWORD, b"salt", 4096)
+    salted = hashlib.pbkdf2_hmac(digest, PASSWORD, b"salt", ITERATIONS)
     story = b",".join([first, challenge, last])
     client_key = hmac.digest(salted, b"Client Key", digest)
     signature = hmac.digest(hashlib.new(digest, client_key).digest(), story, digest)
