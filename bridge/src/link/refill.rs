@@ -9,6 +9,8 @@ use std::{pin::Pin, task::Context, time::Duration};
 
 /// Longest time from a publish to its acknowledgement at a near remote.
 const NEAR: Duration = Duration::from_millis(2);
+/// Largest window that counts as small. A larger one is refilled in bursts by itself.
+const SMALL_WINDOW_MAX: u16 = 100;
 
 #[derive(Default)]
 pub(super) struct Refill {
@@ -16,10 +18,11 @@ pub(super) struct Refill {
 }
 
 impl Refill {
-    /// Notes an acknowledgement that has taken this time, and has ended a full window.
+    /// Notes an acknowledgement that has taken this time, and has made room in a full window of this size.
     #[expect(clippy::disallowed_methods, reason = "the sleep is on a thread that may block")]
-    pub(super) fn handle_room(&mut self, took: Duration) {
-        if self.pause.is_none() && !took.is_zero() && took < NEAR {
+    pub(super) fn handle_room(&mut self, took: Duration, window: u16) {
+        let is_near = !took.is_zero() && took < NEAR;
+        if self.pause.is_none() && is_near && window <= SMALL_WINDOW_MAX {
             self.pause = Some(Box::pin(async move {
                 // If the runtime ends, the link ends too.
                 let _ = primer::system::spawn_blocking(move || std::thread::sleep(took / 4)).await;

@@ -379,7 +379,7 @@ impl Link<'_> {
             return;
         };
         if self.memory.window.flights().len() + 1 == usize::from(self.terms.window) {
-            self.refill.handle_room(now - sent_at);
+            self.refill.handle_room(now - sent_at, self.terms.window);
         }
         if self.acknowledged.is_empty() {
             let ms = (now - sent_at).as_secs_f64() * 1e3;
