@@ -136,6 +136,9 @@ pub struct BridgeCounters {
     pub unchanged: u64,
     /// Received, and matched by no mapping.
     pub unwanted: u64,
+    /// Not sent, because a later retained message has replaced it during an outage, on a mapping with QoS 0.
+    #[serde(default)]
+    pub superseded: u64,
     /// Not sent, because the ACL denies the bridge the topic.
     pub denied: u64,
     /// Refusals by the remote, by reason.

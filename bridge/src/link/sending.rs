@@ -161,7 +161,10 @@ impl Link<'_> {
                     self.bridge.counters.lock().looped += 1;
                     self.leave_out(delivery);
                 }
-                Err(Obstacle::Superseded) => self.leave_out(delivery),
+                Err(Obstacle::Superseded) => {
+                    self.bridge.counters.lock().superseded += 1;
+                    self.leave_out(delivery);
+                }
                 Err(Obstacle::Never(reason, why)) => self.bridge.give_up(delivery, reason, &why),
             }
             taken += 1;

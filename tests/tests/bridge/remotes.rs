@@ -254,3 +254,16 @@ fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
     edge.await_status("state", "connected");
     against(&edge.broker, "bridge test up").printed(3, &["FAILED", "the subscription \"secret\""]);
 }
+
+#[test]
+fn retained_values_that_an_outage_has_outdated_are_counted_and_not_sent() {
+    let port = free_port();
+    let edge = Edge::to(port, "out = [{ topic = \"a/#\", qos = 0 }]");
+    let mut door = Client::v5(edge.addr(), "door");
+    for value in ["closed", "ajar", "open"] {
+        door.publish_retained("a/door", value, 1);
+    }
+    let Some(far) = mosquitto(port, "") else { return };
+    assert_eq!(reader(far.addr(), "a/door").recv().text(), "open");
+    assert_eq!(edge.status()["counters"]["superseded"], 2);
+}

@@ -109,8 +109,20 @@ fn state(status: &BridgeStatus) -> String {
 
 /// Returns the counters as lines with names. Rare counters are left out at 0.
 fn counted(counters: &BridgeCounters) -> [(&'static str, String); 7] {
-    let BridgeCounters { sent, acknowledged, again, looped, seen, ring, echo, unchanged, unwanted, denied, .. } =
-        *counters;
+    let BridgeCounters {
+        sent,
+        acknowledged,
+        again,
+        looped,
+        seen,
+        ring,
+        echo,
+        unchanged,
+        unwanted,
+        superseded,
+        denied,
+        ..
+    } = *counters;
     let above_zero = |(name, number): (&str, u64)| (number > 0).then(|| format!("{name} {}", count(number)));
     let by_reason = |all: &BTreeMap<String, u64>| joined(all.iter().map(|(why, number)| above_zero((why, *number))));
     let left_out = [
@@ -120,6 +132,7 @@ fn counted(counters: &BridgeCounters) -> [(&'static str, String); 7] {
         ("echo", echo),
         ("unchanged", unchanged),
         ("unwanted", unwanted),
+        ("superseded", superseded),
         ("denied", denied),
     ];
     [

@@ -58,6 +58,7 @@ pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges
             ("echo", counters.echo),
             ("unchanged", counters.unchanged),
             ("unwanted", counters.unwanted),
+            ("superseded", counters.superseded),
         ]
     });
     all.family("primer_bridge_repeats_total", "Messages that came a second time, over any bridge or client.")

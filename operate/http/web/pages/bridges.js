@@ -31,6 +31,7 @@ const RARE_COUNTERS = {
   echo: 'Left out: echo of a sent message',
   unchanged: 'Left out: retained here already',
   unwanted: 'Left out: matches no mapping',
+  superseded: 'Left out: replaced by a later retained message',
 };
 
 export const Bridges = ({ query }) => html`<${query.name ? Bridge : List} query=${query} />`;
