@@ -1,6 +1,9 @@
 //! The runs of many seeds, the list of the seeds that are known to fail, and the proof that a seed replays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 use parking_lot::Mutex;
 
@@ -139,6 +142,8 @@ fn nodes_join_and_depart_under_faults() {
 }
 
 /// Hash tables have other keys in each run, and tokio has other random numbers, so a dependence on either shows here.
+///
+/// The test also prints a digest of each run. A change that only restructures the code leaves the digests as they are.
 #[test]
 fn a_seed_sends_and_writes_the_same_bytes_each_time() {
     let seeds = 0..number_from("PRIMER_SEEDS").unwrap_or(24);
@@ -149,6 +154,7 @@ fn a_seed_sends_and_writes_the_same_bytes_each_time() {
             trace.events()
         });
         assert!(first.iter().any(|event| matches!(event.place, Place::Disk { .. })), "the disks are recorded");
+        println!("seed {seed} has the digest {:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(&first));
         let index = (0..first.len().max(second.len())).find(|index| first.get(*index) != second.get(*index))?;
         Some(format!("seed {seed}, event {index}: first {:?}, then {:?}", first.get(index), second.get(index)))
     });

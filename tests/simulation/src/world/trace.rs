@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::sim::Op;
 
 /// Bytes that went somewhere.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Event {
     /// Step of the run. The operations of a disk are recorded when its process ends.
     pub(crate) step: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Event {
     pub(crate) digest: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Place {
     Cable { from: usize, to: usize },
     Client { from: usize },
