@@ -11,13 +11,15 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::address::REPLY;
-use primer_mesh::replica::intake::NOT_HELD_CODE;
+use primer_mesh::{
+    endpoint::content::{KEYED, TABLES},
+    replica::intake::NOT_HELD_CODE,
+};
 
 use crate::{
     calls,
     cluster::{
         Arrived, Cluster, ClusterOptions, NodeId, OWN_TABLE, Stamp, Transport,
-        content::{KEYED, TABLES},
         host::{Departure, Host},
     },
     common_values::CommonValues,

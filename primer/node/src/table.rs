@@ -14,9 +14,10 @@ use std::{
 
 use futures_core::Stream;
 use parking_lot::Mutex;
+use primer_mesh::endpoint::content::TABLES;
 
 use crate::{
-    cluster::{Cluster, Stamp, content::TABLES},
+    cluster::{Cluster, Stamp},
     inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
     node::{Backend, Node},

@@ -11,8 +11,9 @@ use primer_core::{
     message::{Message, NEVER_MS},
     message_bytes,
 };
-use primer_mesh::{feed::RowValue, log::LogMember, wire::Content};
 use serde::{Deserialize, Serialize};
+
+use crate::{feed::RowValue, log::LogMember, wire::Content};
 
 const RETAIN: u8 = 4;
 const HAS_EXPIRY: u8 = 8;
@@ -104,11 +105,12 @@ pub const FEATURE_LEVEL: u32 = 4;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Common {
+pub enum Common {
     /// In a box, because each row takes the room of the largest variant.
     Member(Box<Member>),
+    /// Retained message of a topic.
     Retained(Forwarded),
-    /// Value of a component; see [`CommonValues`](super::CommonValues).
+    /// Value of a component, such as the definition of a queue.
     Text(Box<[u8]>),
     /// Row about a session, whose stamp is a claim.
     Session(Box<[u8]>),
@@ -168,29 +170,31 @@ impl RowValue for Common {
 }
 
 /// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
-pub(crate) const TABLES: &str = "tables";
+pub const TABLES: &str = "tables";
 /// The same for the keyed tables.
-pub(crate) const KEYED: &str = "keyed";
+pub const KEYED: &str = "keyed";
 
 /// First byte of an encoded value, and of its key. The table, a zero and the key follow.
 const COMMON: u8 = b'c';
 
 /// Returns the key of a value in the cluster.
-pub(super) fn common_key(table: &str, key: &str) -> Vec<u8> {
+#[must_use]
+pub fn common_key(table: &str, key: &str) -> Vec<u8> {
     [&[COMMON], table.as_bytes(), &[0], key.as_bytes()].concat()
 }
 
 /// Returns the table and the key of a value; `None` for other keys.
-pub(super) fn read_common_key(key: &[u8]) -> Option<(&str, &str)> {
+#[must_use]
+pub fn read_common_key(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key.strip_prefix(&[COMMON])?).ok()?.split_once('\0')
 }
 
 /// First byte of an encoded row about a session, and of its key.
-pub(super) const SESSION: u8 = b's';
+pub const SESSION: u8 = b's';
 
 const MEMBER: u8 = b'm';
 /// First byte of an encoded retained message, and of its key.
-pub(super) const RETAINED: u8 = b't';
+pub const RETAINED: u8 = b't';
 
 impl Content for Common {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
@@ -274,7 +278,7 @@ mod tests {
     /// these for new connections, and disconnected their clients.
     #[test]
     fn rows_about_sessions_keep_their_stamps() {
-        use primer_mesh::{
+        use crate::{
             feed::Feed,
             id::{NodeId, Origin},
             limits::DELETIONS_KEPT_MS,

@@ -1,11 +1,10 @@
 //! Nodes of the cluster, as the local node sees them.
 
-use primer_mesh::{
+use super::content::Member;
+use crate::{
     id::NodeId,
     mesh::{PeerInfo, Presence},
 };
-
-use super::content::Member;
 
 /// A node of the cluster, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Copies that an acknowledgement stands for.
 
-use primer_mesh::replica::intake::Short;
 use serde::{Deserialize, Serialize};
+
+use crate::replica::intake::Short;
 
 /// Moment at which the copy at another node counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

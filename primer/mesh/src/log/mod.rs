@@ -12,6 +12,7 @@ pub mod limits;
 mod lives;
 mod member;
 mod node;
+pub mod query;
 mod register;
 mod replica;
 mod sealer;

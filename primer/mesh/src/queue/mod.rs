@@ -10,6 +10,7 @@ mod exchange;
 mod home;
 mod outline;
 mod placement;
+pub mod query;
 mod round;
 mod summary;
 mod waits;

@@ -1,137 +1,128 @@
 //! Queries to the home of a queue and their replies, in the encoding of Protocol Buffers.
 
-use primer_mesh::queue::wire::QueueMessage;
 use prost::{Message, Oneof};
 
-use crate::cluster::{Answer, Request};
+use super::wire::QueueMessage;
 
+/// Operation for the home of a queue.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Query {
+pub struct Query {
+    /// Node that asks.
     #[prost(uint64, tag = "1")]
-    pub(super) from: u64,
+    pub from: u64,
+    /// Random number, which the reply repeats.
     #[prost(fixed64, tag = "2")]
-    pub(super) number: u64,
+    pub number: u64,
+    /// Name of the queue.
     #[prost(string, tag = "3")]
-    pub(super) queue: String,
+    pub queue: String,
+    /// The operation; missing if this version does not know it.
     #[prost(oneof = "Operation", tags = "4, 5, 6")]
-    pub(super) operation: Option<Operation>,
+    pub operation: Option<Operation>,
 }
 
+/// Kind of a [`Query`].
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Operation {
+pub enum Operation {
+    /// Returns a page of messages.
     #[prost(message, tag = "4")]
     Browse(BrowseQuery),
+    /// Removes all messages.
     #[prost(message, tag = "5")]
     Purge(()),
+    /// Moves messages to another queue.
     #[prost(message, tag = "6")]
     Move(MoveQuery),
 }
 
-/// A [`Browse`](crate::Browse).
+/// Selection of messages.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct BrowseQuery {
+pub struct BrowseQuery {
+    /// Beginning of the page.
     #[prost(message, required, tag = "1")]
-    pub(super) from: Cursor,
+    pub from: Cursor,
+    /// Maximum number of messages.
     #[prost(uint64, tag = "2")]
-    pub(super) messages_max: u64,
+    pub messages_max: u64,
+    /// Filter of the topics.
     #[prost(string, optional, tag = "3")]
-    pub(super) topic: Option<String>,
+    pub topic: Option<String>,
+    /// Earliest publishing time, in milliseconds since 1970.
     #[prost(uint64, optional, tag = "4")]
-    pub(super) since_unix_ms: Option<u64>,
+    pub since_unix_ms: Option<u64>,
+    /// End of the publishing times.
     #[prost(uint64, optional, tag = "5")]
-    pub(super) until_unix_ms: Option<u64>,
+    pub until_unix_ms: Option<u64>,
+    /// Name of a header that the messages have.
     #[prost(string, optional, tag = "6")]
-    pub(super) header: Option<String>,
+    pub header: Option<String>,
+    /// Value of that header; missing for any.
     #[prost(string, optional, tag = "7")]
-    pub(super) header_value: Option<String>,
+    pub header_value: Option<String>,
 }
 
-/// A [`BrowseFrom`](crate::BrowseFrom).
+/// Beginning of a page.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Cursor {
+pub struct Cursor {
+    /// Position at the home.
     #[prost(uint64, tag = "1")]
-    pub(super) position: u64,
+    pub position: u64,
+    /// True if the page has the messages before the position.
     #[prost(bool, tag = "2")]
-    pub(super) is_backward: bool,
+    pub is_backward: bool,
 }
 
+/// Target and extent of a move.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct MoveQuery {
+pub struct MoveQuery {
     /// Missing if dead letters return to their queues.
     #[prost(string, optional, tag = "1")]
-    pub(super) target: Option<String>,
+    pub target: Option<String>,
+    /// Maximum number of messages.
     #[prost(uint64, tag = "2")]
-    pub(super) messages_max: u64,
+    pub messages_max: u64,
 }
 
 /// Result of any operation. It travels as a request of its own, because the answer to a request is one byte.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Reply {
+pub struct Reply {
+    /// Number of the query.
     #[prost(fixed64, tag = "1")]
-    pub(super) number: u64,
+    pub number: u64,
     /// Number of purged or moved messages.
     #[prost(uint64, tag = "2")]
-    pub(super) removed: u64,
+    pub removed: u64,
+    /// Number of messages that the target has refused.
     #[prost(uint64, tag = "3")]
-    pub(super) refused: u64,
+    pub refused: u64,
+    /// Number of messages that the disk could not read.
     #[prost(uint64, tag = "4")]
-    pub(super) unreadable: u64,
+    pub unreadable: u64,
+    /// Messages of a page.
     #[prost(message, repeated, tag = "5")]
-    pub(super) messages: Vec<SeenMessage>,
+    pub messages: Vec<SeenMessage>,
+    /// Beginning of the next page; missing after the last one.
     #[prost(message, optional, tag = "6")]
-    pub(super) next: Option<Cursor>,
+    pub next: Option<Cursor>,
 }
 
-/// A [`Seen`](crate::info::Seen).
+/// Message of a page, with its state at the home.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct SeenMessage {
+pub struct SeenMessage {
+    /// Position at the home.
     #[prost(uint64, tag = "1")]
-    pub(super) position: u64,
+    pub position: u64,
+    /// The message.
     #[prost(message, required, tag = "2")]
-    pub(super) message: QueueMessage,
+    pub message: QueueMessage,
+    /// True if a consumer holds the message.
     #[prost(bool, tag = "3")]
-    pub(super) is_leased: bool,
+    pub is_leased: bool,
     /// Time until the message is due, if it waits.
     #[prost(uint64, optional, tag = "4")]
-    pub(super) wait_ms: Option<u64>,
+    pub wait_ms: Option<u64>,
 }
 
 /// Answer of a node that is going to send a [`Reply`]. An older version gives none.
 #[derive(Debug)]
-pub(super) struct Begun;
-
-impl Request for Query {
-    const CHANNEL: &'static str = "$cluster/queues/query";
-    type Answer = Begun;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok().filter(|query| query.operation.is_some())
-    }
-}
-
-impl Answer for Begun {
-    fn to_code(&self) -> Option<u8> {
-        Some(1)
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        code.map(|_| Self)
-    }
-}
-
-impl Request for Reply {
-    const CHANNEL: &'static str = "$cluster/queues/reply";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
-    }
-}
+pub struct Begun;

@@ -15,6 +15,7 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
 };
 use primer_mesh::{
+    endpoint::content::Forwarded,
     forwards::Parcel,
     id::NodeId,
     queue::wire::Packet,
@@ -22,7 +23,7 @@ use primer_mesh::{
     routes::Audience,
 };
 
-use super::{Cluster, confirmation::Confirmation, content::Forwarded, state::ReplyTo};
+use super::{Cluster, confirmation::Confirmation, state::ReplyTo};
 
 /// Request of a node to another. Each type has a channel of its own.
 pub trait Request: Sized + 'static {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use primer_mesh::{
+    endpoint::content::{Common, Forwarded},
     frame::Frame,
     limits::{LOST_MS, TURN_MS, UNSTEADY_PATIENCE_MS},
     mesh::{ConnectionId, Value},
@@ -19,14 +20,7 @@ use tokio::{
     time::{sleep, sleep_until, timeout},
 };
 
-use super::{
-    Cluster, PeerStream, Shared,
-    content::{Common, Forwarded},
-    host::Departure,
-    link::LinkTask,
-    outflow::Link,
-    state::Target,
-};
+use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask, outflow::Link, state::Target};
 
 /// Maximum number of attempts to connect to one target at the same time. A new attempt finds a path that has just come
 /// back, while older attempts still wait for their lost packets.

@@ -9,16 +9,14 @@ use std::{
 };
 
 use primer_mesh::{
+    endpoint::content::{Common, Forwarded},
     frame::Frame,
     mesh::{ConnectionId, Value},
     wire::Decoder,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{
-    PeerStream, Shared,
-    content::{Common, Forwarded},
-};
+use super::{PeerStream, Shared};
 
 /// Size of the buffers for reading and writing, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -6,13 +6,10 @@
 
 mod channels;
 mod confirmation;
-pub(crate) mod content;
 mod driver;
 pub(crate) mod host;
 mod link;
 mod outflow;
-mod peer;
-mod redundancy;
 pub(crate) mod saved_rows;
 mod sessions;
 mod state;
@@ -30,11 +27,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::id::Origin;
+use primer_mesh::{endpoint::content::Common, id::Origin};
 use tokio::sync::Notify;
 
 use self::{
-    content::Common,
     host::{Departure, Host},
     state::{State, Todo},
     view::SharedView,
@@ -42,6 +38,10 @@ use self::{
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
+    endpoint::{
+        CopySync, Peer, Redundancy,
+        content::{FEATURE_LEVEL, Forwarded, Member},
+    },
     forwards::Reply,
     id::Stamp,
     last_values,
@@ -60,10 +60,7 @@ pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
     channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
-    content::{FEATURE_LEVEL, Forwarded, Member},
     outflow::LinkShare,
-    peer::Peer,
-    redundancy::{CopySync, Redundancy},
     state::{Arrived, Receivers, ReplyTo},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };

@@ -9,6 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::shares::{PartyId, Shares};
 use primer_mesh::{
+    endpoint::content::{Common, Forwarded},
     frame::Frame,
     limits::{CHUNK_BYTES_MAX, OUTGOING_BYTES_MAX, PARCEL_BYTES},
     link_shares::{Load, Usage},
@@ -16,11 +17,7 @@ use primer_mesh::{
     wire::Encoder,
 };
 
-use super::{
-    Cluster,
-    confirmation::Confirmation,
-    content::{Common, Forwarded},
-};
+use super::{Cluster, confirmation::Confirmation};
 
 type NodeFrame = Frame<Value<Common>, Forwarded>;
 

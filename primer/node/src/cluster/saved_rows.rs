@@ -16,12 +16,12 @@
 //! ```
 
 use primer_mesh::{
+    endpoint::content::{Common, RETAINED, common_key},
     feed::{SavedWriter, Unsaved},
     id::Stamp,
     wire::Content as _,
 };
 
-use super::content::{Common, RETAINED, common_key};
 use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
 
 /// Name of the queue in the store.

@@ -4,17 +4,14 @@ use std::{sync::Arc, task::Waker};
 
 use primer_core::{message::Message, scope::Scope};
 use primer_mesh::{
+    endpoint::content::{Common, Forwarded, Member},
     forwards::Parcel,
     id::NodeId,
     replica::wire::{Addressees, Message as _, Notice},
     routes::{Audience, Interest},
 };
 
-use super::{
-    Cluster,
-    confirmation::Confirmation,
-    content::{Common, Forwarded, Member},
-};
+use super::{Cluster, confirmation::Confirmation};
 
 /// # For faces
 impl Cluster {

@@ -8,6 +8,10 @@ use std::{
 
 use primer_core::{commit::Refused, shares::PartyId};
 use primer_mesh::{
+    endpoint::{
+        Peer,
+        content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
+    },
     forwards::{Parcel, QUOTA_EXCEEDED},
     id::{NodeId, Origin, Stamp},
     limits::LOST_MS,
@@ -18,9 +22,7 @@ use primer_mesh::{
 
 use super::{
     confirmation::Confirmation,
-    content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
     outflow::{Link, LinkShare, Outflow, Sending},
-    peer::Peer,
 };
 use crate::clock::Clock;
 

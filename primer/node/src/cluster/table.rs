@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use primer_mesh::{
+    endpoint::content::{Common, Forwarded, SESSION, common_key, read_common_key},
     id::Stamp,
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     replica::claim,
@@ -17,7 +18,6 @@ use primer_mesh::{
 use super::{
     Cluster,
     confirmation::Confirmation,
-    content::{Common, Forwarded, SESSION, common_key, read_common_key},
     saved_rows::{SavedRow, SavedRows},
     state::retained_key,
 };

@@ -7,11 +7,10 @@ use std::sync::{
 
 use parking_lot::RwLock;
 use primer_mesh::{
+    endpoint::Peer,
     membership::{Membership, Observation, ObservedMember},
     replica::Candidate,
 };
-
-use super::peer::Peer;
 
 /// Latest view of the cluster. Readers take no other lock, so they may hold any.
 #[derive(Debug)]

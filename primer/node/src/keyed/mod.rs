@@ -10,10 +10,11 @@ pub(crate) mod row;
 use std::{ops::Bound, sync::Arc};
 
 use parking_lot::Mutex;
+use primer_mesh::endpoint::content::KEYED;
 
 use self::{content::Content, row::KeyedRow};
 use crate::{
-    cluster::{Cluster, Stamp, content::KEYED},
+    cluster::{Cluster, Stamp},
     journal::{Draft, StoredMessage},
     node::{Backend, Node},
     table::TABLE_KEY_BYTES_MAX,

@@ -14,7 +14,10 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::{address::Address, commit::Refused, message::Parts};
-use primer_mesh::log::wire::{Append, Receipt, Submission};
+use primer_mesh::log::{
+    query::Query,
+    wire::{Append, Receipt, Submission},
+};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
@@ -29,7 +32,6 @@ use super::{
     },
     logs::Logs,
     outbox, record,
-    wire::Query,
 };
 use crate::{
     budget::{Budget, Charge},

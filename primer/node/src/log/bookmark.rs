@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use primer_core::address::Start;
+use primer_mesh::log::query::Page;
 
-use super::{error::LogError, logs::Logs, shared_log::SharedLog, wire::Page};
+use super::{error::LogError, logs::Logs, shared_log::SharedLog};
 
 /// Position of a reader, which can be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,6 +21,7 @@ use primer_mesh::log::{
     GROUP,
     dealer::{Dealer, Dealt, Death},
     limits::GROUPS_MAX,
+    query::{Answer, Deal, Page, Pull, Verdict, fault},
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -36,13 +37,11 @@ use super::{
     provisional::{self, ProvisionalGroup},
     record::{self, Record},
     shared_log::{DealerInbox, LogState, SharedLog},
-    wire::{Answer, Deal, Page, Pull, Verdict, fault},
 };
 use crate::{
     budget::Charge,
     clock::millis,
-    queue::timers::STALL,
-    queue::{ConsumeOptions, DeadLetter, record::REASONS},
+    queue::{ConsumeOptions, DeadLetter, record::REASONS, timers::STALL},
     system::{HashState, hash_state, random},
 };
 

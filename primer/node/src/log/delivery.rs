@@ -3,14 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use primer_core::queue::{Attempts, Verdict};
-use primer_mesh::queue::wire::VerdictKind;
+use primer_mesh::{
+    log::query::{self, Deal},
+    queue::wire::VerdictKind,
+};
 use tokio::sync::mpsc;
 
-use super::{
-    logs::Logs,
-    record::Record,
-    wire::{self, Deal},
-};
+use super::{logs::Logs, record::Record};
 use crate::{clock::millis, queue::REASON_BYTES_MAX};
 
 /// Record for a consumer. A delivery that is dropped has failed, and is delivered again. If the delivery is one of a
@@ -36,14 +35,14 @@ pub(crate) struct LogLease {
 }
 
 /// Verdict with a hold on the node's stop. A message without a verdict only wakes the task.
-pub(super) type Unsent = (Option<wire::Verdict>, Arc<()>);
+pub(super) type Unsent = (Option<query::Verdict>, Arc<()>);
 
 /// Sender of verdicts to the task of a consumer.
 #[derive(Debug, Clone)]
 pub(super) struct Verdicts(pub(super) mpsc::Sender<Unsent>, pub(super) Arc<Logs>);
 
 impl Verdicts {
-    pub(super) fn send(&self, verdict: Option<wire::Verdict>) {
+    pub(super) fn send(&self, verdict: Option<query::Verdict>) {
         // If the verdict is lost, the record comes again.
         let _ = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
     }
@@ -96,7 +95,7 @@ impl LogDelivery {
         self.lease.if_dropped = None;
         self.lease
             .verdicts
-            .send(Some(wire::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) }));
+            .send(Some(query::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) }));
     }
 
     /// Extends the lease, which then ends `lease` from now. Has no effect in a log without leases.
@@ -152,7 +151,7 @@ impl LogLease {
         if self.if_dropped.take().is_some() {
             let (kind, time_ms) = VerdictKind::of(verdict);
             let reason = why.map(|why| why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
-            self.verdicts.send(Some(wire::Verdict { reason, ..self.verdict(kind, time_ms) }));
+            self.verdicts.send(Some(query::Verdict { reason, ..self.verdict(kind, time_ms) }));
         }
     }
 
@@ -161,8 +160,8 @@ impl LogLease {
         self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))));
     }
 
-    fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> wire::Verdict {
-        wire::Verdict::new(self.consumer, self.offset, kind, time_ms)
+    fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> query::Verdict {
+        query::Verdict::new(self.consumer, self.offset, kind, time_ms)
     }
 }
 

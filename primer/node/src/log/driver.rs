@@ -9,6 +9,7 @@ use std::{
 use primer_mesh::log::{
     Admitted, Lives, LogNode, Rejection,
     limits::STALL_MS,
+    query::{Answer, Frame, Query, fault},
     wire::{Batch, Layout, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::history::{self, History, MemoryDisk};
@@ -25,7 +26,6 @@ use super::{
     outbox,
     shared_log::SharedLog,
     stored::{Commit, Places, Restored},
-    wire::{Answer, Frame, Query, fault},
 };
 use crate::{
     clock::millis,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use primer_core::address::Start;
+use primer_mesh::log::query::{Answer, Page, Query, Status};
 use tokio::time::sleep;
 
 use super::{
@@ -10,7 +11,6 @@ use super::{
     limits::{BLOCKED_MS, EVICTED_PATIENCE_MS, TICK},
     logs::Logs,
     shared_log::SharedLog,
-    wire::{Answer, Page, Query, Status},
 };
 use crate::clock::millis;
 

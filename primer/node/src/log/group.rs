@@ -17,6 +17,7 @@ use primer_core::{
 use primer_mesh::log::{
     GROUP,
     limits::WINDOW_RECORDS_MAX,
+    query::{Answer, Pull, Query},
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -30,7 +31,6 @@ use super::{
     limits::{BEAT, TICK},
     logs::{Logs, OwnedTask},
     shared_log::SharedLog,
-    wire::{Answer, Pull, Query},
 };
 use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions, system::random};
 

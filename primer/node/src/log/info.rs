@@ -1,7 +1,10 @@
 //! State and figures of logs, for people.
 
 use primer_core::queue::name::DEAD_OF_LOG;
-use primer_mesh::log::wire::{Message, Progress};
+use primer_mesh::log::{
+    query::{GroupStatus, Status},
+    wire::{Message, Progress},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -10,7 +13,6 @@ use super::{
     limits::{DIVERGENCE_ALARM_MS, MOVE_MS},
     outbox,
     shared_log::SharedLog,
-    wire::{GroupStatus, Status},
 };
 use crate::node::{Backend, Node};
 

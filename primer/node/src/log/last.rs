@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
+use primer_mesh::log::query::Page;
+
 use super::{
     error::LogError,
     limits::{LAST_INDEX_BYTES_MAX, LAST_INDEX_ENTRY_BYTES},
     logs::Logs,
     record::{self, Record},
     shared_log::SharedLog,
-    wire::Page,
 };
 use crate::budget::{Budget, Charge};
 

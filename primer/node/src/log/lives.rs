@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 
 use primer_mesh::log::{
     Generations, Lives, Reach, Surroundings,
+    query::Frame,
     wire::{Identity, StoredGenerations},
 };
 
-use super::{logs::Logs, wire::Frame};
+use super::logs::Logs;
 use crate::{cluster::NodeId, node::Node, queue::cluster::replicator::REMOVED, system::random};
 
 /// Begins the next process of the stored life, or a new life.

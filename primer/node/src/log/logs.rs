@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use primer_core::{commit::Refused, message::Parts, trie::Trie};
 use primer_mesh::log::{
     Amendment, Generations, Reach,
+    query::{Answer, Frame, Query},
     wire::{Directory, LogId},
 };
 use tokio::{
@@ -28,7 +29,6 @@ use super::{
     error::LogError,
     limits::{BEAT, RECORD_BYTES_MAX},
     shared_log::SharedLog,
-    wire::{Answer, Frame, Query},
 };
 use crate::{
     budget::Budget,

@@ -31,7 +31,6 @@ mod repair;
 mod shared_log;
 pub(crate) mod stored;
 mod upkeep;
-mod wire;
 
 use std::sync::Arc;
 

@@ -8,6 +8,7 @@ use std::{io, sync::Arc};
 use primer_core::message::Parts;
 use primer_mesh::log::{
     ReplicaWrite, Writes,
+    query::Page,
     wire::{Bytes, Checkpoint, Directory, Entry, Identity, Layout, Mark, Message, Standing, Voter},
 };
 use primer_storage::history::History;
@@ -19,7 +20,6 @@ use super::{
     record::{self, Record},
     shared_log,
     stored::{FoundBatches, Places},
-    wire::Page,
 };
 use crate::{
     journal::{Disk, Draft, Store, StoreState},
@@ -202,7 +202,7 @@ impl LogImport {
         let Some(((history, _), layout)) = last.filter(|_| is_due || self.rows.1 >= MOVE_BYTES) else { return Ok(()) };
         let file_bytes = (LogDefinition::of(layout).bytes_max / RETENTION_STEPS).min(FILE_BYTES_MAX);
         let pages = Page::gather(std::mem::take(&mut self.rows).0.into_iter(), BLOCK_BYTES.min(file_bytes as usize));
-        history.append(&pages.map(|page| page.to_block()).collect::<Vec<_>>(), file_bytes)
+        history.append(&pages.map(|page| shared_log::block_of(&page)).collect::<Vec<_>>(), file_bytes)
     }
 
     /// Returns the drafts that add the logs to the new store.

@@ -19,6 +19,7 @@ use std::{
 use primer_core::queue::Position;
 use primer_mesh::log::{
     Replica,
+    query::{ProvisionalOnly, ProvisionalPlace},
     wire::{Append, Batch, Bytes, Mark, Message, Progress},
 };
 
@@ -27,7 +28,6 @@ use super::{
     logs::Logs,
     outbox, record,
     shared_log::{self, DealerInbox, SharedLog},
-    wire::{ProvisionalOnly, ProvisionalPlace},
 };
 use crate::{
     queue::{Queue, shared_queue::SharedQueue},

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use primer_mesh::log::{
     Reach,
+    query::{Answer, Frame, Query, Status, fault},
     wire::{Bytes, Entry, Life, Message as _, Packet, Put},
 };
 use tokio::{
@@ -17,7 +18,6 @@ use super::{
     limits::{ANSWER_PATIENCE, BEAT, PATIENCE, RETRY, TICK},
     logs::{Input, Logs},
     shared_log::SharedLog,
-    wire::{Answer, Frame, Query, Status, fault},
 };
 use crate::{
     clock::millis,

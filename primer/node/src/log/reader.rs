@@ -8,7 +8,7 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::address::Start;
-use primer_mesh::log::wire::Bytes;
+use primer_mesh::log::{query::Page, wire::Bytes};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -24,7 +24,6 @@ use super::{
     provisional::{self, SeenRecords},
     record::{self, Record},
     shared_log::{Divergence, SharedLog},
-    wire::Page,
 };
 use crate::{
     budget::{Budget, Charge},

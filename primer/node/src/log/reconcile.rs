@@ -9,7 +9,10 @@
 
 use std::sync::Arc;
 
-use primer_mesh::log::wire::{Append, Life, Submission};
+use primer_mesh::log::{
+    query::{Page, Query, Status},
+    wire::{Append, Life, Submission},
+};
 use tokio::{sync::oneshot, time::sleep};
 
 use super::{
@@ -18,7 +21,6 @@ use super::{
     record,
     shared_log::{self, Divergence, SharedLog},
     upkeep,
-    wire::{Page, Query, Status},
 };
 
 /// One attempt to compare the records of this node with those of a replica.

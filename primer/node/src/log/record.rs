@@ -9,9 +9,12 @@ use primer_core::{
     properties::Properties,
     queue::name,
 };
-use primer_mesh::log::wire::{Bytes, Message as _, Submission};
+use primer_mesh::log::{
+    query::Content,
+    wire::{Bytes, Message as _, Submission},
+};
 
-use super::{limits::NAME_BYTES_MAX, provisional, wire::Content};
+use super::{limits::NAME_BYTES_MAX, provisional};
 use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
 
 /// Record of a log.

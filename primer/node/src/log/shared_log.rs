@@ -9,9 +9,13 @@ use std::{
 use parking_lot::Mutex;
 use primer_mesh::log::{
     GAP, GROUP, Replica, TRIM,
+    query::{Answer, GroupStatus, Page, Pull, Span, Status},
     wire::{Batch, Bytes, Layout, LogId, Mark, Message},
 };
-use primer_storage::{Intervals, history::History};
+use primer_storage::{
+    Intervals,
+    history::{Block, History},
+};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
@@ -19,7 +23,6 @@ use super::{
     last::LastIndexes,
     limits::{BLOCK_BYTES, OVERTAKE_MS, RECORD_OVERHEAD_BYTES},
     provisional::Provisional,
-    wire::{Answer, GroupStatus, Page, Pull, Span, Status},
 };
 
 #[derive(Debug)]
@@ -327,4 +330,11 @@ impl SharedLog {
         state.file_bytes = history.bytes();
         state.damaged = history.damaged();
     }
+}
+
+/// Returns a page in the form in which the files take it.
+pub(super) fn block_of(page: &Page) -> Block {
+    let first_unix_ms = page.unix_ms.first().copied().unwrap_or(0);
+    let last_unix_ms = page.unix_ms.last().copied().unwrap_or(0);
+    Block { offsets: page.first..page.end(), first_unix_ms, last_unix_ms, body: page.encode_to_vec() }
 }

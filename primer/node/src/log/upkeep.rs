@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use primer_mesh::log::{
     TRIM,
+    query::Page,
     wire::{Bytes, Entry, Layout, LogId, Message},
 };
 use tokio::time::timeout;
@@ -18,7 +19,6 @@ use super::{
     logs::{Input, Logs, OwnedTask},
     outbox, reconcile, repair,
     shared_log::{self, SharedLog},
-    wire::Page,
 };
 use crate::{budget::Charge, clock::millis, node::Node, system::random};
 
@@ -162,7 +162,7 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<(u64, u64
         let before = files.bytes();
         let new = rows.into_iter().filter(|row| row.0 >= first && !held.contains(row.0));
         let blocks: Vec<_> =
-            Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| page.to_block()).collect();
+            Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| shared_log::block_of(&page)).collect();
         files.append(&blocks, file_bytes).map(|()| files.bytes() - before)
     });
     written

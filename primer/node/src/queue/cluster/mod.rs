@@ -10,7 +10,6 @@ mod figures;
 mod outbox;
 mod proxies;
 mod queries;
-mod query_wire;
 pub(crate) mod replicated;
 pub(crate) mod replicator;
 mod stopping;

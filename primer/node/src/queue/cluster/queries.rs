@@ -7,22 +7,20 @@ use std::{
 };
 
 use primer_core::queue::{Position, Standing};
-use primer_mesh::limits::WINDOW_BYTES_MAX;
+use primer_mesh::{
+    limits::WINDOW_BYTES_MAX,
+    queue::query::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+};
 use prost::Message as _;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
-use super::{
-    copies,
-    query_wire::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
-    replicated::Replicated,
-    replicator::Replicator,
-};
+use super::{copies, replicated::Replicated, replicator::Replicator};
 use crate::{
     clock::{time_of, unix_ms_of},
-    cluster::{Cluster, NodeId, Responder},
+    cluster::{Answer, Cluster, NodeId, Request, Responder},
     inner::Inner,
     limits::QUERY_PATIENCE,
     node::Node,
@@ -42,6 +40,42 @@ struct Asked<'r> {
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
         self.replicator.askers.lock().remove(&self.number);
+    }
+}
+
+impl Request for Query {
+    const CHANNEL: &'static str = "$cluster/queues/query";
+    type Answer = Begun;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok().filter(|query| query.operation.is_some())
+    }
+}
+
+impl Answer for Begun {
+    fn to_code(&self) -> Option<u8> {
+        Some(1)
+    }
+
+    fn from_code(code: Option<u8>) -> Option<Self> {
+        code.map(|_| Self)
+    }
+}
+
+impl Request for Reply {
+    const CHANNEL: &'static str = "$cluster/queues/reply";
+    type Answer = ();
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok()
     }
 }
 
@@ -78,7 +112,7 @@ impl Queue {
     pub(in crate::queue) async fn browse_at_home(&self, browse: &Browse) -> AtHome<Page> {
         self.ask_home(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
             let now_ms = self.node.inner.clock.now_ms();
-            let messages = messages.iter().filter_map(|one| one.to_seen(now_ms)).collect();
+            let messages = messages.iter().filter_map(|one| decode_seen(now_ms, one)).collect();
             Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable) }
         })
     }
@@ -179,7 +213,7 @@ impl Queue {
                 reply.next = Some(browse.from.resumed_at(seen.envelope.position()).into());
                 break;
             }
-            let one = SeenMessage::new(&self.node.inner, &seen);
+            let one = encode_seen(&self.node.inner, &seen);
             bytes += one.encoded_len();
             reply.messages.push(one);
         }
@@ -187,26 +221,24 @@ impl Queue {
     }
 }
 
-impl SeenMessage {
-    fn new(inner: &Inner, Seen { envelope, standing }: &Seen) -> Self {
-        let now_ms = inner.clock.now_ms();
-        Self {
-            position: envelope.position().0,
-            message: copies::encode(inner, now_ms, envelope.item(), None),
-            is_leased: *standing == Standing::Leased,
-            wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
-        }
+fn encode_seen(inner: &Inner, Seen { envelope, standing }: &Seen) -> SeenMessage {
+    let now_ms = inner.clock.now_ms();
+    SeenMessage {
+        position: envelope.position().0,
+        message: copies::encode(inner, now_ms, envelope.item(), None),
+        is_leased: *standing == Standing::Leased,
+        wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
     }
+}
 
-    fn to_seen(&self, now_ms: u64) -> Option<Seen> {
-        let (item, _) = copies::decode(now_ms, &self.message)?;
-        let standing = match self.wait_ms {
-            Some(wait_ms) => Standing::Waiting(now_ms.saturating_add(wait_ms)),
-            None if self.is_leased => Standing::Leased,
-            None => Standing::Ready,
-        };
-        Some(Seen { envelope: Envelope::new(Arc::new(item), Position(self.position)), standing })
-    }
+fn decode_seen(now_ms: u64, seen: &SeenMessage) -> Option<Seen> {
+    let (item, _) = copies::decode(now_ms, &seen.message)?;
+    let standing = match seen.wait_ms {
+        Some(wait_ms) => Standing::Waiting(now_ms.saturating_add(wait_ms)),
+        None if seen.is_leased => Standing::Leased,
+        None => Standing::Ready,
+    };
+    Some(Seen { envelope: Envelope::new(Arc::new(item), Position(seen.position)), standing })
 }
 
 impl From<&Browse> for BrowseQuery {

@@ -9,10 +9,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::queue::wire::Packet;
+use primer_mesh::queue::{query::Reply, wire::Packet};
 use tokio::sync::{Notify, oneshot};
 
-use super::query_wire::Reply;
 use crate::cluster::{Confirmation, Redundancy, Responder};
 
 /// Shared table with the last summary of each deleted queue.
