@@ -270,3 +270,16 @@ pub const DISK_STALL_MS: u64 = 3_000;
 /// Number of settled lists of orphans that a session remembers. A node that reports an older list causes PUBRELs for
 /// identifiers that the client does not hold, which the client answers without any effect.
 pub const SETTLED_ORPHANS_MAX: usize = 8;
+
+/// Maximum number of attempts to connect to one target at the same time. A new attempt finds a path that has just come
+/// back, while older attempts still wait for their lost packets.
+pub const DIALS_MAX: usize = 4;
+
+/// Maximum number of addresses that a node finds by itself.
+pub const ADDRESSES_MAX: usize = 8;
+
+/// Time for which the copy of a node counts as running after its last hello, in milliseconds.
+pub const COPY_SHOWN_MS: u64 = 10_000;
+
+/// Time in which a node that has connected finds its direct paths to all others, in milliseconds.
+pub const SETTLED_MS: u64 = 5_000;

@@ -19,7 +19,7 @@
 use std::sync::{Arc, Weak};
 
 use primer::{
-    cluster::{Cluster, NodeId, Peer, Presence, SILENT_MS, Skew},
+    cluster::{Cluster, NodeId, Peer, Presence, Skew, blocked_pairs},
     face::{Carrying, Commands, Fields},
     tls,
 };
@@ -238,25 +238,9 @@ fn status(hub: &Hub, cluster: &Cluster) -> Value {
     };
     let nodes = peers.iter().map(node).collect::<Vec<_>>();
     let (voters, are_known) = hub.plane.node.backend().voters();
-    json!({"nodes": nodes, "blocked": blocked(&peers), "voters": voters, "are_voters_known": are_known})
-}
-
-/// Returns the pairs of connected nodes of which the first does not reach the second directly. Nodes that have just
-/// connected, or are just stopping, are left out.
-fn blocked(peers: &[Peer]) -> Vec<Value> {
-    const SETTLED_MS: u64 = 5_000;
-    let is_settled = |peer: &&Peer| {
-        peer.link.as_ref().is_none_or(|link| link.steady_ms >= SETTLED_MS && link.heard_ms_ago < SILENT_MS)
-    };
-    let steady: Vec<&Peer> = peers.iter().filter(is_settled).collect();
-    let reaches = |from: &Peer, to: &Peer| match (&from.link, &to.link) {
-        (Some(link), _) => !link.misses.contains(&to.id),
-        (None, Some(link)) => link.through.is_none(),
-        (None, None) => true,
-    };
-    let pairs = steady.iter().flat_map(|from| steady.iter().map(move |to| (*from, *to)));
-    let blocked = pairs.filter(|(from, to)| from.id != to.id && !reaches(from, to));
-    blocked.map(|(from, to)| json!({"from": name_of(from), "to": name_of(to)})).collect()
+    let pair = |(from, to)| json!({"from": name_of(from), "to": name_of(to)});
+    let blocked: Vec<Value> = blocked_pairs(&peers).into_iter().map(pair).collect();
+    json!({"nodes": nodes, "blocked": blocked, "voters": voters, "are_voters_known": are_known})
 }
 
 fn find(cluster: &Cluster, name: &str) -> Result<Peer, String> {

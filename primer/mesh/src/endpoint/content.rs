@@ -118,6 +118,15 @@ pub enum Common {
     Unknown(Box<[u8]>),
 }
 
+impl Common {
+    pub(super) fn as_member(&self) -> Option<&Member> {
+        match self {
+            Self::Member(member) => Some(member),
+            _ => None,
+        }
+    }
+}
+
 impl RowValue for Common {
     fn bytes(&self) -> usize {
         match self {
@@ -195,6 +204,18 @@ pub const SESSION: u8 = b's';
 const MEMBER: u8 = b'm';
 /// First byte of an encoded retained message, and of its key.
 pub const RETAINED: u8 = b't';
+
+/// Returns the key of the retained message of a topic.
+#[must_use]
+pub fn retained_key(topic: &str) -> Vec<u8> {
+    [&[RETAINED], topic.as_bytes()].concat()
+}
+
+/// Returns the key of a row about a session.
+#[must_use]
+pub fn session_key(key: &str) -> Vec<u8> {
+    [&[SESSION], key.as_bytes()].concat()
+}
 
 impl Content for Common {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {

@@ -3,7 +3,10 @@
 use super::content::Member;
 use crate::{
     id::NodeId,
+    limits::{SETTLED_MS, SILENT_MS},
+    membership::ObservedMember,
     mesh::{PeerInfo, Presence},
+    replica::Candidate,
 };
 
 /// A node of the cluster, as this node sees it.
@@ -33,4 +36,50 @@ impl Peer {
     pub fn is_steady(&self) -> bool {
         self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
     }
+
+    pub(super) fn into_observed(self) -> ObservedMember {
+        let is_steady = self.is_steady();
+        let Self { id, term, member, link, .. } = self;
+        let is_slow = link.as_ref().is_some_and(|link| link.is_slow);
+        let candidate = Candidate {
+            node: id,
+            term,
+            steady_since_ms: link.as_ref().map_or(0, |link| link.steady_since_ms),
+            zone: member.zone,
+            is_draining: member.is_draining,
+            is_full: member.is_full,
+            is_unwritable: member.is_unwritable,
+            is_unsteady: link.is_some_and(|link| link.is_unsteady),
+            is_program: member.is_program,
+        };
+        ObservedMember {
+            name: member.name,
+            candidate,
+            is_steady,
+            is_slow,
+            is_witness: member.is_witness,
+            has_queues: member.level >= 1,
+            expects_all_copies: member.level < 3,
+            takes_bundles: member.level >= 4,
+            has_users: member.has_users,
+            logs: member.logs,
+        }
+    }
+}
+
+/// Returns the pairs of connected nodes of which the first does not reach the second directly. Nodes that have just
+/// connected, or are just stopping, are left out.
+#[must_use]
+pub fn blocked_pairs(peers: &[Peer]) -> Vec<(&Peer, &Peer)> {
+    let is_settled = |peer: &&Peer| {
+        peer.link.as_ref().is_none_or(|link| link.steady_ms >= SETTLED_MS && link.heard_ms_ago < SILENT_MS)
+    };
+    let settled = || peers.iter().filter(is_settled);
+    let reaches = |from: &Peer, to: &Peer| match (&from.link, &to.link) {
+        (Some(link), _) => !link.misses.contains(&to.id),
+        (None, Some(link)) => link.through.is_none(),
+        (None, None) => true,
+    };
+    let pairs = settled().flat_map(|from| settled().map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from.id != to.id && !reaches(from, to)).collect()
 }

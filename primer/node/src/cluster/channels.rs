@@ -23,7 +23,7 @@ use primer_mesh::{
     routes::Audience,
 };
 
-use super::{Cluster, confirmation::Confirmation, state::ReplyTo};
+use super::{Cluster, ReplyTo, confirmation::Confirmation};
 
 /// Request of a node to another. Each type has a channel of its own.
 pub trait Request: Sized + 'static {
@@ -144,7 +144,7 @@ impl Cluster {
     /// request may still arrive later.
     pub fn send<R: Request<Answer = ()>>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
         let parcel = Encoded::new(request).parcel();
-        self.0.act_now(|state, now_ms| state.send_to(now_ms, node, parcel))
+        self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
     /// Sends a request, and returns the answer; `None` if the node is silent, or does not know the channel.
@@ -161,21 +161,21 @@ impl Cluster {
     /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.
     pub fn tell_all<R: Request<Answer = ()>>(&self, request: &R) {
         let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
-        self.0.act_now(|state, _| state.mesh.tell_all(bytes, &content));
+        self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
     }
 
     /// Sends a request. Returns `None` if the request was not sent, and never arrives.
     pub(crate) fn try_send<R: Request>(&self, node: NodeId, request: &Encoded<R>) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|state, _| state.try_send_to(node, request.parcel()))
+        self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request.parcel()))
     }
 
     /// Sends the reply to a call, which waits in memory while the caller's node does not answer. Returns false if the
     /// reply was not sent, and never arrives.
     pub(crate) fn send_reply(&self, node: NodeId, reply: &Message) -> bool {
-        self.0.act_now(|state, _| {
+        self.0.act_now(|endpoint, _| {
             // A waiting reply must leave the reserve to the notices that follow the end of a cut.
             let at_once = Parcel { may_use_reserve: true, ..own_parcel(reply) };
-            state.mesh.send_to(node, at_once).is_some() || state.mesh.send_or_keep(node, own_parcel(reply))
+            endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, own_parcel(reply))
         })
     }
 }

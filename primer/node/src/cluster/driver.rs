@@ -4,15 +4,12 @@ use std::{
     future::Future,
     io,
     sync::{Arc, atomic::Ordering},
-    task::Waker,
     time::Duration,
 };
 
 use primer_mesh::{
-    endpoint::content::{Common, Forwarded},
-    frame::Frame,
-    limits::{LOST_MS, TURN_MS, UNSTEADY_PATIENCE_MS},
-    mesh::{ConnectionId, Value},
+    endpoint::{NodeFrame, Target},
+    limits::{LOST_MS, TURN_MS},
     wire::Encoder,
 };
 use tokio::{
@@ -20,11 +17,7 @@ use tokio::{
     time::{sleep, sleep_until, timeout},
 };
 
-use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask, outflow::Link, state::Target};
-
-/// Maximum number of attempts to connect to one target at the same time. A new attempt finds a path that has just come
-/// back, while older attempts still wait for their lost packets.
-const DIALS_MAX: usize = 4;
+use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask};
 
 /// Time for one attempt to connect to one address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,14 +58,14 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 pub(super) fn look_around(shared: &Arc<Shared>) {
     shared.host.keep_members(&Cluster(Arc::clone(shared)));
     // A node that was removed by force is still connected, and has announced itself again.
-    let mut removed: Vec<_> = shared.state.lock().mesh.peers().map(|(node, _)| node).collect();
+    let mut removed: Vec<_> = shared.endpoint.lock().mesh.peers().map(|(node, _)| node).collect();
     removed.retain(|node| shared.host.departure(*node) == Some(Departure::Removed));
     let clock = &shared.clock;
-    shared.act_now(|state, now_ms| {
-        removed.into_iter().for_each(|node| state.mesh.forget(now_ms, node));
-        state.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
-        state.compare_clocks(now_ms, clock);
-        state.tell_troubles(now_ms);
+    shared.act_now(|endpoint, now_ms| {
+        removed.into_iter().for_each(|node| endpoint.mesh.forget(now_ms, node));
+        endpoint.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
+        shared.compare_clocks(endpoint, now_ms);
+        endpoint.check_links(now_ms);
     });
 }
 
@@ -81,7 +74,7 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
 async fn follow_wall_clock(shared: &Arc<Shared>) {
     loop {
         sleep(Duration::from_millis(TURN_MS)).await;
-        shared.act_now(|state, now_ms| state.mesh.advance_alone(now_ms, shared.clock.cluster_ms_by_wall_clock()));
+        shared.act_now(|endpoint, now_ms| endpoint.mesh.advance_alone(now_ms, shared.clock.cluster_ms_by_wall_clock()));
     }
 }
 
@@ -89,14 +82,11 @@ async fn keep_time(shared: Arc<Shared>) {
     loop {
         let has_slept = shared.view.update(|membership| membership.handle_turn(shared.clock.now_ms()));
         look_around(&shared);
-        let (next_ms, replaced, wakers) = shared.act_now(|state, now_ms| {
-            state.mesh.handle_turn(now_ms);
-            let tick_ms = state.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
-            (state.mesh.next_deadline_ms().min(tick_ms), state.forget_predecessors(now_ms), state.end_long_waits())
-        });
-        wakers.into_iter().for_each(Waker::wake);
+        let (next_ms, replaced) =
+            shared.act_now(|endpoint, now_ms| (endpoint.handle_turn(now_ms), endpoint.forget_predecessors(now_ms)));
+        shared.act_now(|endpoint, _| endpoint.end_long_waits());
         // The end of a backlog, and trust in an unsteady node, come with time alone.
-        let has_new_view = shared.observe(&shared.state.lock());
+        let has_new_view = shared.observe(&shared.endpoint.lock());
         if has_slept || has_new_view {
             shared.host.change_nodes();
         }
@@ -119,21 +109,7 @@ async fn accept(shared: Arc<Shared>) {
 
 /// Opens a connection to a node or to a configured address, unless several attempts are on their way.
 pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
-    let addresses = {
-        let mut state = shared.state.lock();
-        let attempts = state.dialling.entry(target).or_insert(0);
-        if *attempts >= DIALS_MAX {
-            return;
-        }
-        *attempts += 1;
-        match target {
-            Target::Seed(seed) => shared.seeds.get(seed).cloned().into_iter().collect(),
-            Target::Node(node) => match state.mesh.member(node) {
-                Some(Common::Member(member)) => member.addresses.clone(),
-                _ => Vec::new(),
-            },
-        }
-    };
+    let Some(addresses) = shared.endpoint.lock().begin_dial(target, &shared.seeds) else { return };
     let own = Arc::clone(shared);
     spawn(shared, async move {
         let shared = own;
@@ -145,9 +121,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
                 None
             }
         };
-        if let Some(attempts) = shared.state.lock().dialling.get_mut(&target) {
-            *attempts -= 1;
-        }
+        shared.endpoint.lock().end_dial(target);
         if let Some(peer) = peer {
             begin(&shared, peer, Some(target));
         }
@@ -170,35 +144,28 @@ async fn try_addresses(shared: &Shared, addresses: &[String]) -> Result<PeerStre
 
 /// Logs an error of a connection that is opened again every second, once. Nodes that start at the same time do not find
 /// each other at once, so that errors of the first seconds are not logged.
-fn tell(shared: &Shared, error: &str) {
+fn tell(shared: &Arc<Shared>, error: &str) {
     let is_early = shared.clock.now_ms() < shared.started_ms + LOST_MS;
-    if !is_early && shared.state.lock().told.insert(error.to_owned()) {
-        tracing::warn!("{error}. This node tries again every second");
+    if !is_early {
+        shared.act_now(|endpoint, _| endpoint.warn_once(format!("{error}. This node tries again every second")));
     }
 }
 
 /// Starts the task of a new connection. `dialled` is the target if this node has opened the connection.
 fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
-    let seed = match dialled {
-        Some(Target::Seed(seed)) => Some(seed),
-        _ => None,
-    };
     match shared.host.departure(peer.node) {
         Some(Departure::Removed) => return turn_away(shared, peer),
         Some(Departure::Replaced) => shared.host.set_departure(peer.node, None),
         None => {}
     }
-    let id = shared.act_now(|state, now_ms| {
+    let id = shared.act_now(|endpoint, now_ms| {
         if shared.has_ended.load(Ordering::Acquire) {
             return None;
         }
-        state.next_link += 1;
-        let id = ConnectionId(state.next_link);
-        state.outflow.links.insert(id, Link::to(peer.address.clone()));
-        state.learn_address(now_ms, &peer.reached_at);
-        state.mesh.handle_handshake(now_ms, peer.node);
-        state.mesh.handle_opened(now_ms, id, dialled.is_some(), seed);
-        Some(id)
+        if let Some(address) = &peer.reached_at {
+            endpoint.learn_address(now_ms, address);
+        }
+        Some(endpoint.handle_opened(now_ms, peer.node, peer.address.clone(), dialled))
     });
     let Some(id) = id else { return };
     let own = Arc::clone(shared);
@@ -209,27 +176,22 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
         let why = LinkTask::new(Arc::clone(&shared), id, peer).await;
         match why.kind() {
             io::ErrorKind::InvalidData => {
-                let name = shared.state.lock().name_of(node);
+                let name = shared.endpoint.lock().name_of(node);
                 tell(&shared, &format!("Cannot talk to {name}: {why}"));
             }
             _ => tracing::debug!("The connection to {address} has ended: {why}"),
         }
-        shared.act_now(|state, _| {
-            if state.outflow.links.remove(&id).is_some() {
-                state.mesh.handle_closed(id);
-            }
-        });
+        shared.act_now(|endpoint, _| endpoint.handle_closed(id));
     });
 }
 
 /// Tells a node that an operator has removed it. Nothing that the node sends is used.
 fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
-    if shared.state.lock().told.insert(node.to_string()) {
-        tracing::warn!("Refused the removed node {node}: `primer cluster forget --undo {node}` lets it in again");
-    }
+    let warning = format!("Refused the removed node {node}: `primer cluster forget --undo {node}` lets it in again");
+    shared.act_now(|endpoint, _| endpoint.warn_once(warning));
     let mut encoder = Encoder::default();
     let mut bytes = Vec::new();
-    encoder.push(0, &Frame::<Value<Common>, Forwarded>::Removed);
+    encoder.push(0, &NodeFrame::Removed);
     encoder.take(&mut bytes, usize::MAX);
     spawn(shared, async move {
         let told = async {

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use primer_mesh::id::NodeId;
 
-use super::{Cluster, state::Arrived};
+use super::{Arrived, Cluster};
 
 /// Node that takes over messages and values of other nodes. All functions may be called by several threads.
 pub(crate) trait Host: Debug + Send + Sync {

@@ -9,14 +9,13 @@ use std::{
 };
 
 use primer_mesh::{
-    endpoint::content::{Common, Forwarded},
-    frame::Frame,
-    mesh::{ConnectionId, Value},
+    endpoint::{BadFrames, NodeFrame},
+    mesh::ConnectionId,
     wire::Decoder,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{PeerStream, Shared};
+use super::{PeerStream, Shared, pass_signals};
 
 /// Size of the buffers for reading and writing, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -63,22 +62,16 @@ impl LinkTask {
 
     /// Takes the next bytes of the link, and wakes the users who have waited for that. Resumes waiting messages.
     fn take_output(&mut self, cx: &Context<'_>) -> io::Result<()> {
-        let mut guard = self.cluster.state.lock();
-        let state = &mut *guard;
+        let mut endpoint = self.cluster.endpoint.lock();
         let now_ms = self.cluster.clock.now_ms();
-        let Some(link) = state.outflow.take(now_ms, self.id, &mut self.output, BUFFER_BYTES) else {
-            return Err(io::Error::other("the connection is not used any more"));
-        };
-        if self.output.is_empty() {
-            link.waker = Some(cx.waker().clone());
-        }
-        let must_resume = std::mem::take(&mut link.must_resume);
+        let taken = endpoint.poll_transmit(now_ms, self.id, &mut self.output, BUFFER_BYTES, cx.waker());
+        let must_resume = taken.ok_or_else(|| io::Error::other("the connection is not used any more"))?;
         let mut wakers = Vec::new();
-        state.outflow.update(&state.mesh, &mut wakers);
-        drop(guard);
+        pass_signals(&mut endpoint, &mut wakers);
+        drop(endpoint);
         wakers.into_iter().for_each(Waker::wake);
         if must_resume {
-            self.cluster.act_now(|state, now_ms| state.mesh.resume(now_ms, self.id));
+            self.cluster.act_now(|endpoint, now_ms| endpoint.mesh.resume(now_ms, self.id));
         }
         Ok(())
     }
@@ -99,22 +92,14 @@ impl LinkTask {
         Poll::Ready(Ok(()))
     }
 
-    fn handle(&self, len: usize, frames: Vec<Frame<Value<Common>, Forwarded>>) -> io::Result<()> {
-        let is_foreign =
-            |frame: &Frame<_, _>| matches!(frame, Frame::Hello { origin, .. } if origin.node != self.peer.node);
-        if frames.iter().any(is_foreign) {
-            return Err(io::Error::other("the other node uses the identifier of a third one"));
-        }
-        if frames.iter().any(|frame| matches!(frame, Frame::Removed)) {
-            self.cluster.is_removed.set(true);
-            return Err(io::Error::other("this node was removed from the cluster"));
-        }
-        self.cluster.act_now(|state, now_ms| {
-            state.mesh.handle_bytes(now_ms, self.id, len);
-            for frame in frames {
-                state.mesh.handle_frame(now_ms, self.id, frame);
+    fn handle(&self, len: usize, frames: Vec<NodeFrame>) -> io::Result<()> {
+        if let Err(why) = BadFrames::check(self.peer.node, &frames) {
+            if why == BadFrames::Removed {
+                self.cluster.is_removed.set(true);
             }
-        });
+            return Err(io::Error::other(why));
+        }
+        self.cluster.act_now(|endpoint, now_ms| endpoint.handle_frames(now_ms, self.id, len, frames));
         Ok(())
     }
 }

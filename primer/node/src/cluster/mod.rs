@@ -1,18 +1,17 @@
 //! Cluster of nodes: each message reaches the subscribers at all nodes.
 //!
 //! `primer-mesh` decides what is sent to whom. This module carries it out: `link` moves the bytes of one connection,
-//! `driver` opens connections and keeps the time, `state` is shared by both and by the publishers. The connections come
-//! from a [`Transport`].
+//! and `driver` opens connections and keeps the time. Both, and the publishers, share one [`Endpoint`]. The connections
+//! come from a [`Transport`].
 
 mod channels;
 mod confirmation;
 mod driver;
 pub(crate) mod host;
 mod link;
-mod outflow;
 pub(crate) mod saved_rows;
 mod sessions;
-mod state;
+mod shares;
 mod table;
 mod transport;
 mod view;
@@ -27,19 +26,21 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::{endpoint::content::Common, id::Origin};
+use primer_mesh::{
+    endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
+    id::Origin,
+};
 use tokio::sync::Notify;
 
 use self::{
     host::{Departure, Host},
-    state::{State, Todo},
     view::SharedView,
 };
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
     endpoint::{
-        CopySync, Peer, Redundancy,
+        Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
         content::{FEATURE_LEVEL, Forwarded, Member},
     },
     forwards::Reply,
@@ -60,10 +61,14 @@ pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
     channels::{Answer, Channels, Request, Responder},
     confirmation::Confirmation,
-    outflow::LinkShare,
-    state::{Arrived, Receivers, ReplyTo},
+    shares::LinkShare,
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
+
+/// Nodes that get a message.
+pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;
+
+type NodeEndpoint = Endpoint<Arc<Confirmation>>;
 
 /// Table with the part of a node in its cluster that outlives the process. The entry `term` has the number of the last
 /// start (u64, little-endian). The transport adds the node's private key, and a broker its invitation.
@@ -110,11 +115,11 @@ struct Shared {
     base_ms: u64,
     /// Start of the node in the cluster, by the clock.
     started_ms: u64,
-    state: Mutex<State>,
+    endpoint: Mutex<NodeEndpoint>,
     view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
-    /// Copy of [`Outflow::added_bytes`](outflow::Outflow::added_bytes). Read without the lock.
+    /// Copy of [`Endpoint::busy_bytes`]. Read without the lock.
     busy_bytes: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
@@ -133,7 +138,7 @@ struct Change<'s> {
 
 impl Drop for Change<'_> {
     fn drop(&mut self) {
-        self.shared.act_now(|state, _| state.changed(self.number));
+        self.shared.act_now(|endpoint, _| endpoint.end_change(self.number));
     }
 }
 
@@ -156,17 +161,17 @@ impl Cluster {
 
     /// Adds a member from the store.
     pub(crate) fn remember(&self, node: NodeId, member: Member) {
-        self.0.act_now(|state, now_ms| state.mesh.remember(now_ms, node, Common::Member(Box::new(member))));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.remember(now_ms, node, Common::Member(Box::new(member))));
     }
 
     /// Removes a member from the store that has left while this node was off.
     pub(crate) fn drop_remembered(&self, node: NodeId) {
-        self.0.act_now(|state, _| state.mesh.drop_remembered(node));
+        self.0.act_now(|endpoint, _| endpoint.mesh.drop_remembered(node));
     }
 
     /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
-        self.0.state.lock().mesh.end_restoring(self.0.now_ms());
+        self.0.endpoint.lock().mesh.end_restoring(self.0.now_ms());
         driver::run(&self.0, is_numbered);
     }
 
@@ -175,7 +180,11 @@ impl Cluster {
         self.0.has_ended.store(true, Ordering::Release);
         self.0.view.update(Membership::end);
         self.0.ended.notify_waiters();
-        let held_up = self.0.state.lock().outflow.release();
+        let mut endpoint = self.0.endpoint.lock();
+        let mut held_up = Vec::new();
+        endpoint.release_users();
+        pass_signals(&mut endpoint, &mut held_up);
+        drop(endpoint);
         held_up.into_iter().for_each(Waker::wake);
         self.0.became_ready.notify_waiters();
     }
@@ -201,31 +210,29 @@ impl Cluster {
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        let party = share.map(LinkShare::party).unwrap_or_default();
-        self.0.act_for(share, wakers, |state, _| messages.iter().map(|one| state.publish(one, reach, party)).collect())
+        let party = share.map(|share| share.party).unwrap_or_default();
+        self.0.act_for(share, wakers, |endpoint, _| {
+            messages.iter().map(|one| endpoint.publish(one, reach, party)).collect()
+        })
     }
 
     /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the
     /// topic.
     #[must_use]
     pub fn has_members(&self, group: &str, topic: &str) -> bool {
-        self.0.state.lock().mesh.has_members(group, topic)
+        self.0.endpoint.lock().mesh.has_members(group, topic)
     }
 
     /// Returns true if other nodes have subscribers for a topic, beside replicated sessions.
     #[must_use]
     pub fn has_subscribers(&self, topic: &str) -> bool {
-        self.has_routes() && self.0.state.lock().mesh.has_subscribers(topic)
+        self.has_routes() && self.0.endpoint.lock().mesh.has_subscribers(topic)
     }
 
     /// Adds a subscriber of this node for each of the filters to the routes of the cluster. Shared subscriptions are
     /// given as `$share/GROUP/FILTER`. Returns the confirmation that the SUBACK waits for; `None` if there is no wait.
     pub(crate) fn subscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|state, now_ms| {
-            let last = filters.map(|filter| state.mesh.subscribe(now_ms, filter)).last();
-            // A client that subscribes again may do so before all nodes know its first subscription.
-            state.await_row(last.unwrap_or_else(|| state.mesh.written()))
-        })
+        self.0.act_now(|endpoint, now_ms| endpoint.subscribe(now_ms, filters))
     }
 
     /// Returns a confirmation that all nodes know the routes of this one; `None` if they do already.
@@ -236,27 +243,20 @@ impl Cluster {
 
     /// Tells the other nodes that a subscriber is gone.
     pub(crate) fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
-        self.0.act_now(|state, now_ms| filters.for_each(|filter| state.mesh.unsubscribe(now_ms, filter)));
+        self.0.act_now(|endpoint, now_ms| filters.for_each(|filter| endpoint.mesh.unsubscribe(now_ms, filter)));
     }
 
     /// Returns the name of a node for people.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
-        self.0.state.lock().name_of(node)
+        self.0.endpoint.lock().name_of(node)
     }
 
     /// Answers messages of other nodes: accepted, or refused with a reason code of MQTT 5.0.
     pub fn answer(&self, answers: &[(ReplyTo, impl Clone + Into<Reply>)]) {
-        if answers.is_empty() {
-            return;
+        if !answers.is_empty() {
+            self.0.act_now(|endpoint, _| endpoint.answer(answers));
         }
-        self.0.act_now(|state, _| {
-            for same in answers.chunk_by(|(a, _), (b, _)| a.from == b.from) {
-                if let Some((to, _)) = same.first() {
-                    state.mesh.answer(to.from, same.iter().map(|(to, answer)| (to.number, answer.clone().into())));
-                }
-            }
-        });
     }
 
     /// Waits until the node knows the subscribers at the other nodes, 3 seconds at most. A client that publishes
@@ -302,7 +302,7 @@ impl Cluster {
 
     /// Deletes all that the cluster knows about a node. All nodes close its connections, and refuse it from then on.
     pub fn forget(&self, node: NodeId) {
-        self.0.act_now(|state, now_ms| state.mesh.forget(now_ms, node));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.forget(now_ms, node));
         self.0.host.set_departure(node, Some(Departure::Removed));
     }
 
@@ -324,10 +324,10 @@ impl Cluster {
     /// Leaves the cluster: the other nodes forget this one, and the node is alone until its next start.
     pub async fn leave(&self) {
         const LAST_FRAMES: Duration = Duration::from_millis(500);
-        self.0.act_now(|state, now_ms| state.mesh.leave(now_ms));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.leave(now_ms));
         tokio::time::sleep(LAST_FRAMES).await;
         self.stop();
-        self.0.act_now(|state, _| state.mesh.end());
+        self.0.act_now(|endpoint, _| endpoint.mesh.end());
         self.0.host.forget_cluster();
         self.0.clock.set_wall_time(None);
     }
@@ -337,7 +337,7 @@ impl Cluster {
     pub async fn finish(&self) {
         const PATIENCE: Duration = Duration::from_millis(500);
         const PAUSE: Duration = Duration::from_millis(5);
-        let is_idle = || self.0.act_now(|state, now_ms| state.is_idle(now_ms));
+        let is_idle = || self.0.act_now(|endpoint, now_ms| endpoint.is_idle(now_ms));
         let all_is_sent = async {
             while !is_idle() {
                 tokio::time::sleep(PAUSE).await;
@@ -350,7 +350,7 @@ impl Cluster {
     /// Returns all nodes of the cluster, this one first.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
-        self.0.state.lock().peers(self.0.now_ms())
+        self.0.endpoint.lock().peers(self.0.now_ms())
     }
 
     /// Returns the nodes of the cluster without the programs, which have no sessions and no bridges.
@@ -395,7 +395,7 @@ impl Shared {
             ..Member::default()
         };
         let origin = Origin { node: transport.node(), term };
-        let state = State::new(base_ms + clock.now_ms(), origin, member, seeds.len());
+        let endpoint = Endpoint::new(base_ms + clock.now_ms(), origin, member, seeds.len(), Confirmation::of);
         Self {
             name: own_name,
             transport,
@@ -405,7 +405,7 @@ impl Shared {
             started_ms: clock.now_ms(),
             clock,
             base_ms,
-            state: Mutex::new(state),
+            endpoint: Mutex::new(endpoint),
             view,
             has_routes: AtomicBool::new(false),
             busy_bytes: AtomicU64::new(0),
@@ -424,7 +424,7 @@ impl Shared {
     }
 
     /// Passes an input to the state machines, and carries out everything that follows.
-    fn act<R>(self: &Arc<Self>, wakers: &mut Vec<Waker>, input: impl FnOnce(&mut State, u64) -> R) -> R {
+    fn act<R>(self: &Arc<Self>, wakers: &mut Vec<Waker>, input: impl FnOnce(&mut NodeEndpoint, u64) -> R) -> R {
         self.act_for(None, wakers, input)
     }
 
@@ -433,25 +433,32 @@ impl Shared {
         self: &Arc<Self>,
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
-        input: impl FnOnce(&mut State, u64) -> R,
+        input: impl FnOnce(&mut NodeEndpoint, u64) -> R,
     ) -> R {
-        let mut state = self.state.lock();
+        let mut endpoint = self.endpoint.lock();
         let now_ms = self.clock.now_ms();
         let mesh_ms = self.base_ms + now_ms;
-        let result = input(&mut state, mesh_ms);
-        self.clock.advance_cluster_time(state.mesh.time_ms(self.base_ms));
-        let mut todo = state.carry_out(now_ms, share, wakers);
-        self.busy_bytes.store(state.outflow.added_bytes, Ordering::Relaxed);
-        let has_unsaved = state.mesh.feed().has_unsaved();
+        let result = input(&mut endpoint, mesh_ms);
+        self.clock.advance_cluster_time(endpoint.mesh.time_ms(self.base_ms));
+        let todo = match share {
+            Some(share) => {
+                endpoint.poll(now_ms, Some(Publisher { party: share.party, usage: &mut share.usage.lock() }))
+            }
+            None => endpoint.poll(now_ms, None),
+        };
+        pass_signals(&mut endpoint, wakers);
+        self.busy_bytes.store(endpoint.busy_bytes(), Ordering::Relaxed);
+        let has_unsaved = endpoint.mesh.feed().has_unsaved();
+        let mut has_new_view = false;
         // Under the lock, so that a waiter whom a change has woken finds the new view.
-        if state.mesh.take_member_change() {
-            todo.has_new_view = self.observe(&state);
-            state.compare_clocks(mesh_ms, &self.clock); // before a log dates a record with the new node in its chain
+        if endpoint.mesh.take_member_change() {
+            has_new_view = self.observe(&endpoint);
+            self.compare_clocks(&mut endpoint, mesh_ms); // before a log dates a record with the new node in its chain
         }
         // Under the lock, because the outputs may promise another node that publishers here reach its subscribers.
-        self.has_routes.store(state.mesh.has_routes(), Ordering::Release);
-        let is_ready = !self.is_ready.load(Ordering::Relaxed) && state.mesh.is_ready(mesh_ms) && !state.is_changing();
-        drop(state);
+        self.has_routes.store(endpoint.mesh.has_routes(), Ordering::Release);
+        let is_ready = !self.is_ready.load(Ordering::Relaxed) && endpoint.is_ready(mesh_ms);
+        drop(endpoint);
         if is_ready {
             self.is_ready.store(true, Ordering::Release);
             self.became_ready.notify_waiters();
@@ -460,19 +467,24 @@ impl Shared {
         if has_unsaved {
             self.host.save_rows(&Cluster(Arc::clone(self)));
         }
-        self.carry_out(todo);
+        self.carry_out(todo, has_new_view);
         result
     }
 
     /// Passes the present members to the view. Returns true if the view has changed.
-    fn observe(&self, state: &State) -> bool {
-        let mesh_ms = self.now_ms();
-        let cluster_ms = state.mesh.feed().stamp(mesh_ms).unix_ms;
-        let observation = view::observation(cluster_ms, state.peers(mesh_ms), state.mesh.has_backlog());
+    fn observe(&self, endpoint: &NodeEndpoint) -> bool {
+        let observation = endpoint.observation(self.now_ms());
         self.view.update(|membership| membership.handle_members(self.clock.now_ms(), &observation))
     }
 
-    fn act_now<R>(self: &Arc<Self>, input: impl FnOnce(&mut State, u64) -> R) -> R {
+    /// Gives the state machine the local wall clock, and the node's clock the time on which the cluster agrees.
+    fn compare_clocks(&self, endpoint: &mut NodeEndpoint, now_ms: u64) {
+        let now = self.clock.stamp();
+        endpoint.mesh.handle_wall_clock(now_ms, now.wall_ms);
+        self.clock.set_wall_time(Some(endpoint.mesh.wall_time(now_ms, now.steady_ms)));
+    }
+
+    fn act_now<R>(self: &Arc<Self>, input: impl FnOnce(&mut NodeEndpoint, u64) -> R) -> R {
         let mut wakers = Vec::new();
         let result = self.act(&mut wakers, input);
         wakers.into_iter().for_each(Waker::wake);
@@ -480,30 +492,30 @@ impl Shared {
     }
 
     /// Carries out what must not happen under the lock.
-    fn carry_out(self: &Arc<Self>, todo: Todo) {
-        let Todo { dials, arrived, presences, left, retained, sessions, has_new_view, common, number, dropped } = todo;
+    fn carry_out(self: &Arc<Self>, todo: Todo, has_new_view: bool) {
+        let Todo { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
-        for (name, presence) in presences {
-            match presence {
-                Presence::Steady => tracing::info!("Connected to {name}"),
-                Presence::Quiet => tracing::debug!("No answer from {name}"),
-                Presence::Lost => tracing::warn!("Lost {name}: other nodes take over its sessions"),
+        for Remark { severity, text } in remarks {
+            match severity {
+                Severity::Debug => tracing::debug!("{text}"),
+                Severity::Info => tracing::info!("{text}"),
+                Severity::Warning => tracing::warn!("{text}"),
+                Severity::Error => tracing::error!("{text}"),
             }
         }
-        left.iter().for_each(|name| tracing::info!("Removed {name} from the cluster"));
         if dropped > 0 {
             self.host.count_dropped(dropped);
         }
         if has_new_view {
             self.host.change_nodes();
         }
-        if arrived.is_empty() && number.is_none() && common.is_empty() {
+        if arrived.is_empty() && change.is_none() && common.is_empty() {
             return;
         }
         let host = &self.host;
         let cluster = Cluster(Arc::clone(self));
         common.iter().for_each(|(table, key)| host.change(&cluster, table, key));
-        if let Some(number) = number {
+        if let Some(number) = change {
             // Dropping the change records its end.
             let _change = Change { shared: self, number };
             host.change_sessions(&sessions);
@@ -511,6 +523,18 @@ impl Shared {
         }
         if !arrived.is_empty() {
             host.deliver(&cluster, &arrived);
+        }
+    }
+}
+
+/// Passes the signals of the endpoint to the confirmations. The caller wakes `wakers` after it has released the lock.
+fn pass_signals(endpoint: &mut NodeEndpoint, wakers: &mut Vec<Waker>) {
+    for signal in endpoint.signals() {
+        match signal {
+            Signal::Wake(waker) => wakers.push(waker),
+            Signal::ExpectAnother(confirmation) => confirmation.expect_another(),
+            Signal::Answer(confirmation, answer) => wakers.extend(confirmation.answer(answer)),
+            Signal::GiveUp(confirmation) => wakers.extend(confirmation.give_up()),
         }
     }
 }

@@ -1,59 +1,21 @@
 //! The durable side of the replicated table: every deletion, and the values that have no other place in the store.
 //!
 //! The feed decides which rows there are, and when a deletion is forgotten. This module follows it, and decides
-//! nothing. The rows are the entries of one queue of the store, under their keys in the feed:
-//!
-//! ```text
-//! u64 cluster time in milliseconds, u64 node, u64 steady milliseconds at which the row was saved (little-endian);
-//! the value as it travels between nodes, or nothing for a deletion
-//! ```
-//!
-//! Beside them, the history of each writer is under a zero byte and the writer (u32, little-endian). It is too short
-//! for a row, so that older versions ignore it:
-//!
-//! ```text
-//! u64 time up to which the feed has had all rows, u64 time of the latest forgotten deletion (little-endian)
-//! ```
+//! nothing. The rows are the entries of one queue of the store, in the format of [`SavedRow`].
 
 use primer_mesh::{
-    endpoint::content::{Common, RETAINED, common_key},
+    endpoint::{
+        SavedRow,
+        content::{Common, RETAINED, common_key},
+        read_writer, writer_entry,
+    },
     feed::{SavedWriter, Unsaved},
-    id::Stamp,
-    wire::Content as _,
 };
 
 use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
 
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";
-
-/// First byte of the keys of writers.
-const WRITER: u8 = 0;
-
-fn read_writer(key: &[u8], entry: &[u8]) -> Option<SavedWriter> {
-    let writer = u32::from_le_bytes(key.strip_prefix(&[WRITER])?.try_into().ok()?);
-    let (had, forgotten) = entry.split_first_chunk()?;
-    let forgotten_ms = u64::from_le_bytes(forgotten.try_into().ok()?);
-    Some(SavedWriter { writer, had_ms: u64::from_le_bytes(*had), forgotten_ms })
-}
-
-/// Row as a start has found it.
-#[derive(Debug)]
-pub(super) struct SavedRow {
-    pub(super) key: Box<[u8]>,
-    pub(super) value: Option<Common>,
-    pub(super) stamp: Stamp,
-    pub(super) saved_steady_ms: u64,
-}
-
-impl SavedRow {
-    fn read(key: &[u8], entry: &[u8]) -> Option<Self> {
-        let (stamp, rest) = Stamp::read(entry)?;
-        let (saved, encoded) = rest.split_first_chunk()?;
-        let value = if encoded.is_empty() { None } else { Some(Common::decode(0, encoded)?) };
-        Some(Self { key: key.into(), value, stamp, saved_steady_ms: u64::from_le_bytes(*saved) })
-    }
-}
 
 /// Rows of the cluster in the store of a node.
 #[derive(Debug, Default)]
@@ -126,17 +88,16 @@ impl SavedRows {
                     if key.first() != Some(&RETAINED) {
                         draft.sync_soon();
                     }
-                    let mut entry = [&stamp.to_bytes()[..], &steady_ms.to_le_bytes()].concat();
-                    value.iter().for_each(|value| value.encode(0, &mut entry));
-                    draft.change(Change::Put { queue, key: (*key).into(), value: entry.into() });
+                    let row = SavedRow { key: (*key).into(), value, stamp, saved_steady_ms: steady_ms };
+                    let (key, value) = row.into_entry();
+                    draft.change(Change::Put { queue, key, value });
                 }
                 // The store has refused the retained message that replaces this deletion. After a restart, an older
                 // message of another node would meet neither of them.
                 Unsaved::Gone(key) if key.first() == Some(&RETAINED) && journal.admits().is_err() => {}
                 Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
-                Unsaved::Writer(SavedWriter { writer, had_ms, forgotten_ms }) => {
-                    let key = [&[WRITER][..], &writer.to_le_bytes()].concat().into();
-                    let value = [had_ms.to_le_bytes(), forgotten_ms.to_le_bytes()].concat().into();
+                Unsaved::Writer(history) => {
+                    let (key, value) = writer_entry(history);
                     draft.change(Change::Put { queue, key, value });
                 }
             }

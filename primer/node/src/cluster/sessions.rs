@@ -4,7 +4,7 @@ use std::{sync::Arc, task::Waker};
 
 use primer_core::{message::Message, scope::Scope};
 use primer_mesh::{
-    endpoint::content::{Common, Forwarded, Member},
+    endpoint::content::{Forwarded, Member},
     forwards::Parcel,
     id::NodeId,
     replica::wire::{Addressees, Message as _, Notice},
@@ -18,28 +18,28 @@ impl Cluster {
     /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        self.0.state.lock().mesh.is_partial()
+        self.0.endpoint.lock().mesh.is_partial()
     }
 
     /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.0.state.lock().mesh.has_backlog()
+        self.0.endpoint.lock().mesh.has_backlog()
     }
 
     /// Records that messages for a node have waited for seconds before they could be sent.
     pub(crate) fn note_long_wait(&self, node: NodeId) {
-        self.0.state.lock().mesh.handle_long_wait(self.0.now_ms(), node);
+        self.0.endpoint.lock().mesh.handle_long_wait(self.0.now_ms(), node);
     }
 
     /// Adds an interest in the topics of a filter, or in those within a scope. Interests are counted.
     pub fn add_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|state, now_ms| state.mesh.add_interest(now_ms, interest, filter, scope));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.add_interest(now_ms, interest, filter, scope));
     }
 
     /// Removes an interest that was added with the same arguments.
     pub fn remove_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|state, now_ms| state.mesh.remove_interest(now_ms, interest, filter, scope));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
     }
 
     /// Sends the copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The
@@ -56,7 +56,7 @@ impl Cluster {
         let bytes = message.len() + addressees.len();
         let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
         let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
-        self.0.act(wakers, |state, now_ms| state.send_to(now_ms, node, parcel))
+        self.0.act(wakers, |endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
     /// Sends a notice from this node. The receiver answers once the notice is carried out.
@@ -82,11 +82,6 @@ impl Cluster {
     }
 
     pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {
-        self.0.act_now(|state, now_ms| {
-            if let Some(Common::Member(mut member)) = state.mesh.member(state.mesh.node()).cloned() {
-                change(&mut member);
-                state.mesh.set_member(now_ms, Common::Member(member));
-            }
-        });
+        self.0.act_now(|endpoint, now_ms| endpoint.change_member(now_ms, change));
     }
 }

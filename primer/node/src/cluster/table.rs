@@ -9,18 +9,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use primer_mesh::{
-    endpoint::content::{Common, Forwarded, SESSION, common_key, read_common_key},
+    endpoint::{
+        SavedRow,
+        content::{Common, Forwarded, common_key, read_common_key, retained_key, session_key},
+    },
     id::Stamp,
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     replica::claim,
 };
 
-use super::{
-    Cluster,
-    confirmation::Confirmation,
-    saved_rows::{SavedRow, SavedRows},
-    state::retained_key,
-};
+use super::{Cluster, confirmation::Confirmation, saved_rows::SavedRows};
 use crate::journal::Journal;
 
 /// # The replicated table
@@ -29,11 +27,11 @@ impl Cluster {
     pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
         let (found, writers) = saved.lock().take_found();
         let steady_ms = self.0.clock.stamp().steady_ms;
-        self.0.act_now(|state, now_ms| {
-            state.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
-            writers.into_iter().for_each(|writer| state.mesh.restore_writer(writer));
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
+            writers.into_iter().for_each(|writer| endpoint.mesh.restore_writer(writer));
             for SavedRow { key, value, stamp, saved_steady_ms } in found {
-                state.mesh.restore(now_ms, &key, value, stamp, steady_ms.saturating_sub(saved_steady_ms));
+                endpoint.mesh.restore(now_ms, &key, value, stamp, steady_ms.saturating_sub(saved_steady_ms));
             }
         });
     }
@@ -42,7 +40,7 @@ impl Cluster {
     pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, journal: Option<&Journal>) {
         // The lock spans taking and saving, so an empty result means that the store has the changes.
         let mut saved = saved.lock();
-        let changes = self.0.state.lock().mesh.take_unsaved();
+        let changes = self.0.endpoint.lock().mesh.take_unsaved();
         if let Some(journal) = journal {
             saved.save(journal, self.0.clock.stamp().steady_ms, changes);
         }
@@ -50,19 +48,19 @@ impl Cluster {
 
     /// Makes all later stamps of this node later than `stamp`.
     pub fn observe(&self, stamp: Stamp) {
-        self.0.act_now(|state, now_ms| state.mesh.observe(now_ms, stamp));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.observe(now_ms, stamp));
     }
 
     /// Returns the stamp of this moment, by the cluster time.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
-        self.0.state.lock().mesh.feed().stamp(self.0.now_ms())
+        self.0.endpoint.lock().mesh.feed().stamp(self.0.now_ms())
     }
 
     /// Returns the stamp for a new retained message, which is above that of the topic's present message.
     #[must_use]
     pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
-        self.0.state.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
+        self.0.endpoint.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
     }
 
     /// Returns the stamp for a retained will from the store. A node that lacks the rows of the others since its start
@@ -70,14 +68,14 @@ impl Cluster {
     #[must_use]
     pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
         let ended_ms = self.0.clock.last_cluster_ms().map(|last_ms| last_ms + WILL_AFTER_COMMIT_MS);
-        let past = |ended_ms| self.0.state.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_ms);
+        let past = |ended_ms| self.0.endpoint.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_ms);
         ended_ms.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
     }
 
     /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.0.state.lock().mesh.is_whole(self.0.now_ms())
+        self.0.endpoint.lock().mesh.is_whole(self.0.now_ms())
     }
 
     /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
@@ -92,15 +90,15 @@ impl Cluster {
     /// Replaces the retained message of a topic at all nodes. An empty payload deletes the message. Returns the
     /// confirmation that the publisher's acknowledgement waits for; `None` if there is no wait.
     pub fn retain(&self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|state, now_ms| state.retain(now_ms, message, stamp))
+        self.0.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
     }
 
     /// Returns the retained message of a topic, with the time of its publish; `None` in place of the message after its
     /// deletion.
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
-        let state = self.0.state.lock();
-        let (value, stamp) = state.mesh.row(&retained_key(topic))?;
+        let endpoint = self.0.endpoint.lock();
+        let (value, stamp) = endpoint.mesh.row(&retained_key(topic))?;
         let message = match value {
             Some(Common::Retained(message)) => Some(message.clone()),
             _ => None,
@@ -111,14 +109,16 @@ impl Cluster {
     /// Changes a value that all nodes have, or deletes it. A later value stays.
     pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| Common::Text(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
     }
 
     /// Replaces or deletes the present value at all nodes.
     pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
         let key = common_key(table, key);
         let value = value.map(|value| Common::Text(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &key, value, state.mesh.next_stamp(now_ms, &key)));
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.write_at(now_ms, &key, value, endpoint.mesh.next_stamp(now_ms, &key))
+        });
     }
 
     /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
@@ -128,8 +128,8 @@ impl Cluster {
     }
 
     fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        let state = self.0.state.lock();
-        let (value, stamp) = state.mesh.row(key)?;
+        let endpoint = self.0.endpoint.lock();
+        let (value, stamp) = endpoint.mesh.row(key)?;
         let text = match value {
             Some(Common::Text(text) | Common::Session(text)) => Some(text.clone()),
             _ => None,
@@ -139,14 +139,14 @@ impl Cluster {
 
     /// Returns the keys of a table that all nodes have.
     pub(crate) fn keys(&self, table: &str) -> Vec<String> {
-        let keys = self.0.state.lock().mesh.keys(&common_key(table, ""));
+        let keys = self.0.endpoint.lock().mesh.keys(&common_key(table, ""));
         keys.iter().filter_map(|key| read_common_key(key).map(|(_, key)| key.to_owned())).collect()
     }
 
     /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.
     pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| Common::Session(value.into()));
-        self.0.act_now(|state, now_ms| state.mesh.write_at(now_ms, &session_key(key), value, stamp));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &session_key(key), value, stamp));
     }
 
     /// Returns a claim that replaces the present row of a key, and the claims that the node has
@@ -167,11 +167,7 @@ impl Cluster {
     /// Returns the keys of the rows about sessions that begin with `prefix`, without deletions.
     #[must_use]
     pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
-        let keys = self.0.state.lock().mesh.keys(&session_key(prefix));
+        let keys = self.0.endpoint.lock().mesh.keys(&session_key(prefix));
         keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
     }
-}
-
-fn session_key(key: &str) -> Vec<u8> {
-    [&[SESSION], key.as_bytes()].concat()
 }

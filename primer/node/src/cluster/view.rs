@@ -6,11 +6,7 @@ use std::sync::{
 };
 
 use parking_lot::RwLock;
-use primer_mesh::{
-    endpoint::Peer,
-    membership::{Membership, Observation, ObservedMember},
-    replica::Candidate,
-};
+use primer_mesh::membership::Membership;
 
 /// Latest view of the cluster. Readers take no other lock, so they may hold any.
 #[derive(Debug)]
@@ -38,40 +34,5 @@ impl SharedView {
         let result = input(Arc::make_mut(&mut membership));
         self.number.store(membership.number(), Ordering::Release);
         result
-    }
-}
-
-/// Returns the input for the view. The first of `peers` is the local node.
-pub(super) fn observation(cluster_ms: u64, peers: Vec<Peer>, has_backlog: bool) -> Observation {
-    let is_leaving = peers.first().is_some_and(|own| !own.has_introduced_itself());
-    Observation { cluster_ms, members: peers.into_iter().map(observed).collect(), has_backlog, is_leaving }
-}
-
-fn observed(peer: Peer) -> ObservedMember {
-    let is_steady = peer.is_steady();
-    let Peer { id, term, member, link, .. } = peer;
-    let is_slow = link.as_ref().is_some_and(|link| link.is_slow);
-    let candidate = Candidate {
-        node: id,
-        term,
-        steady_since_ms: link.as_ref().map_or(0, |link| link.steady_since_ms),
-        zone: member.zone,
-        is_draining: member.is_draining,
-        is_full: member.is_full,
-        is_unwritable: member.is_unwritable,
-        is_unsteady: link.is_some_and(|link| link.is_unsteady),
-        is_program: member.is_program,
-    };
-    ObservedMember {
-        name: member.name,
-        candidate,
-        is_steady,
-        is_slow,
-        is_witness: member.is_witness,
-        has_queues: member.level >= 1,
-        expects_all_copies: member.level < 3,
-        takes_bundles: member.level >= 4,
-        has_users: member.has_users,
-        logs: member.logs,
     }
 }
