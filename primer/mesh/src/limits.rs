@@ -283,3 +283,24 @@ pub const COPY_SHOWN_MS: u64 = 10_000;
 
 /// Time in which a node that has connected finds its direct paths to all others, in milliseconds.
 pub const SETTLED_MS: u64 = 5_000;
+
+/// Maximum number of messages of a queue that are looked at for one read from the store.
+pub const PAGE_MESSAGES_MAX: usize = 1_000;
+
+/// Shortest pause between two writes of a queue's summary, in milliseconds.
+pub const SUMMARY_PAUSE_MS: u64 = 100;
+
+/// Bytes of a summary that lengthen the pause by one millisecond: a queue writes at most 16 KB of summaries a second.
+pub const SUMMARY_BYTES_PER_MS: u64 = 16;
+
+/// Maximum size of a stored summary. A larger summary is stored without its done messages.
+pub const SUMMARY_BYTES_MAX: usize = 256 << 10;
+
+/// Pause between two warnings that the groups of a queue wait for a silent node, in milliseconds.
+pub const KEEPER_WARNING_MS: u64 = 600_000;
+
+/// Interval at which queues with unfinished work get a turn, in milliseconds.
+pub const QUEUE_TICK_MS: u64 = 50;
+
+/// Number of queues that get a turn before packets are read again.
+pub const QUEUES_PER_TURN_MAX: usize = 256;

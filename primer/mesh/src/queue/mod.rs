@@ -3,7 +3,7 @@
 //! Every node has a replica, and accepts messages. The host keeps the messages, and passes only their positions, which
 //! differ between nodes. `placement` chooses the nodes that hold all messages, and `outline` tells the others about
 //! them. `exchange` brings the replicas into step, `home` chooses the node that deals, and `waits` decides when a
-//! publisher gets its answer.
+//! publisher gets its answer. `replicated` joins a replica to the queue of its node.
 
 mod doubt;
 mod exchange;
@@ -11,7 +11,9 @@ mod home;
 mod outline;
 mod placement;
 pub mod query;
+pub mod replicated;
 mod round;
+pub mod schedule;
 mod summary;
 mod waits;
 pub mod wire;

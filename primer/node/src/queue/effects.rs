@@ -358,10 +358,8 @@ impl SharedQueue {
         self.with(inner, |state, _| {
             for position in held {
                 state.machine.unhold();
-                if let Some(replicated) = &mut state.replicated
-                    && replicated.withheld.remove(&position.0)
-                {
-                    replicated.replica.rewind(position.0);
+                if let Some(replicated) = &mut state.replicated {
+                    replicated.release(position.0);
                 }
             }
         });
@@ -411,7 +409,7 @@ impl SharedQueue {
             if is_held {
                 state.machine.hold();
                 if let Some(replicated) = &mut state.replicated {
-                    replicated.withheld.insert(position.0);
+                    replicated.withhold(position.0);
                 }
             }
             PushedInDraft { position, is_kept: true, is_held, is_duplicate }

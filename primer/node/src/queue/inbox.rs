@@ -8,44 +8,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::queue::{Attempts, LeaseId, Position, Verdict};
-use primer_mesh::{id::NodeId, replica::Dot};
+use primer_mesh::queue::{replicated, wire::Consumer};
 
 use super::{item::Shared, options::ConsumeOptions};
 
+pub(crate) use primer_mesh::queue::replicated::{Answer, Dealer};
+
 /// A message on its way to a consumer.
-#[derive(Debug)]
-pub(crate) struct Parcel {
-    /// Lease of the message; `None` in at-most-once groups.
-    pub(crate) lease: Option<LeaseId>,
-    pub(crate) position: Position,
-    pub(crate) attempts: Attempts,
-    /// True if another home may have delivered the message.
-    pub(crate) is_doubtful: bool,
-    pub(crate) item: Shared,
-    /// Node that has dealt the message, unless that is the local node.
-    pub(crate) dealer: Option<Box<Dealer>>,
-}
-
-/// Replica at another node that has dealt a message, with the lease there.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Dealer {
-    pub(crate) node: NodeId,
-    pub(crate) actor: u64,
-    pub(crate) lease: u64,
-    pub(crate) position: u64,
-    pub(crate) dot: Option<Dot>,
-}
-
-/// Answer of a consumer to a [`Dealer`].
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Answer {
-    End(Verdict),
-    /// New duration of the lease, in milliseconds; `None` for the usual one.
-    Extend(Option<u64>),
-    /// The consumer has taken a message without a lease.
-    Taken,
-}
+pub(crate) type Parcel = replicated::Parcel<Shared>;
 
 #[derive(Debug, Default)]
 struct InboxState {
@@ -115,5 +85,24 @@ impl Inbox {
     /// Takes all parcels.
     pub(crate) fn take(&self) -> VecDeque<Parcel> {
         std::mem::take(&mut self.state.lock().parcels)
+    }
+}
+
+impl replicated::Inbox<Shared> for Inbox {
+    fn for_proxy(consumer: &Consumer) -> Self {
+        let options = ConsumeOptions::prefetch(consumer.credit);
+        Self::new(ConsumeOptions { is_exclusive: consumer.is_exclusive, ..options }, true)
+    }
+
+    fn is_proxy(&self) -> bool {
+        self.is_proxy
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.options.is_exclusive
+    }
+
+    fn take(&self) -> VecDeque<Parcel> {
+        Self::take(self)
     }
 }

@@ -9,6 +9,7 @@ use primer_core::{
     queue::Content,
     shares::PartyId,
 };
+use primer_mesh::queue::replicated::Replicable;
 use primer_storage::Whereabouts;
 
 use crate::{
@@ -248,6 +249,16 @@ pub(crate) const fn cost(len: usize) -> usize {
 /// Item shared by the queue and the consumers that hold the message.
 #[derive(Debug, Clone)]
 pub(crate) struct Shared(pub(crate) Arc<Item>);
+
+impl Replicable for Shared {
+    fn unique_id(&self) -> Option<Box<[u8]>> {
+        self.0.unique_id()
+    }
+
+    fn published_unix_ms(&self) -> u64 {
+        self.0.time_unix_ms
+    }
+}
 
 impl Content for Shared {
     fn cost(&self) -> usize {

@@ -9,10 +9,9 @@ use primer_core::{
     queue::{GroupId, Idle, Position, Stub},
     shares::PartyId,
 };
-use primer_mesh::replica::Dot;
+use primer_mesh::{queue::replicated::FoundReplica, replica::Dot};
 
 use super::{
-    cluster::replicated::FoundReplica,
     item, record,
     shared_queue::{SharedQueue, StoredQueue},
 };

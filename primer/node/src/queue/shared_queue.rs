@@ -23,10 +23,10 @@ use primer_core::{
     queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name},
     shares::PartyId,
 };
-use primer_mesh::replica::Dot;
+use primer_mesh::{queue::replicated::FoundReplica, replica::Dot};
 
 use super::{
-    cluster::replicated::{FoundReplica, Replicated},
+    cluster::replicated::Replicated,
     dead_letter::PendingDeadLetter,
     deferred::DeferredWrites,
     effects::Holding,
@@ -526,6 +526,11 @@ impl QueueState {
             replicated.change_consumers();
         }
         self.machine.remove_group(group);
+        self.forget_group(group, wakers);
+    }
+
+    /// Ends the streams of a removed group's consumers, and removes the group from the store.
+    pub(super) fn forget_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
         self.inboxes.retain(|(of, _), inbox| {
             let stays = *of != group;
             if !stays {

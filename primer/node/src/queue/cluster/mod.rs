@@ -1,8 +1,8 @@
-//! Queues in a cluster (docs/decisions/0042): carries out [`primer_mesh::queue`].
+//! Queues in a cluster (docs/decisions/0042): carries out [`primer_mesh::queue::replicated`].
 //!
-//! `changes` keeps a queue and its replica equal. `copies` and `proxies` build and apply the parts of packets, for
-//! messages and for consumers. `task` moves the packets and keeps the time. `figures` and `queries` let a node speak
-//! for messages that it does not hold.
+//! `changes` passes the events of a queue to that machine. `copies` and `proxies` encode and decode the parts of
+//! packets, for messages and for consumers. `task` moves the packets and keeps the time. `figures` and `queries` let a
+//! node speak for messages that it does not hold.
 
 mod changes;
 mod copies;

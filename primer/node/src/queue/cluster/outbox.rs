@@ -1,15 +1,15 @@
 //! Packets about queues for one node. Queues take turns when the link is full.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
-    queue::wire::{Message as _, Packet},
+    queue::{
+        schedule::RoundRobin,
+        wire::{Message as _, Packet},
+    },
     window::CongestionWindow,
 };
 use tokio::{sync::Semaphore, time::Instant};
@@ -28,10 +28,8 @@ pub(super) struct Outbox {
     filling: Vec<u8>,
     unsent: VecDeque<Encoded<Packet>>,
     window: Arc<Mutex<CongestionWindow>>,
-    /// Keys of the queues waiting for room.
-    line: BTreeSet<u64>,
-    /// Key of the last queue taken from the line.
-    served: u64,
+    /// Queues that wait for room.
+    line: RoundRobin,
 }
 
 impl Default for Outbox {
@@ -41,8 +39,7 @@ impl Default for Outbox {
             filling: Vec::new(),
             unsent: VecDeque::new(),
             window: Arc::default(),
-            line: BTreeSet::new(),
-            served: 0,
+            line: RoundRobin::default(),
         }
     }
 }
@@ -57,13 +54,12 @@ impl Outbox {
     }
 
     pub(super) fn line_up(&mut self, queue: u64) {
-        self.line.insert(queue);
+        self.line.add(queue);
     }
 
     /// Returns the next waiting queue, if there is room.
     pub(super) fn next_in_line(&mut self, now_ms: u64) -> Option<u64> {
-        self.served = *self.line.range(self.served + 1..).chain(&self.line).next().filter(|_| self.room(now_ms) > 0)?;
-        self.line.take(&self.served)
+        self.line.take_if(|| self.window.lock().room(now_ms) > 0)
     }
 
     pub(super) fn add(&mut self, now_ms: u64, packet: &Packet) {

@@ -9,7 +9,10 @@ use std::{
 use primer_core::queue::{Position, Standing};
 use primer_mesh::{
     limits::WINDOW_BYTES_MAX,
-    queue::query::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+    queue::{
+        query::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+        replicated::{Route, count},
+    },
 };
 use prost::Message as _;
 use tokio::{
@@ -17,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{copies, replicated::Replicated, replicator::Replicator};
+use super::{copies, replicator::Replicator};
 use crate::{
     clock::{time_of, unix_ms_of},
     cluster::{Answer, Cluster, NodeId, Request, Responder},
@@ -137,17 +140,12 @@ impl Queue {
         let deadline = Instant::now() + QUERY_PATIENCE;
         while Instant::now() < deadline {
             let Some(cluster) = inner.cluster().filter(|_| inner.replicator.is_on()) else { return AtHome::Here };
-            let (home, has_all) = {
-                let state = self.shared_queue.state.lock();
-                let Some(replicated) = &state.replicated else { return AtHome::Here };
-                if !replicated.reaches_holder(cluster) {
-                    return AtHome::Unanswered;
-                }
-                let Replicated { replica, .. } = &**replicated;
-                let has_all = replicated.is_holder() && replica.outline().is_none() && !replica.is_behind();
-                (replica.summary().home.holder(), has_all)
+            let route = self.shared_queue.state.lock().replicated.as_ref().map(|one| one.route(&cluster.membership()));
+            let (home, has_all) = match route {
+                None | Some(Route::Here) => return AtHome::Here,
+                Some(Route::OutOfReach) => return AtHome::Unanswered,
+                Some(Route::Home { node, has_all }) => (node, has_all),
             };
-            let Some(home) = home.filter(|home| *home != cluster.node()) else { return AtHome::Here };
             match self.ask(cluster, home, operation.clone(), deadline).await {
                 Some(outcome) => return outcome,
                 None if has_all => return AtHome::Here,
@@ -284,9 +282,4 @@ impl From<Cursor> for BrowseFrom {
     fn from(Cursor { position, is_backward }: Cursor) -> Self {
         if is_backward { Self::Before(Position(position)) } else { Self::Position(Position(position)) }
     }
-}
-
-/// Converts a number of another node, whose processor may be wider.
-pub(super) fn count(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }

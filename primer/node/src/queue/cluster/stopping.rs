@@ -5,12 +5,9 @@ use std::{
     time::Duration,
 };
 
-use primer_core::{
-    commit::Refused,
-    queue::{Mode, Position},
-};
+use primer_core::commit::Refused;
 
-use super::{replicated::Replicated, replicator::QueueCopies};
+use super::replicator::QueueCopies;
 use crate::{
     cluster::Peer,
     node::{Backend, Node},
@@ -44,25 +41,13 @@ impl Node {
         for queue in inner.registry.all() {
             queue.with(inner, |state, now_ms| {
                 let Some(replicated) = &mut state.replicated else { return };
-                replicated
-                    .replica
-                    .take_waiters()
-                    .for_each(|waiter| waiter.confirmation.confirm(Err(Refused::Stopping)));
-                if inner.is_stopping() {
-                    return;
+                for waiter in replicated.replica.take_waiters() {
+                    waiter.token.confirm(Err(Refused::Stopping));
                 }
-                let safe: Vec<_> =
-                    replicated.replica.messages().take_while(|(at, _)| *at < replicated.handed_over_below).collect();
-                let forfeited = replicated.forfeited();
-                state.end_replication(now_ms);
-                if state.definition.at_most_once && state.machine.groups().next().is_none() {
-                    forfeited.iter().for_each(|position| state.machine.settle(None, *position));
+                if !inner.is_stopping() {
+                    replicated.leave(now_ms, &mut state.machine, &mut state.inboxes, state.definition.at_most_once);
+                    state.replicated = None;
                 }
-                let groups = state.machine.groups().filter(|(.., options)| options.mode == Mode::AtMostOnce);
-                for group in groups.map(|(group, ..)| group).collect::<Vec<_>>() {
-                    forfeited.iter().for_each(|position| state.machine.settle(Some(group), *position));
-                }
-                safe.into_iter().for_each(|(position, _)| drop(state.machine.remove_one(Position(position))));
             });
         }
     }
@@ -88,11 +73,9 @@ impl Backend<'_> {
         let is_draining =
             self.node.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
         let ask = |state: &mut QueueState| {
-            let Replicated { replica, view, .. } = state.replicated.as_deref()?;
-            let has_role =
-                [replica.summary().home, replica.summary().keeper].iter().any(|one| one.holder() == Some(view.own));
-            let last = replica.messages().next_back().map(|(position, _)| position);
-            Some((is_draining && has_role, last, state.await_summary(inner)?))
+            let replicated = state.replicated.as_ref()?;
+            let last = replicated.replica.messages().next_back().map(|(position, _)| position);
+            Some((is_draining && replicated.has_role(), last, state.await_summary(inner)?))
         };
         let all = inner.registry.all().into_iter().filter(|queue| queue.is_known());
         let asked: Vec<_> = all
@@ -117,25 +100,5 @@ impl Backend<'_> {
             }
         }
         at_risk
-    }
-}
-
-impl Replicated {
-    /// Returns the messages that another node may deal to at-most-once groups.
-    fn forfeited(&self) -> Vec<Position> {
-        // If no keeper is known, a node that stays is about to become one.
-        if self.replica.summary().keeper.holder() == Some(self.view.own) {
-            return Vec::new();
-        }
-        let own = self.replica.next_dot().actor;
-        let shared = self.replica.messages().filter(|(at, dot)| *at < self.sent_below || dot.actor != own);
-        shared.map(|(at, _)| Position(at)).collect()
-    }
-
-    /// Returns true if a node that stays has the messages up to a position.
-    fn check_copies(&mut self, position: u64) -> bool {
-        let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
-        self.handed_over_below = if is_safe { position + 1 } else { 0 };
-        is_safe
     }
 }

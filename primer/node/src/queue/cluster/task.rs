@@ -1,19 +1,20 @@
 //! Task that exchanges the packets about queues, and keeps the time of the replicas.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::BTreeMap,
     sync::{Arc, Weak, atomic::Ordering},
     task::Waker,
     time::Duration,
 };
 
-use primer_core::{
-    commit::Refused,
-    queue::{Mode, Role},
-};
+use primer_core::commit::Refused;
 use primer_mesh::{
-    limits::{SLOW_MS, TURN_MS},
-    queue::wire::{Packet, Part},
+    limits::QUEUES_PER_TURN_MAX,
+    queue::{
+        replicated::Copied,
+        schedule::{Leftover, Schedule},
+        wire::{Packet, Part},
+    },
     replica::View,
     stall::StallDetector,
 };
@@ -21,11 +22,11 @@ use primer_mesh::{
 use super::{
     outbox::Outbox,
     queries,
-    replicated::{Holds, Replicated, Unsynced, Waiter},
+    replicated::{Holds, Unsynced},
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
-    cluster::{Cluster, CopySync, NodeId, Redundancy, Short},
+    cluster::{Cluster, CopySync, NodeId, Redundancy},
     drops::Reason,
     inner::Inner,
     journal::CommitId,
@@ -34,15 +35,8 @@ use crate::{
     queue::shared_queue::{QueueKey, QueueState, SharedQueue},
 };
 
-/// Interval at which queues with unfinished work get a turn, in milliseconds.
-const TICK_MS: u64 = 50;
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
-/// Number of queues that get a turn before packets are read again.
-const SLICE: usize = 256;
-/// Pause between two warnings about one queue, in milliseconds.
-const WARN_PAUSE_MS: u64 = 600_000;
-
 impl Node {
     /// Gives all queues replicas from now on.
     pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
@@ -67,14 +61,7 @@ impl Node {
 struct Task {
     cluster: Cluster,
     outboxes: BTreeMap<NodeId, Outbox>,
-    /// Queues for the next turns.
-    due: VecDeque<u64>,
-    /// Queues for the next tick.
-    later: BTreeSet<u64>,
-    /// Queues whose older messages are being copied.
-    behind: BTreeSet<u64>,
-    /// Time of the last tick.
-    ticked_ms: Option<u64>,
+    schedule: Schedule,
     /// View for which all queues have got a turn.
     view: Arc<View>,
     disk: StallDetector<CommitId>,
@@ -87,10 +74,7 @@ impl Task {
         Self {
             cluster: cluster.clone(),
             outboxes: BTreeMap::new(),
-            due: VecDeque::new(),
-            later: BTreeSet::new(),
-            behind: BTreeSet::new(),
-            ticked_ms: None,
+            schedule: Schedule::default(),
             view: Arc::default(),
             disk: StallDetector::default(),
             cleared: None,
@@ -104,8 +88,7 @@ impl Task {
             }
             self.turn(&node.inner);
             drop(node);
-            if self.due.is_empty() {
-                let pause = Duration::from_millis(if self.later.is_empty() { TURN_MS } else { TICK_MS });
+            if let Some(pause) = self.schedule.pause_ms().map(Duration::from_millis) {
                 // New work and the end of the pause both lead to the next turn.
                 let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
             }
@@ -116,21 +99,17 @@ impl Task {
     fn turn(&mut self, inner: &Arc<Inner>) {
         let now_ms = inner.clock.now_ms();
         let Work { packets, changed, moved } = std::mem::take(&mut *inner.replicator.work.lock());
-        self.due.extend(changed);
+        self.schedule.add(changed);
         let view = Arc::clone(self.cluster.membership().queues());
         if !Arc::ptr_eq(&view, &self.view) {
             self.view = view;
             self.outboxes.values().for_each(Outbox::restart);
-            self.due = inner.registry.all().iter().map(|queue| queue.key.0).collect();
+            self.schedule.restart(inner.registry.all().iter().map(|queue| queue.key.0));
         }
-        if self.ticked_ms.is_none_or(|at_ms| now_ms >= at_ms + TICK_MS) {
-            self.ticked_ms = Some(now_ms);
+        if self.schedule.tick(now_ms) {
             self.tell_disk_state(inner);
             let peers = self.cluster.peers();
             self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
-            if self.due.len() < SLICE {
-                self.due.extend(std::mem::take(&mut self.later));
-            }
         }
         for (queue, position) in moved {
             let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
@@ -139,17 +118,15 @@ impl Task {
         let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
         self.clear_refused(inner);
         Self::receive(inner, packets);
-        for _ in 0..SLICE {
+        for _ in 0..QUEUES_PER_TURN_MAX {
             let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
         }
-        self.due.extend(std::mem::take(&mut inner.replicator.work.lock().changed));
-        for _ in 0..self.due.len().min(SLICE) {
-            let Some(key) = self.due.pop_front() else { break };
-            self.behind.remove(&key);
+        self.schedule.add(std::mem::take(&mut inner.replicator.work.lock().changed));
+        for key in self.schedule.take_due() {
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
         }
-        inner.replicator.is_behind.store(!self.behind.is_empty() || self.due.len() >= SLICE, Ordering::Relaxed);
+        inner.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
         responders.into_iter().for_each(|responder| responder.send(&()));
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
@@ -203,35 +180,38 @@ impl Task {
 
     /// Lets one queue act, and adds its parts to the outboxes.
     fn poll(&mut self, inner: &Arc<Inner>, queue: &Arc<SharedQueue>) {
-        let mut state = queue.state.lock();
+        let mut guard = queue.state.lock();
+        let state = &mut *guard;
         let now_ms = inner.clock.now_ms();
         let mut wakers = Vec::new();
         let is_awake = self.cluster.is_awake(now_ms);
-        state.replicated.iter_mut().for_each(|one| one.is_scheduled = true);
+        let mut is_waiting = !is_awake;
         state.place(inner, now_ms);
-        let mut is_waiting = state.end_lost_consumers(now_ms) || !is_awake;
+        if let Some(replicated) = &mut state.replicated {
+            replicated.is_scheduled = true;
+            is_waiting |= replicated.end_lost_consumers(now_ms);
+            replicated.release_permits();
+        }
         if is_awake {
             // A leaving node is alone in its view, and would elect itself.
             if !self.cluster.membership().is_leaving() {
-                is_waiting |= self.elect(inner, queue, &mut state, now_ms);
-                state.drop_surplus(now_ms);
+                is_waiting |= self.elect(inner, queue, state, now_ms);
             }
             state.answer_waiters(inner, now_ms);
         }
         let holds = state.holds(inner);
-        queue.turn(inner, &mut state, now_ms, &mut wakers);
-        state.share_figures();
-        let known = state
-            .replicated
-            .as_ref()
-            .filter(|_| holds != Some(Holds::Everything))
-            .map(|one| (Arc::clone(&one.view), one.replica.next_dot().actor));
+        queue.turn(inner, state, now_ms, &mut wakers);
+        let known = state.replicated.as_mut().map(|replicated| {
+            replicated.share_figures(&state.machine);
+            (Arc::clone(replicated.view()), replicated.actor())
+        });
+        let known = known.filter(|_| holds != Some(Holds::Everything));
         let mut has_more = false;
         for (to, actor) in known.iter().flat_map(|(view, actor)| view.others().map(|to| (to, *actor))) {
             let outbox = self.outboxes.entry(to).or_default();
             let mut part = Part::default();
             let room = outbox.room(now_ms);
-            let has_copies = holds.is_none() && queue.send_copies(inner, &mut state, now_ms, to, outbox, &mut part);
+            let has_copies = holds.is_none() && queue.send_copies(inner, state, now_ms, to, outbox, &mut part);
             let has_rest = state.send_deals(inner, now_ms, to, room, &mut part) || has_copies;
             if has_rest && room == 0 {
                 outbox.line_up(queue.key.0);
@@ -245,56 +225,40 @@ impl Task {
         }
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = has_more;
-            if replicated.replica.is_behind() {
-                self.behind.insert(queue.key.0);
-                is_waiting = true;
-            }
-            if has_more {
-                self.due.push_back(queue.key.0);
-            } else if is_waiting || !replicated.replica.is_idle() {
-                self.later.insert(queue.key.0);
-            }
+            let is_waiting = is_waiting || !replicated.replica.is_idle();
+            let leftover = Leftover { has_more, is_waiting, is_behind: replicated.replica.is_behind() };
+            self.schedule.end_turn(queue.key.0, leftover);
         }
-        drop(state);
+        drop(guard);
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Moves home and token. Returns true while groups wait for the token.
+    /// Moves home and token, and drops the copies that the node needs no more. Returns true while groups wait for the token.
     fn elect(&self, inner: &Arc<Inner>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
         let name = &*queue.name;
-        let has_leases = state.has_leases();
-        let Some(Replicated { replica, view, last_home, warn_at_ms, .. }) = state.replicated.as_deref_mut() else {
-            return false;
-        };
-        let machine = &state.machine;
-        replica.elect(now_ms, view, name, has_leases);
-        let home = replica.summary().home.holder();
-        if std::mem::replace(last_home, home).is_some_and(|last| last != view.own) && home == Some(view.own) {
+        let Some(replicated) = &mut state.replicated else { return false };
+        let is_removed = |node: NodeId| inner.tables.value(REMOVED, &node.to_string()).is_some();
+        let election = replicated.elect(now_ms, &state.machine, is_removed);
+        if election.is_adopted {
             inner.replicator.counters.lock().adopted += 1;
         }
-        let has_moved =
-            replica.pass_token(now_ms, view, |node| inner.tables.value(REMOVED, &node.to_string()).is_some());
-        let is_blocked = replica.role(now_ms, view.own) == Role::Successor
-            && machine.groups().any(|(.., options)| options.mode == Mode::AtMostOnce);
-        if let Some(keeper) = replica
-            .summary()
-            .keeper
-            .holder()
-            .filter(|node| is_blocked && view.get(*node).is_none() && now_ms >= *warn_at_ms)
-        {
-            *warn_at_ms = now_ms + WARN_PAUSE_MS;
+        if let Some(keeper) = election.silent_keeper {
             tracing::warn!(
                 "The at-most-once groups of the queue {name:?} wait for {}, which may still deliver their messages. If \
                  that node is gone for good, run `primer cluster forget {keeper}`",
                 self.cluster.name_of(keeper)
             );
         }
-        if has_moved {
+        if election.has_token_moved {
             state.keep_summary(now_ms, true);
             let commit = state.submit(inner);
             state.sync_first(inner, queue.key, commit, Holds::Everything);
         }
-        is_blocked
+        if let Some(messages @ 1..) = state.replicated.as_mut().map(|one| one.drop_surplus(now_ms, &mut state.machine))
+        {
+            tracing::debug!(queue = name, messages, "Dropped copies that other nodes hold");
+        }
+        election.awaits_token
     }
 }
 
@@ -336,25 +300,18 @@ impl QueueState {
     }
 
     fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
-        let Redundancy { copies, short, .. } = self.redundancy(inner);
-        let Some(Replicated { replica, view, .. }) = self.replicated.as_deref_mut() else { return };
-        while let Some((Waiter { confirmation, messages, .. }, is_short)) =
-            replica.take_settled(now_ms, view, copies, short == Short::Wait)
-        {
-            if is_short && short == Short::Reject {
-                inner.drops.add(Reason::TooFewCopies, messages);
-                confirmation.confirm(Err(Refused::TooFewCopies));
-                continue;
+        let redundancy = self.redundancy(inner);
+        let Some(replicated) = &mut self.replicated else { return };
+        while let Some((waiter, copied)) = replicated.next_settled(now_ms, redundancy) {
+            match copied {
+                Copied::Fully => {}
+                Copied::Partly => inner.replicator.count_short(waiter.messages),
+                Copied::Refused => inner.drops.add(Reason::TooFewCopies, waiter.messages),
             }
-            if is_short {
-                inner.replicator.count_short(messages);
-            }
-            confirmation.confirm(Ok(()));
+            waiter.token.confirm(if copied == Copied::Refused { Err(Refused::TooFewCopies) } else { Ok(()) });
         }
-        // The congestion window keeps the answers of a full link prompt, so only the publishers show that it is slow.
-        let late = replica.oldest_wait(now_ms).filter(|(waiter, _)| now_ms >= waiter.since_ms + SLOW_MS);
-        if let Some(((_, nodes), cluster)) = late.zip(inner.cluster()) {
-            nodes.for_each(|node| cluster.note_long_wait(node));
+        if let Some(cluster) = inner.cluster() {
+            replicated.slow_nodes(now_ms).for_each(|node| cluster.note_long_wait(node));
         }
     }
 }

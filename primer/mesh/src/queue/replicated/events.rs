@@ -1,0 +1,198 @@
+//! Events of the queue go to the replica, and the merges of the replica go to the queue.
+
+use primer_core::queue::{Event, Fate, GroupId, GroupOptions, Left, Position, Queue, Role};
+
+use super::{Replicable, ReplicatedQueue};
+use crate::queue::{Changes, wire::FinishedId};
+
+/// Change that a merge has made to the queue, and that the host has to follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GroupChange {
+    /// A group is new, and gets all messages.
+    Added {
+        /// The group.
+        group: GroupId,
+        /// Its name.
+        name: String,
+        /// Its options.
+        options: GroupOptions,
+    },
+    /// A group is gone, and its consumers end.
+    Removed {
+        /// The group.
+        group: GroupId,
+        /// True if the whole queue was deleted.
+        is_deleted: bool,
+    },
+    /// The queue was paused or resumed.
+    Pause,
+}
+
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Passes the ends of messages to the replica. `awaits_store` is true if publishers learn of a failed commit.
+    pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[Event<C>], awaits_store: bool) {
+        for event in events {
+            match event {
+                Event::Deliver { .. } | Event::Done { fate: Fate::Removed, .. } => {}
+                Event::Done { group, position, fate, .. } => {
+                    let Some((dot, name)) = self.replica.dot_at(position.0).zip(queue.name_of(*group)) else {
+                        continue;
+                    };
+                    match fate {
+                        Fate::Dead(_) => drop(self.moving.insert((position.0, Some(name.to_owned())), dot)),
+                        _ => self.replica.finish(dot, Some(name)),
+                    }
+                }
+                Event::Gone { position, fate: Fate::Dead(_), .. } => self.begin_move(position.0),
+                Event::Gone { position, fate, left, .. } => {
+                    let id = if let Left::Item(item) = left { item.unique_id() } else { None };
+                    self.on_gone(now_ms, queue, *position, *fate, id.as_deref(), awaits_store);
+                }
+            }
+        }
+    }
+
+    /// Applies the result of a merge to the queue. `read_options` decodes what [`add_group`](Self::add_group) got.
+    pub fn apply(
+        &mut self,
+        queue: &mut Queue<C>,
+        changes: &Changes,
+        read_options: fn(&[u8]) -> GroupOptions,
+    ) -> Vec<GroupChange> {
+        let mut made = Vec::new();
+        for position in &changes.gone {
+            queue.settle(None, Position(*position));
+        }
+        self.add_missing_groups(queue, read_options, &mut made);
+        for name in &changes.removed {
+            let Some(group) = queue.group_named(name) else { continue };
+            queue.abandon_group(group);
+            queue.remove_group(group);
+            made.push(GroupChange::Removed { group, is_deleted: changes.is_deleted });
+            // A later group may have the same name.
+            self.add_missing_groups(queue, read_options, &mut made);
+        }
+        if !made.is_empty() {
+            queue.drop_finished();
+            self.change_consumers();
+        }
+        for (name, positions) in &changes.finished {
+            let Some(group) = queue.group_named(name) else { continue };
+            for position in positions {
+                queue.settle(Some(group), Position(*position));
+            }
+        }
+        let is_paused = self.replica.summary().is_paused();
+        if is_paused != queue.is_paused() {
+            if is_paused {
+                queue.pause();
+            } else {
+                queue.resume();
+            }
+            made.push(GroupChange::Pause);
+        }
+        made
+    }
+
+    /// Creates a group of the queue at all nodes, without the messages that the group does not get here.
+    pub fn add_group(
+        &mut self,
+        cluster_ms: u64,
+        queue: &Queue<C>,
+        group: GroupId,
+        encode_options: fn(GroupOptions) -> Vec<u8>,
+    ) {
+        let Some((_, name, options)) = queue.groups().find(|(one, ..)| *one == group) else { return };
+        self.replica.add_group(cluster_ms, name, encode_options(options));
+        let skipped = self.replica.messages().filter(|(at, _)| !queue.is_pending(group, Position(*at)));
+        for (_, dot) in skipped.collect::<Vec<_>>() {
+            self.replica.finish(dot, Some(name));
+        }
+    }
+
+    /// Records that a message has left for another queue. Other nodes keep the message until the move is safe.
+    pub fn begin_move(&mut self, position: u64) {
+        self.moving.extend(self.replica.remove(position).map(|dot| ((position, None), dot)));
+    }
+
+    /// Ends a message at all nodes, because its new queue has the copies.
+    pub fn end_move(&mut self, position: u64) {
+        for ((_, group), dot) in self.moving.extract_if((position, None)..(position + 1, None), |_, _| true) {
+            self.replica.finish(dot, group.as_deref());
+        }
+        if self.replica.dot_at(position).is_none() {
+            self.end_duplicates(position);
+        }
+    }
+
+    /// Decides whether a message that has left the queue ends at all nodes, or only here.
+    fn on_gone(
+        &mut self,
+        now_ms: u64,
+        queue: &Queue<C>,
+        position: Position,
+        fate: Fate,
+        id: Option<&[u8]>,
+        awaits_store: bool,
+    ) {
+        let is_own = self.replica.dot_at(position.0).is_some_and(|dot| dot.actor == self.actor());
+        // Other nodes remember an identifier, and would take the publisher's next attempt for a duplicate.
+        let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
+        match fate {
+            Fate::Lost => self.lose(now_ms, position.0),
+            Fate::Void if !is_refused => self.lose(now_ms, position.0),
+            Fate::Evicted if !self.is_home() => self.lose(now_ms, position.0),
+            // The local clock may have jumped while the node was off.
+            Fate::Expired if queue.role() == Role::Follower => {
+                self.duplicates.remove(&position.0);
+                if let Some(dot) = self.replica.remove(position.0) {
+                    self.replica.unsee(dot);
+                }
+            }
+            _ => {
+                let window_ms = queue.window_left_ms(now_ms, id, position);
+                self.finish(position.0, id.filter(|_| fate == Fate::Acked), window_ms);
+            }
+        }
+    }
+
+    fn finish(&mut self, position: u64, id: Option<&[u8]>, window_ms: u64) {
+        self.end_duplicates(position);
+        let Some(dot) = self.replica.remove(position) else { return };
+        self.replica.finish(dot, None);
+        for node in self.view.others().filter(|_| window_ms > 0) {
+            let peer = self.peers.entry(node).or_default();
+            peer.finished_ids.extend(id.map(|id| FinishedId { id: id.into(), window_ms }));
+        }
+    }
+
+    fn lose(&mut self, now_ms: u64, position: u64) {
+        self.has_lost = true;
+        self.duplicates.remove(&position);
+        if let Some(dot) = self.replica.remove(position) {
+            self.replica.lose(now_ms, dot);
+        }
+    }
+
+    fn end_duplicates(&mut self, position: u64) {
+        for dot in self.duplicates.remove(&position).into_iter().flatten() {
+            self.replica.finish(dot, None);
+        }
+    }
+
+    fn add_missing_groups(
+        &self,
+        queue: &mut Queue<C>,
+        read_options: fn(&[u8]) -> GroupOptions,
+        made: &mut Vec<GroupChange>,
+    ) {
+        for (name, known) in self.replica.summary().present() {
+            let options = read_options(&known.options);
+            let Some((group, is_new)) = queue.add_group(name, options, false) else { continue };
+            queue.set_mode(group, options.mode);
+            if is_new {
+                made.push(GroupChange::Added { group, name: name.to_owned(), options });
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Roles of the local node for a queue: whether it deals, whom it asks, and what it keeps when it leaves.
+
+use primer_core::queue::{Mode, Position, Queue, Role};
+
+use super::{Inbox, Inboxes, Replicable, ReplicatedQueue};
+use crate::{id::NodeId, limits::KEEPER_WARNING_MS, membership::Membership};
+
+/// Result of an election.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Election {
+    /// True if the local node has taken the queue over from another home.
+    pub is_adopted: bool,
+    /// True if the token of the at-most-once groups has moved. No part may leave before the summary is durable.
+    pub has_token_moved: bool,
+    /// True while at-most-once groups wait for the token.
+    pub awaits_token: bool,
+    /// Silent node with the token, each time that the operator should be told about it.
+    pub silent_keeper: Option<NodeId>,
+}
+
+/// Node that carries out a browse, a purge or a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// The local node.
+    Here,
+    /// The home.
+    Home {
+        /// The home.
+        node: NodeId,
+        /// True if the local node has all messages, and can step in if the home is silent.
+        has_all: bool,
+    },
+    /// None: all holders are silent.
+    OutOfReach,
+}
+
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Moves home and token. `is_removed` returns true for a node that has gone for good.
+    pub fn elect(&mut self, now_ms: u64, queue: &Queue<C>, is_removed: impl Fn(NodeId) -> bool) -> Election {
+        self.replica.elect(now_ms, &self.view, &self.name, self.has_leases(queue));
+        let last_home = std::mem::replace(&mut self.last_home, self.replica.summary().home.holder());
+        let is_adopted = self.is_home() && last_home.is_some_and(|last| last != self.view.own);
+        let has_token_moved = self.replica.pass_token(now_ms, &self.view, is_removed);
+        let awaits_token = self.role(now_ms) == Role::Successor
+            && queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce);
+        let keeper = self.replica.summary().keeper.holder().filter(|_| awaits_token && now_ms >= self.warn_at_ms);
+        let silent_keeper = keeper.filter(|node| self.view.get(*node).is_none());
+        if silent_keeper.is_some() {
+            self.warn_at_ms = now_ms + KEEPER_WARNING_MS;
+        }
+        Election { is_adopted, has_token_moved, awaits_token, silent_keeper }
+    }
+
+    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on the result.
+    pub fn check_copies(&mut self, position: u64) -> bool {
+        let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
+        self.handed_over_below = if is_safe { position + 1 } else { 0 };
+        is_safe
+    }
+
+    /// Makes the queue a lone queue with only the messages that the cluster lacks. `is_at_most_once` is the mode of
+    /// future groups. The host then drops this state.
+    pub fn leave<I: Inbox<C>>(
+        &mut self,
+        now_ms: u64,
+        queue: &mut Queue<C>,
+        inboxes: &mut Inboxes<I>,
+        is_at_most_once: bool,
+    ) {
+        self.detach_proxies(now_ms, queue, inboxes);
+        queue.set_role(now_ms, Role::Home);
+        let careful = queue.groups().filter(|(.., options)| options.mode == Mode::AtMostOnce);
+        let mut careful: Vec<_> = careful.map(|(group, ..)| Some(group)).collect();
+        if is_at_most_once && queue.groups().next().is_none() {
+            careful.push(None);
+        }
+        for group in careful {
+            for position in self.forfeited() {
+                queue.settle(group, position);
+            }
+        }
+        for (position, _) in self.replica.messages().take_while(|(at, _)| *at < self.handed_over_below) {
+            drop(queue.remove_one(Position(position)));
+        }
+    }
+
+    /// Returns the role in which the queue deals, if the view can be trusted.
+    #[must_use]
+    pub fn role(&self, now_ms: u64) -> Role {
+        self.replica.role(now_ms, self.view.own)
+    }
+
+    /// Returns true if the local node is the home.
+    #[must_use]
+    pub fn is_home(&self) -> bool {
+        self.replica.summary().home.holder() == Some(self.view.own)
+    }
+
+    /// Returns true if the local node is the home or has the token, and so has to hand the queue over before it stops.
+    #[must_use]
+    pub fn has_role(&self) -> bool {
+        self.is_home() || self.is_keeper()
+    }
+
+    /// Returns the node that carries out an operation on all messages.
+    #[must_use]
+    pub fn route(&self, membership: &Membership) -> Route {
+        if !self.reaches_holder(membership) {
+            return Route::OutOfReach;
+        }
+        let has_all = self.is_holder() && self.replica.outline().is_none() && !self.replica.is_behind();
+        let home = self.replica.summary().home.holder().filter(|home| *home != self.view.own);
+        home.map_or(Route::Here, |node| Route::Home { node, has_all })
+    }
+
+    pub(super) fn reaches_home(&self) -> bool {
+        self.replica.summary().home.holder().is_some_and(|home| self.view.get(home).is_some())
+    }
+
+    /// Returns false while all nodes are silent that should hold the queue. They may have messages that nobody here
+    /// knows of.
+    pub(super) fn reaches_holder(&self, membership: &Membership) -> bool {
+        membership.reaches_holder(&self.name, self.holders.max(self.view.copies))
+    }
+
+    /// Returns true while consumers hold messages that the local node has dealt, or messages move to another queue.
+    pub(super) fn has_leases(&self, queue: &Queue<C>) -> bool {
+        !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_figures(group).leased > 0)
+    }
+
+    fn is_keeper(&self) -> bool {
+        self.replica.summary().keeper.holder() == Some(self.view.own)
+    }
+
+    /// Returns the messages that another node may deal to at-most-once groups. If no keeper is known, a node that stays
+    /// is about to become one.
+    fn forfeited(&self) -> impl Iterator<Item = Position> {
+        let shared = self.replica.messages().filter(|(at, dot)| *at < self.sent_below || dot.actor != self.actor());
+        shared.filter(|_| !self.is_keeper()).map(|(at, _)| Position(at))
+    }
+}

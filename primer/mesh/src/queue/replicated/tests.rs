@@ -1,0 +1,113 @@
+//! Decisions about single messages of another node.
+
+use primer_core::{
+    message::NEVER_MS,
+    queue::{Event, Overflow, Pushed, Terms},
+    shares::PartyId,
+};
+
+use super::*;
+use crate::replica::Candidate;
+
+const OWN: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+const THEIRS: Dot = Dot { actor: 9, number: 1 };
+
+/// Message with the identifier `order-7`.
+#[derive(Debug, Clone)]
+struct Order;
+
+impl Content for Order {
+    fn cost(&self) -> usize {
+        1
+    }
+
+    fn expires_at_ms(&self) -> u64 {
+        NEVER_MS
+    }
+
+    fn key(&self) -> Option<u64> {
+        None
+    }
+
+    fn party(&self) -> PartyId {
+        PartyId::default()
+    }
+
+    fn is_void(&self) -> bool {
+        false
+    }
+
+    fn stub(&self) -> Option<(u64, u32)> {
+        None
+    }
+}
+
+impl Replicable for Order {
+    fn unique_id(&self) -> Option<Box<[u8]>> {
+        Some((*b"order-7").into())
+    }
+
+    fn published_unix_ms(&self) -> u64 {
+        0
+    }
+}
+
+/// Returns a queue of two nodes in which a local publisher has put one message.
+fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
+    let nodes = [OWN, OTHER].map(|node| Candidate { node, ..Candidate::default() });
+    let view = Arc::new(View { own: OWN, nodes: nodes.into(), copies: 1, ..View::default() });
+    let terms = Terms {
+        messages_max: 10,
+        bytes_max: 10,
+        overflow: Overflow::Reject,
+        deliveries_max: 0,
+        retry_delay_ms: 0,
+        dedupe_window_ms: 60_000,
+    };
+    let mut queue = Queue::new(terms);
+    let Ok(Pushed::New(position, _)) = queue.push(0, 4, None, Some(b"order-7"), Order) else { panic!("it is new") };
+    let (mut replicated, _) =
+        ReplicatedQueue::new("jobs".into(), 3, Arc::clone(&view), &mut queue, &Default::default());
+    replicated.place(0, view, 2);
+    (replicated, queue, position)
+}
+
+fn arrival(unique_id: Option<&[u8]>) -> Arrival<'_> {
+    Arrival { dot: THEIRS, unique_id, window_ms: 60_000, delay_ms: 0, due_unix_ms: None, published_unix_ms: 0 }
+}
+
+fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Order>) {
+    let mut events: Vec<Event<Order>> = Vec::new();
+    queue.swap_events(&mut events);
+    replicated.handle_events(0, queue, &events, true);
+}
+
+#[test]
+fn a_duplicate_of_another_node_ends_with_the_original_and_not_before() {
+    let (mut replicated, mut queue, position) = with_one_order();
+    assert_eq!(replicated.handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
+    assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
+    queue.settle(None, position);
+    pass_events(&mut replicated, &mut queue);
+    assert!(replicated.replica.is_done(THEIRS, None));
+}
+
+#[test]
+fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
+    let (mut replicated, mut queue, _) = with_one_order();
+    let mut due_ms = |now_ms, number| {
+        let dot = Dot { number, ..THEIRS };
+        let delayed = Arrival { dot, delay_ms: 1_000, due_unix_ms: Some(1_000 + number), ..arrival(None) };
+        now_ms + replicated.handle_copy(now_ms, &mut queue, OTHER, &delayed).unwrap().delay_ms
+    };
+    assert!(due_ms(500, 1) < due_ms(500, 2));
+}
+
+#[test]
+fn a_publish_is_refused_only_if_it_needs_more_copies_than_nodes_answer() {
+    let (replicated, ..) = with_one_order();
+    let next = |copies, short| replicated.next_dot(Redundancy { copies, short, ..Redundancy::default() }).err();
+    assert_eq!(next(3, Short::Reject), Some(Refused::TooFewCopies));
+    assert_eq!([next(2, Short::Reject), next(3, Short::Wait), next(3, Short::Accept)], [None; 3]);
+}
