@@ -1,8 +1,9 @@
 //! Changes of the directory. A proposer that loses a decision applies its amendments again, to the winning value.
 
 use super::{
-    limits::{CLOSED_RANGES_MAX, FORCED_OFFSET_STEP, LOGS_MAX},
-    wire::{ClosedRange, Directory, Layout, Life, LogId, Mark, Rank},
+    Reach,
+    limits::{CLOSED_RANGES_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
+    wire::{ClosedRange, Directory, Layout, Life, LogId, Mark, Message as _, Rank},
 };
 
 /// Change of the directory. An amendment has no effect once it is made or outdated.
@@ -25,6 +26,23 @@ pub enum Amendment {
 }
 
 impl Directory {
+    /// Returns true if the directory can take a new or changed log, at a node whose store takes `record_bytes_max`.
+    #[must_use]
+    pub fn has_room_for(&self, new: &Layout, record_bytes_max: usize) -> bool {
+        let others = || self.logs.iter().filter(|old| old.id != new.id);
+        let bytes: usize = others().map(|old| old.name.len() + old.definition.len() + RANGES_BYTES).sum();
+        others().count() < LOGS_MAX && bytes + new.encoded_len() <= DIRECTORY_BYTES_MAX.min(record_bytes_max / 2)
+    }
+
+    /// Returns true if the voters can still decide after a stop of the local node. `is_spread` is true if all nodes that
+    /// answer have this directory.
+    #[must_use]
+    pub fn outlasts_stop(&self, reach: &Reach, is_spread: bool, is_draining: bool) -> bool {
+        // The only voter passes its vote on when it begins to drain.
+        let may_hand_over = self.voters == [reach.own] && !is_draining;
+        self.voters.is_empty() || is_spread && (may_hand_over || self.is_majority(|life| reach.stays(life)))
+    }
+
     /// Creates the first version of a directory.
     #[must_use]
     pub fn founded(founder: Life, unix_ms: u64) -> Self {

@@ -59,6 +59,12 @@ impl Reach {
         (self.own, self.start)
     }
 
+    /// Returns true for another node that answers, and is not about to stop.
+    #[must_use]
+    pub fn stays(&self, life: Life) -> bool {
+        life != self.own && self.view.get(life).is_some_and(|peer| !peer.is_draining)
+    }
+
     /// Returns the name of a life for people.
     #[must_use]
     pub fn name_of(&self, life: Life) -> String {

@@ -1,21 +1,33 @@
 //! Replicated logs. The rules V1 to V6 and R1 to R10 are explained in `docs/guides/logs.md`.
 //!
 //! The [`Register`] agrees on the directory, which names the chain of each log. A [`Replica`] keeps the batches that
-//! are not committed yet. [`LogNode`] combines both for one node. Committed records belong to the host.
+//! are not committed yet. [`LogNode`] combines both for one node. The committed records are in a
+//! [`LocalLog`], or in the files of the host. Reading, dealing and retention work on those.
 
+pub mod aging;
+pub mod appending;
+pub mod arrivals;
 pub mod dealer;
+pub mod dealing;
 mod directory;
+pub mod encoded;
 mod entries;
+pub mod fork;
 mod generations;
 mod head;
+pub mod last;
 pub mod limits;
 mod lives;
+mod local;
 mod member;
 mod node;
+pub mod provisional;
 pub mod query;
 mod register;
 mod replica;
+pub mod retention;
 mod sealer;
+pub mod search;
 mod view;
 pub mod wire;
 
@@ -25,6 +37,7 @@ pub use self::{
     generations::Generations,
     head::{Admitted, Rejection},
     lives::{Lives, Reach, Surroundings},
+    local::{Divergence, LocalLog},
     member::LogMember,
     node::{LogNode, Writes},
     register::Register,

@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use super::wire::{Append, Bytes, Generation, Life, LogId, Message, Packet, Progress, Put, Receipt};
+use super::{
+    encoded::Row,
+    wire::{Append, Bytes, Generation, Life, LogId, Message, Packet, Progress, Put, Receipt},
+};
 use crate::queue::wire::VerdictKind;
 
 /// Outcome of a query that has failed.
@@ -356,7 +359,7 @@ impl Page {
     }
 
     /// Returns offset, time and bytes of each record.
-    pub fn rows(self) -> impl Iterator<Item = (u64, u64, Bytes)> {
+    pub fn rows(self) -> impl Iterator<Item = Row> {
         (self.first..self.end())
             .zip(self.unix_ms)
             .zip(self.records)
@@ -364,7 +367,7 @@ impl Page {
     }
 
     /// Gathers records into pages of about `bytes_max` bytes.
-    pub fn gather(rows: impl Iterator<Item = (u64, u64, Bytes)>, bytes_max: usize) -> impl Iterator<Item = Self> {
+    pub fn gather(rows: impl Iterator<Item = Row>, bytes_max: usize) -> impl Iterator<Item = Self> {
         let mut rows = rows.peekable();
         std::iter::from_fn(move || {
             let mut page = Self { first: rows.peek()?.0, ..Self::default() };
@@ -381,7 +384,28 @@ impl Page {
     }
 }
 
+impl Span {
+    /// Returns true if the span has an offset.
+    #[must_use]
+    pub const fn contains(self, offset: u64) -> bool {
+        self.first <= offset && offset < self.end
+    }
+}
+
 impl Status {
+    /// Returns true if another replica has all records of this node that it can have.
+    #[must_use]
+    pub fn is_covered_by(&self, other: &Self) -> bool {
+        other.is_member && self.held.iter().all(|span| other.next_missing(span.first) >= span.end.min(other.end))
+    }
+
+    /// Returns the beginning of the hole that ends at `offset`, if there is one.
+    #[must_use]
+    pub fn before_hole(&self, offset: u64) -> u64 {
+        let before = self.held.iter().rfind(|span| span.first < offset);
+        before.map_or(0, |span| span.end.min(offset)).max(self.first)
+    }
+
     /// Returns the number of records from `first` to before `end`.
     #[must_use]
     pub fn count(&self, first: u64, end: u64) -> u64 {

@@ -15,6 +15,8 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::{address::Address, commit::Refused, message::Parts};
 use primer_mesh::log::{
+    appending::{Failure, Fallback},
+    limits::RECORD_OVERHEAD_BYTES,
     query::Query,
     wire::{Append, Receipt, Submission},
 };
@@ -27,8 +29,7 @@ use super::{
     copies::{self, Waiters},
     error::LogError,
     limits::{
-        BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, RECORD_OVERHEAD_BYTES,
-        REQUEST_BYTES, RETRY,
+        BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, REQUEST_BYTES, RETRY,
     },
     logs::Logs,
     outbox, record,
@@ -431,24 +432,29 @@ impl Appender {
         } else {
             self.ask(node.logs(), query).await
         };
-        match sent {
-            Ok((receipt, copies)) => {
-                chunk.receipt.set(receipt).map_err(|_| Refused::LogBlocked)?;
-                Ok(copies)
-            }
-            // The log was deleted, and needs the records no more.
-            Err(LogError::Unknown(_)) if self.has_outbox && !node.logs().knows(&self.log) => Ok(Copies::Enough),
-            Err(LogError::Unknown(_)) if !self.has_outbox => Err(Refused::NoSuchLog),
-            Err(_) if !self.has_outbox => {
+        let error = match sent {
+            Ok((receipt, copies)) => return chunk.receipt.set(receipt).map(|()| copies).or(Err(Refused::LogBlocked)),
+            Err(error) => error,
+        };
+        let failure = Failure {
+            was_unknown: matches!(error, LogError::Unknown(_)),
+            is_known: node.logs().knows(&self.log),
+            has_outbox: self.has_outbox,
+            is_outbox_short: copies::are_too_few(node, &self.log, 1),
+        };
+        match failure.fallback(short) {
+            Fallback::Discard => Ok(Copies::Enough),
+            // The local disk may be the cause, and its refusal says more.
+            Fallback::Refuse(Refused::LogBlocked) => {
                 node.backend().journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
             }
-            Err(_) if short == Short::Reject && copies::are_too_few(node, &self.log, 1) => Err(Refused::TooFewCopies),
-            Err(_) => {
+            Fallback::Refuse(why) => Err(why),
+            Fallback::Outbox => {
                 outbox::date(node, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
                 let position = outbox::push(node, self, &chunk.request).await?;
                 let log = node.logs().catalog.borrow().named(&self.log);
                 if let Some((log, queue)) = log.zip(outbox::find(node, &self.log)).filter(|_| !is_behind) {
-                    log.state.lock().provisional.note_unanswered(&chunk.request, &queue, position);
+                    log.state.lock().provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
                 Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }

@@ -7,6 +7,7 @@ use primer_core::{
     address::Start,
     properties::{Properties, Property},
 };
+use primer_mesh::log::provisional::SeenRecords;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -16,7 +17,7 @@ use super::{
     error::LogError,
     handle::Log,
     limits::{BEAT, RETRY, SEARCH},
-    provisional::{self, SeenRecords},
+    provisional,
     reader::Reader,
     record::Record,
 };

@@ -8,9 +8,9 @@ use std::{
 
 use primer_mesh::log::{
     Admitted, Lives, LogNode, Rejection,
-    limits::STALL_MS,
+    limits::{BLOCKED_MS, STALL_MS},
     query::{Answer, Frame, Query, fault},
-    wire::{Batch, Layout, LogId, Message, Standing, StoredGenerations},
+    wire::{Layout, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{
@@ -19,8 +19,7 @@ use tokio::{
 };
 
 use super::{
-    definition::LogDefinition,
-    limits::{BACKLOG_BYTES_MAX, BEAT, BLOCKED_MS, MOVE_BYTES, TICK},
+    limits::{BACKLOG_BYTES_MAX, BEAT, MOVE_BYTES, TICK},
     lives,
     logs::{Catalog, Input, Logs},
     outbox,
@@ -71,12 +70,7 @@ impl Driver {
         }
         for (id, log) in &shared {
             if let Some(replica) = replicas.get(id) {
-                let is_committed = |batch: &Batch| batch.end.index <= replica.checkpoint.committed.index;
-                let (committed, tail) = replica.batches.iter().cloned().partition(is_committed);
-                let mut state = log.state.lock();
-                state.restored_end = replica.checkpoint.committed.offset;
-                state.add(committed);
-                state.provisional.restore_tail(replica.checkpoint.committed, tail);
+                log.state.lock().restore(replica.checkpoint.committed, &replica.batches);
             } else if !standing.voter.decided.voters.is_empty() {
                 tracing::warn!(
                     "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
@@ -172,7 +166,7 @@ impl Driver {
         let log = &query.log;
         let append = query.append.as_ref()?;
         let is_lazy = node.inner.journal()?.options.sync == Sync::Never
-            || self.shared.get(log)?.state.lock().definition.sync == Keeping::Never;
+            || self.shared.get(log)?.definition().sync == Keeping::Never;
         let may_wait = is_lazy
             && node.cluster().is_none()
             && !append.records.is_empty()
@@ -183,7 +177,7 @@ impl Driver {
     fn tick(&mut self, node: &Node, now_ms: u64) {
         self.tick_at_ms = now_ms + millis(TICK);
         self.is_backlogged = node.cluster().is_some()
-            && self.shared.values().any(|log| log.state.lock().recent_bytes >= BACKLOG_BYTES_MAX);
+            && self.shared.values().any(|log| log.state.lock().recent_bytes() >= BACKLOG_BYTES_MAX);
         if self.machine.is_broken() {
             self.begin_life();
         }
@@ -315,7 +309,8 @@ impl Driver {
     }
 
     fn admit(&mut self, query: &Query) -> Result<Admitted, Rejection> {
-        let has_room = self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes < BACKLOG_BYTES_MAX);
+        let has_room =
+            self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes() < BACKLOG_BYTES_MAX);
         let fits = self.fits(query);
         let entry_bytes_max = self.logs.record_bytes_max() / 4;
         match (self.machine.replica_mut(query.log), &query.append, &query.put) {
@@ -403,10 +398,7 @@ impl Driver {
         self.look(node);
         self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..) | Input::Leave));
         for log in self.shared.values() {
-            let mut state = log.state.lock();
-            state.blocked_from_ms.get_or_insert(self.logs.clock.now_ms() + patience_ms);
-            // The chain may go on without this node, so that readers have to ask the others.
-            state.is_member &= self.logs.reach.borrow().nodes.is_empty();
+            log.state.lock().handle_stuck_disk(self.logs.clock.now_ms() + patience_ms, &self.logs.reach.borrow());
         }
     }
 
@@ -431,22 +423,21 @@ impl Driver {
                     names.join(", ")
                 );
             }
+            if state.layout != *layout {
+                log.redefine(layout);
+            }
             state.add(batches);
             if state.follow(replica, reach.own) {
                 log.changed.notify_waiters();
             }
 
-            if state.recent_bytes > state.move_bytes {
+            if state.recent_bytes() > state.move_bytes {
                 self.logs.has_records_to_move.notify_one();
             }
-            state.is_cut_off = layout.chain.iter().all(|life| reach.view.get(*life).is_none());
-            let is_whole = layout.chain.iter().all(|life| reach.view.get(*life).is_some())
-                && replica.is_open() == replica.is_member()
-                && !state.must_reconcile;
-            if state.is_blocked(now_ms) {
-                state.returned_ms = now_ms;
+            if !state.provisional.has_tail() {
+                log.held_outbox.lock().take();
             }
-            state.blocked_from_ms = (!is_whole).then(|| state.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
+            state.check_reach(now_ms, replica, &reach);
         }
         self.publish_directory();
     }
@@ -459,9 +450,10 @@ impl Driver {
             for orphan in
                 self.machine.orphans().iter().filter(|orphan| self.machine.directory().named(&orphan.name).is_none())
             {
-                let Some(mut state) = self.shared.get(&orphan.id).map(|log| log.state.lock()) else { continue };
+                let Some(log) = self.shared.get(&orphan.id) else { continue };
+                let mut state = log.state.lock();
+                log.redefine(orphan);
                 state.layout = orphan.clone();
-                state.definition = Arc::new(LogDefinition::of(orphan));
                 state.blocked_from_ms = Some(self.logs.clock.now_ms() + BLOCKED_MS);
                 directory.logs.push(orphan.clone());
             }

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use primer_core::address::Start;
-use primer_mesh::log::query::{Answer, Page, Query, Status};
+use primer_mesh::log::{
+    limits::BLOCKED_MS,
+    query::{Page, Query, Status},
+    search::{Found, Search},
+};
 use tokio::time::sleep;
 
-use super::{
-    error::LogError,
-    limits::{BLOCKED_MS, EVICTED_PATIENCE_MS, TICK},
-    logs::Logs,
-    shared_log::SharedLog,
-};
+use super::{error::LogError, limits::TICK, logs::Logs, shared_log::SharedLog};
 use crate::clock::millis;
 
 impl Logs {
@@ -48,7 +47,8 @@ impl Logs {
             }
         }
         // A node that does not answer may have earlier records of this time.
-        if self.reach.borrow().is_whole { Ok(found.max(first)) } else { self.before_hole(log, found).await }
+        let is_whole = self.reach.borrow().is_whole;
+        Ok(if is_whole { found.max(first) } else { self.status(log).await?.before_hole(found) })
     }
 
     /// Returns the offset for a start, unless the log has not got that far.
@@ -58,62 +58,29 @@ impl Logs {
         if offset <= end { Ok(offset) } else { Err(LogError::BeyondEnd(end)) }
     }
 
-    /// Returns the beginning of the hole that ends at `offset`, if there is one.
-    async fn before_hole(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<u64, LogError> {
-        let status = self.status(log).await?;
-        Ok(status
-            .held
-            .iter()
-            .rfind(|span| span.first < offset)
-            .map_or(0, |span| span.end.min(offset))
-            .max(status.first))
-    }
-
     /// Returns records from `offset` on, from any node that has them; `None` if the log has not got that far.
     pub(super) async fn fetch(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Option<Page>, LogError> {
         if log.state.lock().is_deleted {
             return Err(LogError::Unknown(log.name()));
         }
-        let skipped = |status: &Status, next| {
-            Err(LogError::Skipped { wanted: offset, next, missing: status.count(offset, next) })
-        };
-        let is_whole = self.reach.borrow().is_whole;
-        let mut have_all_answered = true;
-        let mut member = None;
-        let mut next = u64::MAX;
-        for life in self.sources(log) {
-            match self.ask(life, Query { log: log.id, read: Some(offset), waits: true, ..Query::default() }).await {
-                Some(Answer { page: Some(page), .. }) if page.first == offset && page.end() > offset => {
-                    return Ok(Some(page));
-                }
-                Some(Answer { status: Some(status), .. }) => {
-                    next = next.min(status.next_held(offset).unwrap_or(next));
-                    match offset {
-                        _ if offset < status.first => return skipped(&status, status.first),
-                        _ if next == offset || status.is_member && offset >= status.end => return Ok(None),
-                        _ => member = member.or(status.is_member.then_some(status)),
-                    }
-                }
-                _ => have_all_answered = false,
-            }
+        match self.search(log, offset).await {
+            Found::Page(page) => Ok(Some(page)),
+            Found::NotYet => Ok(None),
+            Found::Skipped { next, missing } => Err(LogError::Skipped { wanted: offset, next, missing }),
+            Found::Blocked => Err(LogError::Blocked),
         }
-        // Records are given up only if no node has them, or if the node that may have them counts as lost.
-        let status = member.ok_or(LogError::Blocked)?;
-        // A node that is present and gives no answer may be reconciling, and have the records before a gap.
-        let is_given_up = |first: u64| have_all_answered || offset >= first;
-        let gap = status.gaps.iter().find(|gap| offset < gap.end).filter(|gap| is_given_up(gap.first));
-        let is_evicted = status.may_have_evicted && status.next_held(status.first).is_none_or(|oldest| offset < oldest);
-        if have_all_answered && (is_whole || is_evicted && self.are_absent_for_long()) {
-            return skipped(&status, next.min(status.end));
-        }
-        skipped(&status, next.min(gap.ok_or(LogError::Blocked)?.end))
     }
 
-    /// Returns true if the nodes that do not answer have all been silent for [`EVICTED_PATIENCE_MS`].
-    fn are_absent_for_long(&self) -> bool {
-        let peers = self.node().and_then(|node| Some(node.cluster()?.peers())).unwrap_or_default();
-        let absent = peers.into_iter().filter(|peer| !peer.is_steady()).filter_map(|peer| peer.link);
-        absent.map(|link| link.heard_ms_ago).min() >= Some(EVICTED_PATIENCE_MS)
+    async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Found {
+        let is_whole = self.reach.borrow().is_whole;
+        let mut search = Search::new(offset);
+        for life in self.sources(log) {
+            let query = Query { log: log.id, read: Some(offset), waits: true, ..Query::default() };
+            if let Some(found) = search.handle_answer(self.ask(life, query).await) {
+                return found;
+            }
+        }
+        search.end(is_whole, || self.node().and_then(|node| Some(node.cluster()?.peers())).unwrap_or_default())
     }
 
     /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.

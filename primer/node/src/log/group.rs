@@ -16,6 +16,7 @@ use primer_core::{
 };
 use primer_mesh::log::{
     GROUP,
+    dealing::group_key,
     limits::WINDOW_RECORDS_MAX,
     query::{Answer, Pull, Query},
     wire::{Bytes, Entry, Message, Progress},
@@ -33,9 +34,6 @@ use super::{
     shared_log::SharedLog,
 };
 use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions, system::random};
-
-/// Separator of a group's name and its filter in the key of the group. No name has this character.
-const SEPARATOR: char = '+';
 
 /// Consumer group of a log: its consumers share one position, which the log keeps.
 ///
@@ -177,7 +175,7 @@ impl LogGroup {
 
     /// Returns the name and the filter in one text, by which the log knows the group.
     fn key(&self) -> String {
-        self.filter.as_ref().map_or_else(|| self.name.clone(), |filter| format!("{}{SEPARATOR}{filter}", self.name))
+        group_key(&self.name, self.filter.as_deref())
     }
 
     fn entry_key(&self) -> String {
@@ -191,18 +189,13 @@ impl LogGroup {
 
     async fn first_progress(&self, log: &SharedLog, start: Start) -> Result<Progress, LogError> {
         let next = self.logs.resolve(log, start).await?;
-        let definition = Arc::clone(&log.state.lock().definition);
+        let definition = log.definition();
         let end = self.logs.status(log).await?.end;
         let next = next.min(end);
         let is_at_most_once = self.options.map_or(definition.at_most_once, |options| options.mode == Mode::AtMostOnce);
         let is_by_key = self.options.map_or(definition.by_key, |options| options.order == Order::ByKey);
         Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), replays_below: end, ..Progress::default() })
     }
-}
-
-/// Returns the name and the filter in the key of a group.
-pub(super) fn split_key(key: &str) -> (&str, Option<&str>) {
-    key.split_once(SEPARATOR).map_or((key, None), |(name, filter)| (name, Some(filter)))
 }
 
 impl Member {
@@ -314,7 +307,7 @@ impl Member {
             };
             let verdicts: Vec<_> = unsent.extract_if(.., is_provisional).filter_map(|(verdict, _)| verdict).collect();
             // A first request for records has to begin the dealer, because only that one knows a new group.
-            let has_dealer = log.state.lock().provisional.groups.contains_key(&self.group.key());
+            let has_dealer = log.state.lock().provisional.has_group(&self.group.key());
             if has_dealer && (!verdicts.is_empty() || self.is_provisional(&log)) {
                 // If the dealer has ended, the records come again.
                 let _ =
@@ -368,7 +361,7 @@ impl LogConsumer {
     pub fn needs_explicit_ack(&self) -> bool {
         let group = &self.member.group;
         let log = self.member.log.get().cloned().or_else(|| group.logs.catalog.borrow().named(&group.log));
-        log.is_some_and(|log| log.state.lock().definition.of_group(&group.name).needs_explicit_ack())
+        log.is_some_and(|log| log.definition().of_group(&group.name).needs_explicit_ack())
     }
 
     /// Returns the reason why the stream has ended: the log or the group is gone, or there are too many groups.

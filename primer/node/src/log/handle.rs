@@ -6,11 +6,11 @@ use primer_core::{
     address::{LOG, Start},
     topic,
 };
-use primer_mesh::log::wire::Append;
+use primer_mesh::log::{last::Topics, provisional::SeenRecords, wire::Append};
 
 use super::{
-    appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, last::Topics,
-    limits::LAST_PAGE_BYTES, logs::Logs, provisional::SeenRecords, reader::Reader, record::Record, upkeep,
+    appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, limits::LAST_PAGE_BYTES,
+    logs::Logs, reader::Reader, record::Record, upkeep,
 };
 use crate::{definition::DefinitionError, journal::Patience, message::Message, node::Node};
 

@@ -2,18 +2,14 @@
 
 use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::{
+    dealing::split_key,
+    limits::MOVE_MS,
     query::{GroupStatus, Status},
     wire::{Message, Progress},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    definition::LogDefinition,
-    group,
-    limits::{DIVERGENCE_ALARM_MS, MOVE_MS},
-    outbox,
-    shared_log::SharedLog,
-};
+use super::{definition::LogDefinition, limits::DIVERGENCE_ALARM_MS, outbox, shared_log::SharedLog};
 use crate::node::{Backend, Node};
 
 /// State of a log.
@@ -141,7 +137,7 @@ impl LogInfo {
         Self {
             name: state.layout.name.clone(),
             id: format!("{:016x}", log.id),
-            definition: LogDefinition::clone(&state.definition),
+            definition: LogDefinition::clone(&log.definition()),
             is_blocked: state.is_blocked(now_ms),
             is_current: status.is_member,
             lacks_room: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
@@ -166,7 +162,7 @@ impl LogGroupInfo {
     fn of(group: &GroupStatus, status: &Status) -> Self {
         let progress = Progress::decode(&*group.progress).unwrap_or_default();
         let lag = status.count(progress.next.max(status.first), status.end) + progress.pending.len() as u64;
-        let (name, topic) = group::split_key(&group.name);
+        let (name, topic) = split_key(&group.name);
         Self {
             name: name.to_owned(),
             topic: topic.map(str::to_owned),

@@ -238,8 +238,7 @@ impl Logs {
         let mut bindings = self.bindings.write();
         let mut definitions = self.defined.lock().clone();
         for log in self.all() {
-            let state = log.state.lock();
-            definitions.entry(state.layout.name.clone()).or_insert_with(|| Arc::clone(&state.definition));
+            definitions.entry(log.name()).or_insert_with(|| log.definition());
         }
         *bindings = Trie::new();
         self.appenders

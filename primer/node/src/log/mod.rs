@@ -1,8 +1,6 @@
 //! Logs: records in one order, replicated by chains, which any number of readers can replay. Begin with [`Log`].
 
-mod aging;
 mod appender;
-mod arrivals;
 mod bookmark;
 mod commands;
 mod copies;
@@ -35,6 +33,7 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use primer_core::address::Start;
+pub use primer_mesh::log::provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords};
 
 pub use crate::log_port::Origin;
 
@@ -47,7 +46,6 @@ pub use self::{
     group::{LogConsumer, LogGroup},
     handle::Log,
     info::{LogGroupInfo, LogInfo, ReplicaInfo},
-    provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords},
     reader::Reader,
     record::Record,
     stored::FoundBatches,

@@ -8,6 +8,8 @@ use std::{io, sync::Arc};
 use primer_core::message::Parts;
 use primer_mesh::log::{
     ReplicaWrite, Writes,
+    encoded::{self, Row},
+    limits::{BLOCK_BYTES, FILE_BYTES_MAX, RETENTION_STEPS},
     query::Page,
     wire::{Bytes, Checkpoint, Directory, Entry, Identity, Layout, Mark, Message, Standing, Voter},
 };
@@ -16,7 +18,7 @@ use primer_storage::history::History;
 use super::{
     definition::LogDefinition,
     error::LogError,
-    limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
+    limits::MOVE_BYTES,
     record::{self, Record},
     shared_log,
     stored::{FoundBatches, Places},
@@ -48,7 +50,7 @@ pub struct StoredLog {
     /// False if the node was no replica, so that the latest records are elsewhere.
     pub is_current: bool,
     first: u64,
-    recent: Vec<(u64, u64, Bytes)>,
+    recent: Vec<Row>,
     history: History,
 }
 
@@ -78,7 +80,7 @@ impl FoundBatches {
                 // A node that stops hands its place in the chain on.
                 is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
-                recent: shared_log::rows(replica.batches.iter()).collect(),
+                recent: encoded::rows(replica.batches.iter()).collect(),
                 history: History::open(Arc::clone(disk), layout.id, &names),
             }
         };
@@ -140,7 +142,7 @@ pub struct LogImport {
     directory: Directory,
     logs: Vec<(History, ReplicaWrite)>,
     /// Records of the last log that are not written, with their size.
-    rows: (Vec<(u64, u64, Bytes)>, usize),
+    rows: (Vec<Row>, usize),
     next_offset: u64,
 }
 
@@ -186,7 +188,7 @@ impl LogImport {
         self.next_offset = offset + 1;
         let mut record = record::encode(message, origin);
         if unix_ms < end.unix_ms {
-            record = record::dated(&record, unix_ms); // the times of blocks never go back
+            record = encoded::dated(&record, unix_ms); // the times of blocks never go back
         }
         self.rows.1 += record.len();
         self.rows.0.push((offset, end.unix_ms, record));

@@ -7,8 +7,7 @@ use std::{
 
 use primer_mesh::log::{
     Amendment,
-    limits::LOGS_MAX,
-    wire::{ClosedRange, Layout, Message},
+    wire::{ClosedRange, Layout},
 };
 use tokio::{
     sync::oneshot,
@@ -19,7 +18,7 @@ use super::{
     definition::LogDefinition,
     error::LogError,
     handle::Log,
-    limits::{BEAT, DIRECTORY_BYTES_MAX, RETRY},
+    limits::{BEAT, RETRY},
     logs::{Input, Logs},
     outbox,
     shared_log::SharedLog,
@@ -60,7 +59,7 @@ impl Node {
                 .ok_or(LogError::Blocked)?;
             logs.amend(Amendment::Create(layout)).await?;
         }
-        let is_same = *logs.find(name).await?.state.lock().definition == definition;
+        let is_same = *logs.find(name).await?.definition() == definition;
         if is_same { self.log(name) } else { Err(LogError::Exists(name.to_owned())) }
     }
 
@@ -122,10 +121,8 @@ impl Backend<'_> {
         let reach = logs.reach.borrow().clone();
         let is_draining =
             self.node.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
-        let stays = |life| life != reach.own && reach.view.get(life).is_some_and(|peer| !peer.is_draining);
-        let may_hand_over = directory.voters == [reach.own] && !is_draining;
-        let mut is_safe = directory.voters.is_empty()
-            || logs.catalog.borrow().is_spread && (may_hand_over || directory.is_majority(stays));
+        let stays = |life| reach.stays(life);
+        let mut is_safe = directory.outlasts_stop(&reach, logs.catalog.borrow().is_spread, is_draining);
         for log in logs.all() {
             is_safe &= outbox::bytes(self.node, &log.name()) == 0;
             is_safe = is_safe && !(is_draining && log.state.lock().is_head) && logs.is_copied(&log, stays).await;
@@ -212,14 +209,8 @@ impl Logs {
     }
 
     fn check_room(&self, new: &Layout) -> Result<(), LogError> {
-        /// Bytes that the ranges of a log can take.
-        const RANGES_BYTES: usize = 640;
-        let bytes_max = DIRECTORY_BYTES_MAX.min(self.record_bytes_max() / 2);
-        let catalog = self.catalog.borrow();
-        let others = catalog.directory.logs.iter().filter(|old| old.id != new.id);
-        let bytes = others.clone().map(|old| old.name.len() + old.definition.len() + RANGES_BYTES).sum::<usize>()
-            + new.encoded_len();
-        if others.count() < LOGS_MAX && bytes <= bytes_max { Ok(()) } else { Err(LogError::TooMany("logs")) }
+        let has_room = self.catalog.borrow().directory.has_room_for(new, self.record_bytes_max());
+        if has_room { Ok(()) } else { Err(LogError::TooMany("logs")) }
     }
 
     async fn keep_defining(self: Arc<Self>, name: String) {
@@ -258,8 +249,7 @@ impl Logs {
             (state.status(), state.layout.chain.clone())
         };
         for life in chain.into_iter().filter(|life| stays(*life)) {
-            let Some(other) = self.status_at(log, life).await.filter(|other| other.is_member) else { continue };
-            if own.held.iter().all(|span| other.next_missing(span.first) >= span.end.min(other.end)) {
+            if self.status_at(log, life).await.is_some_and(|other| own.is_covered_by(&other)) {
                 return true;
             }
         }

@@ -13,18 +13,16 @@ use primer_core::{
         name::{DEFAULT_GROUP, OUTBOX},
     },
 };
-use primer_mesh::{
-    log::wire::{Append, Message},
-    wall_clock::WallTime,
+use primer_mesh::log::{
+    appending, encoded,
+    provisional::OutboxKey,
+    wire::{Append, Message},
 };
 use tokio::time::{sleep, timeout};
 
 use super::{
     appender::Appender,
-    limits::{BEAT, REJOIN_PATIENCE_MS, RETRY, TICK},
-    logs::Logs,
-    record,
-    shared_log::SharedLog,
+    limits::{BEAT, RETRY, TICK},
 };
 use crate::{
     journal::Draft,
@@ -37,6 +35,10 @@ pub(super) const PREFETCH: usize = 256;
 
 pub(super) fn find(node: &Node, log: &str) -> Option<Queue> {
     node.find_queue(&format!("{OUTBOX}{log}"))
+}
+
+pub(super) fn key(queue: &Queue) -> OutboxKey {
+    queue.shared_queue().key.0
 }
 
 /// Returns the number of bytes that wait for a log.
@@ -63,21 +65,14 @@ pub(super) async fn await_empty(node: &Node, appender: &Appender, patience: Dura
 }
 
 /// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.
-///
-/// A time of day on which the members have not agreed may be that of 1970. It counts only if it is not before the last
-/// record that the node has. Otherwise the records get the time of their append.
 pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
     let clock = &node.inner.clock;
     let log = node.logs().catalog.borrow().named(log);
-    let last_unix_ms = log.map(|log| log.state.lock().committed.unix_ms).filter(|unix_ms| *unix_ms > 0);
-    let unix_ms = match clock.wall_time() {
-        WallTime::Agreed(unix_ms) => unix_ms,
-        WallTime::InDoubt(unix_ms) if last_unix_ms.is_some_and(|last_ms| unix_ms >= last_ms) => unix_ms,
-        WallTime::InDoubt(_) => return,
-    };
+    let last_unix_ms = log.map_or(0, |log| log.state.lock().committed.unix_ms);
+    let Some(unix_ms) = appending::outbox_time(clock.wall_time(), last_unix_ms) else { return };
     let now_ms = clock.now_ms();
     for (one, arrival_ms) in request.records.iter_mut().zip(arrivals_ms) {
-        one.record = record::dated(&one.record, unix_ms.saturating_sub(now_ms.saturating_sub(arrival_ms)));
+        one.record = encoded::dated(&one.record, unix_ms.saturating_sub(now_ms.saturating_sub(arrival_ms)));
     }
 }
 
@@ -154,41 +149,21 @@ async fn drain(node: &Node, appender: &Appender) -> Option<()> {
     Some(())
 }
 
-/// Returns false while the log is out of reach, or while this node is about to rejoin a short chain. The records of the
-/// whole outage would otherwise have their only copy on the node that has just failed.
-fn may_drain(logs: &Logs, log: &SharedLog) -> bool {
-    let now_ms = logs.clock.now_ms();
-    let state = log.state.lock();
-    let reach = logs.reach.borrow();
-    let was_left_out = !state.is_member && state.committed.index > 0;
-    let is_short = state.layout.chain.len() < state.layout.copies as usize;
-    let can_join = reach.view.get(reach.own).is_some();
-    let is_rejoining = was_left_out && is_short && can_join && now_ms < state.returned_ms + REJOIN_PATIENCE_MS;
-    !state.is_blocked(now_ms) && !is_rejoining
-}
-
 /// Sends the first request, joined with those that continue it. Returns their number, or `None` if that fails.
 async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
     let logs = node.logs();
     let log = logs.find(&appender.log).await.ok()?;
-    let (_, first) = requests.first().filter(|_| may_drain(logs, &log))?;
+    let may_drain = log.state.lock().may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow());
+    let (_, first) = requests.first().filter(|_| may_drain)?;
     let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
-    let mut count = 0;
-    let mut bytes = 0;
+    let count = appending::joinable(requests.iter().map(|(_, request)| request), appender.request_bytes());
     // Each head takes requests of 7/4 of the common size.
     let mut room_for_marks = logs.common_record_bytes_max.load(Ordering::Relaxed) / 2;
-    for (position, request) in requests {
-        let next_number = if joined.appender == 0 { 0 } else { joined.number + joined.records.len() as u64 };
-        bytes += request.encoded_len();
-        let continues = (request.appender, request.number) == (joined.appender, next_number);
-        if count > 0 && !(continues && bytes <= appender.request_bytes()) {
-            break;
-        }
+    for (position, request) in &requests[..count] {
         // Marked only now, because provisional groups acknowledge records for as long as the log is out of reach.
         let mut request = request.clone();
-        log.state.lock().provisional.mark(queue, *position, &mut request, &mut room_for_marks);
+        log.state.lock().provisional.mark(key(queue), *position, &mut request, &mut room_for_marks);
         joined.records.append(&mut request.records);
-        count += 1;
     }
     appender.send(logs, joined).await.ok().map(|_| count)
 }

@@ -190,8 +190,7 @@ impl Logs {
     /// Returns the local status of a former replica that reaches no present one. Its end may be weeks old.
     pub(super) fn status_if_left_alone(&self, log: &SharedLog) -> Option<Status> {
         let state = log.state.lock();
-        let is_left_alone = !state.is_member && !state.must_reconcile && state.is_provisional(self.clock.now_ms());
-        is_left_alone.then(|| state.status())
+        state.is_left_alone(self.clock.now_ms()).then(|| state.status())
     }
 
     /// Returns the status of one node.
@@ -201,11 +200,7 @@ impl Logs {
 
     /// Returns the nodes that may have records: the replicas first, and among equals this node.
     pub(super) fn sources(&self, log: &SharedLog) -> Vec<Life> {
-        let chain = log.state.lock().layout.chain.clone();
-        let reach = self.reach.borrow();
-        let mut all: Vec<Life> = std::iter::once(reach.own).chain(reach.nodes.keys().copied()).collect();
-        all.sort_by_key(|life| !chain.contains(life));
-        all
+        log.state.lock().sources(&self.reach.borrow())
     }
 
     /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
@@ -257,12 +252,7 @@ impl Logs {
 async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
     if query.waits {
         let index = log.state.lock().last_index;
-        let is_ready = log.until(|state| match query.read {
-            _ if !state.is_member => true,
-            Some(offset) => offset < state.committed.offset,
-            // A log that is out of reach commits nothing.
-            None => state.committed.index >= index || state.is_blocked(now_ms),
-        });
+        let is_ready = log.until(|state| state.can_answer(now_ms, query.read, index));
         // The status shows whether the log has become ready.
         let _ = timeout(BEAT, is_ready).await;
     }

@@ -8,7 +8,14 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::address::Start;
-use primer_mesh::log::{query::Page, wire::Bytes};
+use primer_mesh::log::{
+    Divergence, encoded,
+    last::Topics,
+    limits::BLOCK_BYTES,
+    provisional::{SeenRecords, is_offset},
+    query::Page,
+    wire::Bytes,
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -18,12 +25,11 @@ use super::{
     bookmark::{Anchor, Bookmark},
     error::LogError,
     handle::Log,
-    last::Topics,
-    limits::{BEAT, BLOCK_BYTES, TICK},
+    limits::{BEAT, TICK},
     logs::{Logs, OwnedTask},
-    provisional::{self, SeenRecords},
-    record::{self, Record},
-    shared_log::{Divergence, SharedLog},
+    provisional,
+    record::Record,
+    shared_log::SharedLog,
 };
 use crate::{
     budget::{Budget, Charge},
@@ -172,7 +178,7 @@ impl Reader {
     /// next record of this reader. Returns `None` until the reader has found its log, and for a provisional record.
     #[must_use]
     pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
-        let first = *self.opening.first.get().filter(|_| !offset.is_some_and(provisional::is_offset))?;
+        let first = *self.opening.first.get().filter(|_| !offset.is_some_and(is_offset))?;
         // The offset of a topic's last record may be days old, and a reader would get all records since.
         let is_behind_last = |offset: &u64| self.opening.behind_last.get().is_none_or(|behind| offset >= behind);
         let start = offset.or(self.position).filter(is_behind_last).map_or(first.start, Start::Offset);
@@ -344,7 +350,7 @@ impl Reading {
         let rows = page.rows().filter(|(offset, unix_ms, encoded)| {
             *offset < end
                 && *unix_ms >= since_unix_ms
-                && record::is_wanted(self.filter.as_deref(), encoded)
+                && encoded::is_wanted(self.filter.as_deref(), encoded)
                 && !self.has_seen(*offset, encoded)
         });
         let mut records = self.charged(rows.filter_map(Record::decode).collect(), Some(end));
@@ -387,12 +393,7 @@ impl Reading {
 
     /// Returns true if the reader has all records of the log that can be had now, and goes on with the outbox.
     fn is_at_outbox(&self, offset: u64) -> bool {
-        let state = self.log.state.lock();
-        let now_ms = self.logs.clock.now_ms();
-        // The chain may have left this node out, and have taken its records before those of the outbox.
-        let lacks_own_records = !state.is_member && offset < state.appended_end;
-        let has_all = offset >= state.committed.offset && (!lacks_own_records || state.may_overtake(now_ms));
-        self.is_provisional && state.is_provisional(now_ms) && has_all
+        self.is_provisional && self.log.state.lock().is_at_outbox(self.logs.clock.now_ms(), offset)
     }
 
     /// Returns the next records of the outbox; `None` if there are none now.
@@ -402,7 +403,7 @@ impl Reading {
         if is_large(bytes) && self.logs.budget.lacks_room_to_keep() {
             return None;
         }
-        let rows = page.rows.into_iter().filter(|(.., encoded)| record::is_wanted(self.filter.as_deref(), encoded));
+        let rows = page.rows.into_iter().filter(|(.., encoded)| encoded::is_wanted(self.filter.as_deref(), encoded));
         let wanted = rows.filter_map(Record::decode).filter(|record| unix_ms_of(record.time) >= since_unix_ms);
         let mut records = self.charged(wanted.collect(), None);
         records.seen = Some(page.seen.clone());

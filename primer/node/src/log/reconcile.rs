@@ -1,15 +1,12 @@
-//! Reconciliation of a node whose disk has gone back to an older image (docs/decisions/0061).
-//!
-//! The node may have gone on alone, and given out offsets under which the log has other records. The history of the
-//! other nodes wins, because their readers and groups have their positions in it. This node finds the first record that
-//! differs, appends its records from there on to the log, and only then drops them. Until that is done it joins no
-//! chain, serves no reader and appends nothing else, so that the order of its publishers stays.
+//! Reconciliation of a node whose disk has gone back to an older image. [`fork`] makes the decisions.
 //!
 //! A crash repeats the work. The records have their old offsets as numbers, so the head takes each of them once.
 
 use std::sync::Arc;
 
 use primer_mesh::log::{
+    Divergence, encoded,
+    fork::{self, Evidence, ForkSearch},
     query::{Page, Query, Status},
     wire::{Append, Life, Submission},
 };
@@ -18,8 +15,7 @@ use tokio::{sync::oneshot, time::sleep};
 use super::{
     limits::TICK,
     logs::{Input, Logs},
-    record,
-    shared_log::{self, Divergence, SharedLog},
+    shared_log::SharedLog,
     upkeep,
 };
 
@@ -52,19 +48,10 @@ async fn attempt(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
             return Comparison { logs, log, own, replica, theirs }.reconcile().await;
         }
     }
-    has_no_rival(logs, log).then_some(())
-}
-
-/// Returns true if the directory is the real one, and names no other living replica of the log. The records of this
-/// node are then all that is left.
-fn has_no_rival(logs: &Logs, log: &SharedLog) -> bool {
     let chain = log.state.lock().layout.chain.clone();
     let reach = logs.reach.borrow().clone();
     let catalog = logs.catalog.borrow();
-    // Without voters, another node is about to take the vote, and to become the replica.
-    let is_present = |voter| voter == reach.own || reach.view.get(voter).is_some();
-    let is_real = catalog.is_spread && catalog.directory.is_majority(is_present);
-    is_real && chain.iter().all(|life| *life == reach.own || reach.view.ended.contains(life))
+    (catalog.is_spread && fork::has_no_rival(&catalog.directory, &chain, &reach)).then_some(())
 }
 
 impl Comparison<'_> {
@@ -86,24 +73,11 @@ impl Comparison<'_> {
 
     /// Returns the offset from which all records of this node differ from those of the log.
     async fn first_difference(&self) -> Option<u64> {
-        let mut fork = u64::MAX;
-        for span in self.own.held.iter().rev() {
-            // Two histories that have parted never agree again, so the search can halve the span.
-            let mut unknown = span.first..span.end;
-            while !unknown.is_empty() {
-                let middle = unknown.start.midpoint(unknown.end - 1);
-                if self.differs_at(middle).await? {
-                    fork = middle;
-                    unknown.end = middle;
-                } else {
-                    unknown.start = middle + 1;
-                }
-            }
-            if fork != span.first {
-                break;
-            }
+        let mut search = ForkSearch::new(&self.own);
+        while let Some(offset) = search.probe() {
+            search.handle_result(self.differs_at(offset).await?);
         }
-        Some(fork)
+        Some(search.fork())
     }
 
     /// Returns true if the log has another record at an offset of this node, or has never had one there.
@@ -120,25 +94,12 @@ impl Comparison<'_> {
                 return Some(true);
             }
         }
-        if offset < theirs.first || theirs.next_held(offset) != Some(offset) {
-            // Records in a gap that both histories have are older than the fork.
-            let mut new_gaps = theirs.gaps.iter().filter(|gap| !own.gaps.contains(gap));
-            let is_in_new_gap = new_gaps.any(|gap| (gap.first..gap.end).contains(&offset));
-            if offset >= theirs.end || is_in_new_gap {
-                return Some(true);
-            }
-            if offset < self.log.state.lock().restored_end {
-                return Some(false);
-            }
-            // The replica may not have fetched the last real records before their only disk went back. Readers may have
-            // had them, so a record that this process has taken fills their place only if a later record agrees.
-            return match theirs.next_held(offset).filter(|next| own.next_held(*next) == Some(*next)) {
-                Some(trimmed) if trimmed < theirs.first => Some(false), // the times have decided above
-                Some(next) => self.records_differ(next).await,
-                None => Some(true),
-            };
+        let restored_end = self.log.state.lock().restored_end;
+        match fork::evidence(own, theirs, restored_end, offset) {
+            Evidence::Same => Some(false),
+            Evidence::Different => Some(true),
+            Evidence::Compare(offset) => self.records_differ(offset).await,
         }
-        self.records_differ(offset).await
     }
 
     /// Compares the records at an offset that both nodes hold.
@@ -161,7 +122,7 @@ impl Comparison<'_> {
             let page: Page = self.log.read(first).await.ok()??;
             offset = page.end();
             moved += offset - first;
-            let dated = page.rows().map(|(_, unix_ms, encoded)| record::dated(&encoded, unix_ms));
+            let dated = page.rows().map(|(_, unix_ms, encoded)| encoded::dated(&encoded, unix_ms));
             let records = dated.map(|record| Submission { record, ..Submission::default() }).collect();
             let append = Some(Append { appender, number: first, records, is_late: true });
             let head = self.log.state.lock().layout.head();
@@ -172,7 +133,7 @@ impl Comparison<'_> {
 
     /// Empties the replica, and leaves the records before an offset in the files.
     async fn drop_from(&self, offset: u64) -> Option<()> {
-        let recent = shared_log::rows(self.log.state.lock().recent.iter()).filter(|row| row.0 < offset).collect();
+        let recent = self.log.state.lock().recent_rows().filter(|row| row.0 < offset).collect();
         upkeep::write(&self.logs.node()?, self.log, recent).await.ok()?;
         self.log.with_files(move |files| files.truncate(offset)).await.ok()?;
         let (done, is_durable) = oneshot::channel();

@@ -7,14 +7,15 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
     message_bytes,
     properties::Properties,
-    queue::name,
 };
 use primer_mesh::log::{
+    encoded::Row,
+    provisional::is_offset,
     query::Content,
     wire::{Bytes, Message as _, Submission},
 };
 
-use super::{limits::NAME_BYTES_MAX, provisional};
+use super::limits::NAME_BYTES_MAX;
 use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
 
 /// Record of a log.
@@ -32,7 +33,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub(super) fn decode((offset, unix_ms, bytes): (u64, u64, Bytes)) -> Option<Self> {
+    pub(super) fn decode((offset, unix_ms, bytes): Row) -> Option<Self> {
         let Content { message, publisher, key, hops, published_unix_ms, .. } = Content::decode(bytes).ok()?;
         // A publisher's node whose clock is ahead dates nothing in the future.
         let unix_ms = published_unix_ms.map_or(unix_ms, |published_ms| published_ms.min(unix_ms));
@@ -45,7 +46,7 @@ impl Record {
     /// [`Log::provisional`](super::Log::provisional).
     #[must_use]
     pub const fn is_provisional(&self) -> bool {
-        provisional::is_offset(self.offset)
+        is_offset(self.offset)
     }
 
     /// Returns the topic that the message was published to.
@@ -89,25 +90,6 @@ impl Record {
     }
 }
 
-/// Returns the topic of an encoded record, without decoding the rest.
-pub(super) fn topic_of(mut encoded: &[u8]) -> Option<&str> {
-    // `Content::message` is the first field: its key, its length, and then its bytes.
-    let _key = encoded.split_off_first()?;
-    let len = prost::decode_length_delimiter(&mut encoded).ok()?;
-    Some(message_bytes::parts(encoded.get(..len)?, NEVER_MS)?.topic)
-}
-
-/// Returns true if there is no filter, or if the filter matches a topic. Unlike in a subscription, wildcards also match
-/// topics that begin with `$`, because `#` has to give the whole log.
-pub(super) fn matches(filter: Option<&str>, topic: &str) -> bool {
-    filter.is_none_or(|filter| name::matches(filter, topic))
-}
-
-/// Returns true if there is no filter, or if the filter matches the topic of an encoded record.
-pub(super) fn is_wanted(filter: Option<&str>, encoded: &[u8]) -> bool {
-    filter.is_none() || topic_of(encoded).is_some_and(|topic| matches(filter, topic))
-}
-
 pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Origin<'_>) -> Bytes {
     let message =
         [&message_bytes::head(parts.topic, parts.properties), parts.topic.as_bytes(), parts.properties, parts.payload]
@@ -122,19 +104,6 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
     }
     .encode_to_vec()
     .into()
-}
-
-/// Returns an encoded record with the time of its publish. A time that the record has already stays.
-pub(super) fn dated(encoded: &Bytes, unix_ms: u64) -> Bytes {
-    let Ok(mut content) = Content::decode(encoded.clone()) else { return encoded.clone() };
-    content.published_unix_ms.get_or_insert(unix_ms);
-    content.encode_to_vec().into()
-}
-
-/// Returns an encoded record without the time of its publish.
-pub(super) fn undated(encoded: &Bytes) -> Bytes {
-    let Ok(content) = Content::decode(encoded.clone()) else { return encoded.clone() };
-    Content { published_unix_ms: None, ..content }.encode_to_vec().into()
 }
 
 /// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.

@@ -51,8 +51,7 @@ async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
         let status = logs.status_at(log, life).await?;
         oldest = oldest.min(status.next_held(own.first).unwrap_or(oldest));
     }
-    let mut state = log.state.lock();
-    state.first = state.first.max(oldest);
+    log.state.lock().raise_first(oldest);
     Some(())
 }
 

@@ -1,34 +1,28 @@
-//! Committed records and state of one log at this node. Lock order: the history, the state.
+//! Committed records and state of one log at this node. Lock order: the history, the dealers, the state.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    io,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use parking_lot::Mutex;
 use primer_mesh::log::{
-    GAP, GROUP, Replica, TRIM,
-    query::{Answer, GroupStatus, Page, Pull, Span, Status},
-    wire::{Batch, Bytes, Layout, LogId, Mark, Message},
+    LocalLog,
+    query::{Answer, Page, Pull, Span},
+    wire::{Bytes, Layout, LogId, Message},
 };
-use primer_storage::{
-    Intervals,
-    history::{Block, History},
-};
+use primer_storage::history::{Block, History};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{
-    definition::LogDefinition,
-    last::LastIndexes,
-    limits::{BLOCK_BYTES, OVERTAKE_MS, RECORD_OVERHEAD_BYTES},
-    provisional::Provisional,
-};
+use super::{definition::LogDefinition, last::LastIndexes};
+use crate::queue::shared_queue::SharedQueue;
 
 #[derive(Debug)]
 pub(crate) struct SharedLog {
     pub(super) id: LogId,
-    pub(super) state: Mutex<LogState>,
+    pub(super) state: Mutex<LocalLog>,
+    /// Decoded definition of the state's layout.
+    definition: Mutex<Arc<LogDefinition>>,
+    pub(super) dealers: Mutex<Dealers>,
+    /// Outbox whose number also names the records of a restored tail. An empty one would otherwise be forgotten.
+    pub(super) held_outbox: Mutex<Option<Arc<SharedQueue>>>,
     /// Files; `None` once the node has stopped.
     history: Mutex<Option<History>>,
     /// Notified after commits and rolls.
@@ -37,194 +31,23 @@ pub(crate) struct SharedLog {
     pub(super) last: tokio::sync::Mutex<LastIndexes>,
 }
 
+/// Tasks that deal the groups of a log, by the key of the group.
 #[derive(Debug, Default)]
-pub(super) struct LogState {
-    pub(super) layout: Layout,
-    pub(super) definition: Arc<LogDefinition>,
-    pub(super) is_member: bool,
-    pub(super) is_head: bool,
-    pub(super) is_deleted: bool,
-    /// True once the replica has had no uncommitted batches in this process.
-    pub(super) has_caught_up: bool,
-    /// Time from which requests fail, while a replica does not answer or the range is sealed.
-    pub(super) blocked_from_ms: Option<u64>,
-    /// End of the last outage, or the present time during one; 0 without any.
-    pub(super) returned_ms: u64,
-    /// True while no node of the chain answers.
-    pub(super) is_cut_off: bool,
-    /// Offset behind the last record that the log has taken from this process.
-    pub(super) appended_end: u64,
-    pub(super) committed: Mark,
-    /// Offset behind the records that the start of this process has found.
-    pub(super) restored_end: u64,
-    /// Index of the last batch, committed or not.
-    pub(super) last_index: u64,
-    /// Trim point, and the part of it that the log has committed.
-    pub(super) first: u64,
-    pub(super) committed_first: u64,
-    pub(super) first_unix_ms: Option<u64>,
-    gaps: Vec<Span>,
-    pub(super) groups: BTreeMap<String, Bytes>,
-    /// Task and number of consumers of each group that this node deals.
-    pub(super) dealers: BTreeMap<String, (DealerInbox, u32)>,
-    /// Committed batches that have not moved to the files.
-    pub(super) recent: VecDeque<Batch>,
-    pub(super) recent_bytes: usize,
-    /// Number of such bytes at which they move.
-    pub(super) move_bytes: usize,
-    in_files: Intervals,
-    pub(super) file_bytes: u64,
-    pub(super) damaged: u64,
-    /// Time at which the disk limit has last removed records.
-    pub(super) evicted_at_ms: Option<u64>,
-    /// True if the disk limit may have removed records, in this process or an earlier one.
-    pub(super) may_have_evicted: bool,
-    pub(super) provisional: Provisional,
-    /// True while the records of this node may differ from those of the log. See [`reconcile`](super::reconcile).
-    pub(super) must_reconcile: bool,
-    /// Last history of this node that has lost.
-    pub(super) divergence: Option<Divergence>,
-}
-
-/// End of a history that a node has written on an old image of its disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Divergence {
-    /// First offset at which the log has another record.
-    pub(super) offset: u64,
-    /// Time at which the records from there on had moved to the end of the log.
-    pub(super) at_ms: u64,
+pub(super) struct Dealers {
+    pub(super) at_head: BTreeMap<String, DealerInbox>,
+    pub(super) provisional: BTreeMap<String, DealerInbox>,
 }
 
 pub(super) type DealerInbox = mpsc::Sender<(Pull, oneshot::Sender<Answer>)>;
-
-fn bytes_of(batch: &Batch) -> usize {
-    size_of::<Batch>() + batch.records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum::<usize>()
-}
-
-/// Returns offset, time and bytes of the records of batches.
-pub(super) fn rows<'b>(batches: impl Iterator<Item = &'b Batch>) -> impl Iterator<Item = (u64, u64, Bytes)> {
-    batches.flat_map(|batch| {
-        (batch.first()..).zip(&batch.records).map(|(offset, record)| (offset, batch.end.unix_ms, record.clone()))
-    })
-}
-
-impl LogState {
-    pub(super) fn add(&mut self, batches: Vec<Batch>) {
-        for batch in batches.into_iter().filter(|batch| !batch.records.is_empty()) {
-            self.provisional.handle_commit(&batch);
-            self.recent_bytes += bytes_of(&batch);
-            self.recent.push_back(Batch { entries: Vec::new(), ..batch });
-        }
-    }
-
-    /// Forgets the batches up to an index, which are in the files.
-    pub(super) fn release(&mut self, index: u64) {
-        while let Some(batch) = self.recent.pop_front_if(|batch| batch.end.index <= index) {
-            self.recent_bytes -= bytes_of(&batch);
-        }
-    }
-
-    /// Forgets the records in memory and the trim point, because the replica has been emptied.
-    pub(super) fn reset(&mut self) {
-        self.release(u64::MAX);
-        self.provisional.reset();
-        self.first = 0;
-        self.first_unix_ms = None;
-    }
-
-    /// Returns true if requests fail, because the log has been out of reach for a while.
-    pub(super) fn is_blocked(&self, now_ms: u64) -> bool {
-        self.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms)
-    }
-
-    /// Returns true if readers and groups may go on with the outbox.
-    ///
-    /// A replica has all the records that were acknowledged before those of its outbox. A former one, which the chain
-    /// has left out for its disk or its link, goes on too: it may be the only box that is left.
-    pub(super) fn is_provisional(&self, now_ms: u64) -> bool {
-        let was_replica = self.committed.index > 0;
-        (self.is_member || was_replica && self.is_cut_off) && self.is_blocked(now_ms)
-    }
-
-    /// Returns true if the outbox may overtake older records that only silent nodes have. They may be gone for good,
-    /// and must not stop readers and groups for ever.
-    pub(super) fn may_overtake(&self, now_ms: u64) -> bool {
-        self.is_provisional(now_ms) && self.is_blocked(now_ms.saturating_sub(OVERTAKE_MS))
-    }
-
-    /// Takes over the state of the replica. Returns true if anything has changed.
-    pub(super) fn follow(&mut self, replica: &Replica, own: u64) -> bool {
-        self.last_index = replica.end().index;
-        self.provisional.follow(replica);
-        self.has_caught_up |= replica.end() == replica.committed();
-        if (&self.layout, self.committed, self.is_member)
-            == (replica.layout(), replica.committed(), replica.is_member())
-        {
-            return false;
-        }
-        if self.layout != *replica.layout() {
-            self.layout = replica.layout().clone();
-            self.definition = Arc::new(LogDefinition::of(replica.layout()));
-        }
-        self.committed = replica.committed();
-        self.is_member = replica.is_member();
-        self.is_head = self.is_member && self.layout.head() == own;
-        let entries = replica.entries();
-        self.committed_first = u64::decode(entries.get(TRIM)).unwrap_or(0);
-        self.first = self.first.max(self.committed_first);
-        self.gaps = entries
-            .with_prefix(GAP)
-            .filter_map(|(first, end)| Some(Span { first: first.parse().ok()?, end }))
-            .collect();
-        self.groups = entries
-            .with_prefix(GROUP)
-            .map(|(name, ())| (name.to_owned(), entries.get(&format!("{GROUP}{name}"))))
-            .collect();
-        true
-    }
-
-    pub(super) fn status(&self) -> Status {
-        let mut held = self.in_files.clone();
-        let (front, back) = self.recent.as_slices();
-        for page in [front, back].iter().flat_map(|batches| batches.chunk_by(|a, b| a.end.offset == b.first())) {
-            page.first()
-                .zip(page.last())
-                .into_iter()
-                .for_each(|(first, last)| held.insert(first.first(), last.end.offset.saturating_sub(1)));
-        }
-        let group = |(name, progress): (&String, &Bytes)| {
-            let consumers =
-                self.dealers.get(name).filter(|(task, _)| !task.is_closed()).map_or(0, |(_, consumers)| *consumers);
-            GroupStatus { name: name.clone(), progress: progress.clone(), consumers }
-        };
-        Status {
-            is_member: self.is_member,
-            first: self.first,
-            end: self.committed.offset,
-            held: held.iter().map(|(first, last)| Span { first, end: last.saturating_add(1) }).collect(),
-            gaps: self.gaps.clone(),
-            bytes: self.file_bytes + self.recent_bytes as u64,
-            first_unix_ms: self.first_unix_ms.or_else(|| self.read(self.first)?.unix_ms.first().copied()),
-            last_unix_ms: self.committed.unix_ms,
-            damaged: self.damaged,
-            may_have_evicted: self.may_have_evicted,
-            groups: self.groups.iter().map(group).collect(),
-        }
-    }
-
-    fn read(&self, offset: u64) -> Option<Page> {
-        let batches = self.recent.range(self.recent.partition_point(|batch| batch.end.offset <= offset)..);
-        let mut rows = rows(batches).skip_while(|row| row.0 < offset).peekable();
-        rows.peek().filter(|row| row.0 == offset)?;
-        Page::gather(rows, BLOCK_BYTES).next()
-    }
-}
 
 impl SharedLog {
     pub(super) fn new(id: LogId, history: History) -> Arc<Self> {
         let log = Self {
             id,
             state: Mutex::default(),
+            definition: Mutex::default(),
+            dealers: Mutex::default(),
+            held_outbox: Mutex::default(),
             history: Mutex::default(),
             changed: Notify::new(),
             last: Default::default(),
@@ -244,6 +67,15 @@ impl SharedLog {
         self.history.lock().take();
     }
 
+    pub(super) fn definition(&self) -> Arc<LogDefinition> {
+        Arc::clone(&self.definition.lock())
+    }
+
+    /// Takes over the definition of a new layout.
+    pub(super) fn redefine(&self, layout: &Layout) {
+        *self.definition.lock() = Arc::new(LogDefinition::of(layout));
+    }
+
     pub(super) fn name(&self) -> String {
         self.state.lock().layout.name.clone()
     }
@@ -255,7 +87,7 @@ impl SharedLog {
     }
 
     /// Waits until `is_so` returns true.
-    pub(super) async fn until(&self, is_so: impl Fn(&LogState) -> bool) {
+    pub(super) async fn until(&self, is_so: impl Fn(&LocalLog) -> bool) {
         loop {
             let changed = self.changed.notified();
             if is_so(&self.state.lock()) {
@@ -289,10 +121,7 @@ impl SharedLog {
 
     /// Raises the trim point at this node, and deletes the files below it.
     pub(super) async fn trim(self: &Arc<Self>, offset: u64) -> io::Result<()> {
-        {
-            let mut state = self.state.lock();
-            state.first = state.first.max(offset);
-        }
+        self.state.lock().raise_first(offset);
         let oldest = self.read(offset).await.ok().flatten();
         self.state.lock().first_unix_ms = oldest.and_then(|page| page.unix_ms.first().copied());
         self.with_files(move |files| files.trim(offset)).await
@@ -303,7 +132,7 @@ impl SharedLog {
         {
             let state = self.state.lock();
             let recent = state.read(offset);
-            if recent.is_some() || !state.in_files.contains(offset) {
+            if recent.is_some() || !state.is_in_files(offset) {
                 return Ok(recent);
             }
         }
@@ -314,7 +143,7 @@ impl SharedLog {
 
     /// Returns the offset of the first record from a time on that this node has.
     pub(super) async fn seek(self: &Arc<Self>, unix_ms: u64) -> io::Result<Option<u64>> {
-        let recent = self.state.lock().recent.iter().find(|batch| batch.end.unix_ms >= unix_ms).map(Batch::first);
+        let recent = self.state.lock().seek(unix_ms);
         let Some(block) = self.with_files(move |files| Ok(files.seek(unix_ms))).await? else { return Ok(recent) };
         let found = self
             .read(block)
@@ -324,7 +153,7 @@ impl SharedLog {
     }
 
     fn note_files(&self, history: &History) {
-        let held = history.held();
+        let held = history.held().iter().map(|(first, last)| Span { first, end: last.saturating_add(1) }).collect();
         let mut state = self.state.lock();
         state.in_files = held;
         state.file_bytes = history.bytes();

@@ -3,36 +3,49 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use primer_mesh::log::{
-    TRIM,
-    query::Page,
-    wire::{Bytes, Entry, Layout, LogId, Message},
+use primer_mesh::{
+    log::{
+        TRIM,
+        aging::{Aging, ClockReading},
+        arrivals::{Arrivals, Ends},
+        encoded::Row,
+        limits::{BLOCK_BYTES, RETENTION_STEPS},
+        query::Page,
+        retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
+        wire::{Entry, Layout, LogId, Message},
+    },
+    wall_clock::WallTime,
 };
 use tokio::time::timeout;
 
 use super::{
-    aging::{Aging, ClockReading},
-    arrivals::{Arrivals, Ends},
     definition::LogDefinition,
     error::LogError,
-    limits::{BEAT, BLOCK_BYTES, FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_BYTES, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
+    limits::{BEAT, MOVE_BYTES},
     logs::{Input, Logs, OwnedTask},
     outbox, reconcile, repair,
     shared_log::{self, SharedLog},
 };
 use crate::{budget::Charge, clock::millis, node::Node, system::random};
 
+/// Table with the times of the logs.
+const TABLE: &str = "$logs";
+
+/// Key of the stored [`Aging`].
+const AGING: &str = "time";
+
+/// Key of the stored [`Arrivals`].
+const ARRIVALS: &str = "arrivals";
+
 /// Memory of the upkeep about one log.
 #[derive(Debug, Default)]
 struct Chores {
-    moved_index: u64,
-    waiting_since_ms: Option<u64>,
+    mover: Mover,
     /// Trim point that the files have.
     trimmed: u64,
     /// Offset of the record whose time the state has.
     oldest: Option<u64>,
-    scrub_offset: Option<u64>,
-    scrub_at_ms: u64,
+    scrubber: Scrubber,
     has_failed: bool,
     /// Work that waits for other nodes.
     announcing: Option<OwnedTask>,
@@ -42,25 +55,15 @@ struct Chores {
     labelled: Option<Arc<LogDefinition>>,
 }
 
-/// Bounds for the removal of one log's records by their age.
-#[derive(Debug, Clone, Copy)]
-struct Expiry {
-    /// Time of day by which the records age.
-    unix_ms: u64,
-    age_ms: u64,
-    /// Offset from which records have not been at this node for that age, whatever their dates say.
-    old_end: u64,
-}
-
 pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
-    let Some((mut aging, mut arrivals)) = logs.node().map(|node| (Aging::new(&node), Arrivals::new(&node))) else {
-        return;
-    };
+    let stored = |key| logs.node().and_then(|node| node.inner.tables.value(TABLE, key)).unwrap_or_default();
+    let mut aging = Aging::from_bytes(&stored(AGING));
+    let mut arrivals = Arrivals::from_bytes(&stored(ARRIVALS));
     while let Some(node) = logs.node() {
         let all = logs.all();
-        let reading = if all.is_empty() { None } else { aging.read_clocks(&node) };
+        let reading = if all.is_empty() { None } else { read_clocks(&node, &mut aging) };
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&node)) / 32 / all.len().max(1) as u64;
@@ -69,7 +72,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
             let expiry = expiry(log, reading, &mut arrivals, steady_ms);
             chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
-        arrivals.store(&node, steady_ms, |id| chores.contains_key(&id));
+        store(&node, ARRIVALS, arrivals.take_unstored(steady_ms, |id| chores.contains_key(&id)));
         make_room(&node, all.clone()).await;
         let is_full = is_full(&node);
         for log in &all {
@@ -78,7 +81,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         }
         let in_memory = |log: &Arc<SharedLog>| {
             let state = log.state.lock();
-            state.recent_bytes + if node.backend().journal().is_none() { state.file_bytes as usize } else { 0 }
+            state.recent_bytes() + if node.backend().journal().is_none() { state.file_bytes as usize } else { 0 }
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
         drop((node, all));
@@ -87,10 +90,32 @@ pub(super) async fn run(logs: Arc<Logs>) {
     }
 }
 
+/// Reads the clocks. Returns `None` while the members disagree about the time of day.
+fn read_clocks(node: &Node, aging: &mut Aging) -> Option<ClockReading> {
+    let clock = &node.inner.clock;
+    let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
+    let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
+    if reading.has_leapt {
+        tracing::warn!(
+            "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box was \
+             not off for so long, check its clock"
+        );
+    }
+    store(node, AGING, aging.take_unstored());
+    Some(reading)
+}
+
+fn store(node: &Node, key: &str, changed: Option<Vec<u8>>) {
+    if let Some(value) = changed {
+        // The next process does without an entry that is lost.
+        let _ = node.table(TABLE).set(key, Some(&value));
+    }
+}
+
 /// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
 fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrivals, steady_ms: u64) -> Option<Expiry> {
     let state = log.state.lock();
-    let age_ms = millis(state.definition.age_max?);
+    let age_ms = millis(log.definition().age_max?);
     let ends = Ends { restored: state.restored_end, present: state.committed.offset };
     let old_end = arrivals.old_end(steady_ms, log.id, ends, age_ms);
     Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
@@ -101,31 +126,23 @@ fn limit(node: &Node) -> u64 {
     node.backend().journal().map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.options.budget_bytes)
 }
 
-/// Returns the bytes that the files of all logs have, and the bytes that they may have. The store comes first.
-fn room(node: &Node) -> (u64, u64) {
-    let limit = limit(node);
+fn room(node: &Node) -> Room {
     let of_store = node.backend().journal().map_or(0, |journal| journal.store().figures().file_bytes);
     let used = node.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
-    (used, (limit / 8 * 7).saturating_sub(of_store).max(limit / 16))
+    Room::new(limit(node), of_store, used)
 }
 
 /// Returns true if the files have no room for older records.
 pub(super) fn is_full(node: &Node) -> bool {
-    let (used, allowed) = room(node);
-    used >= allowed / 16 * 15
+    room(node).is_full()
 }
 
 /// Deletes the oldest files while the logs exceed their room: first of old replicas, then of the largest log.
 async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
     let is_alone = node.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
     loop {
-        let weight = |log: &&Arc<SharedLog>| {
-            let state = log.state.lock();
-            (state.file_bytes > 0, !state.is_member, state.file_bytes)
-        };
-        let log = all.iter().max_by_key(weight).cloned()?;
-        let (used, allowed) = room(node);
-        (used > allowed).then_some(())?;
+        let log = all.iter().max_by_key(|log| log.state.lock().eviction_rank()).cloned()?;
+        room(node).is_exceeded().then_some(())?;
         let evicted =
             log.with_files(|files| files.oldest_end().map(|offset| files.trim(offset).map(|()| offset)).transpose());
         let Ok(Some(offset)) = evicted.await else {
@@ -133,11 +150,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
             continue;
         };
         let mut state = log.state.lock();
-        // The trim point holds for all nodes, and another one may have room. `repair` raises it once none has.
-        if state.is_head && is_alone {
-            state.first = state.first.max(offset);
-        }
-        if state.evicted_at_ms.replace(node.inner.clock.now_ms()).is_none() {
+        if state.handle_eviction(node.inner.clock.now_ms(), offset, is_alone) {
             tracing::warn!(
                 "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its bytes_max",
                 state.layout.name
@@ -147,12 +160,9 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
 }
 
 /// Writes records to the files, except those that the files have or retention has removed.
-pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<(u64, u64, Bytes)>) -> io::Result<()> {
-    let (first, bytes_max) = {
-        let state = log.state.lock();
-        (state.first, state.definition.bytes_max)
-    };
-    let file_bytes = (bytes_max.min(limit(node) / 4) / RETENTION_STEPS).clamp(1_024, FILE_BYTES_MAX);
+pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
+    let first = log.state.lock().first;
+    let file_bytes = retention::file_bytes(log.definition().bytes_max, limit(node));
     // The files must not be ahead of the store.
     if !node.logs().sync().await {
         return Err(io::Error::other("the store cannot sync the newest records"));
@@ -219,54 +229,29 @@ impl Chores {
         let now_ms = node.inner.clock.now_ms();
         let (index, rows) = {
             let mut state = log.state.lock();
-            state.move_bytes = move_bytes.min(state.definition.bytes_max / RETENTION_STEPS) as usize;
-            if state.committed.index == self.moved_index
-                || state.recent_bytes < state.move_bytes
-                    && now_ms < *self.waiting_since_ms.get_or_insert(now_ms) + MOVE_MS
-            {
+            state.move_bytes = move_bytes.min(log.definition().bytes_max / RETENTION_STEPS) as usize;
+            if !self.mover.is_due(now_ms, &state) {
                 return Ok(());
             }
-            (state.committed.index, shared_log::rows(state.recent.iter()).collect())
+            (state.committed.index, state.recent_rows().collect())
         };
         write(node, log, rows).await?;
         log.state.lock().release(index);
         node.logs().tell(Input::Moved(log.id, index));
-        self.moved_index = index;
-        self.waiting_since_ms = None;
+        self.mover.handle_moved(index);
         Ok(())
     }
 
     /// Raises the trim point, and deletes the files below it.
-    ///
-    /// The head comes first. Another replica steps in a little later, because a head with a small disk may not have the
-    /// records that exceed the age or the size of the log.
     async fn retain(&mut self, log: &Arc<SharedLog>, expiry: Option<Expiry>) -> io::Result<()> {
-        let (status, definition, is_head) = {
-            let state = log.state.lock();
-            (state.status(), Arc::clone(&state.definition), state.is_head)
-        };
-        let mut first = status.first;
-        let patience = if is_head { 0 } else { FOLLOWER_STEPS };
-        let exceeds = |value: u64, limit: u64, steps: u64| {
-            status.is_member && value > limit.saturating_add(limit / RETENTION_STEPS * (steps + patience))
-        };
-        let messages_max = definition.messages_max.filter(|_| is_head);
-        if let Some(count) = messages_max.filter(|count| exceeds(status.count(first, status.end), *count, 1)) {
-            first += status.count(first, status.end) - count;
-            first = status
-                .gaps
-                .iter()
-                .fold(first, |first, gap| if (gap.first..gap.end).contains(&first) { gap.end } else { first });
+        let retention = Retention::of(&log.state.lock());
+        let status = &retention.status;
+        let definition = log.definition();
+        let mut first = retention.first_by_count(definition.messages_max);
+        if let Some(Cutoff { unix_ms, offset_max }) = expiry.and_then(|expiry| retention.cutoff(first, expiry)) {
+            first = first.max(log.seek(unix_ms).await?.unwrap_or(status.end).min(offset_max));
         }
-        if let Some(Expiry { unix_ms, age_ms, old_end }) = expiry
-            && first < old_end
-            && exceeds(unix_ms.saturating_sub(status.first_unix_ms.unwrap_or(unix_ms)), age_ms, 1)
-        {
-            // A hole behind old records may have young ones.
-            let hole = status.next_missing(status.next_held(first).unwrap_or(first));
-            first = first.max(log.seek(unix_ms - age_ms).await?.unwrap_or(status.end).min(hole).min(old_end));
-        }
-        if exceeds(log.state.lock().file_bytes, definition.bytes_max, 0) {
+        if retention.is_too_large(log.state.lock().file_bytes, definition.bytes_max) {
             first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.bytes_max))).await?);
         }
         if first > self.trimmed {
@@ -283,29 +268,25 @@ impl Chores {
 
     /// Writes name and definition beside the files, so that they can be adopted without the store.
     async fn label(&mut self, log: &Arc<SharedLog>) -> io::Result<()> {
-        let (definition, label) = {
+        let definition = log.definition();
+        let label = {
             let state = log.state.lock();
-            if state.file_bytes == 0 || self.labelled.as_ref() == Some(&state.definition) {
+            if state.file_bytes == 0 || self.labelled.as_ref() == Some(&definition) {
                 return Ok(());
             }
-            let label = Layout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() };
-            (Arc::clone(&state.definition), label.encode_to_vec())
+            Layout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() }.encode_to_vec()
         };
         log.with_files(move |files| files.set_label(&label)).await?;
         self.labelled = Some(definition);
         Ok(())
     }
 
-    /// Reads one block when its turn has come. Each process begins at another block.
+    /// Reads one block when its turn has come.
     async fn scrub(&mut self, node: &Node, log: &Arc<SharedLog>) -> io::Result<()> {
         let now_ms = node.inner.clock.now_ms();
-        if now_ms >= self.scrub_at_ms {
-            let status = log.state.lock().status();
-            let records = status.count(status.first, status.end).max(1);
-            let from = self.scrub_offset.unwrap_or_else(|| status.first + random() % records);
-            let page = log.read(status.next_held(from).unwrap_or(from)).await?.unwrap_or_default();
-            self.scrub_offset = Some(page.end());
-            self.scrub_at_ms = now_ms + (SCRUB_MS * page.records.len().max(1) as u64 / records).min(MOVE_MS);
+        let due = self.scrubber.next(now_ms, &log.state.lock(), random);
+        if let Some(offset) = due {
+            self.scrubber.handle_page(now_ms, &log.read(offset).await?.unwrap_or_default());
         }
         Ok(())
     }

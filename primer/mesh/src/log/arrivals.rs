@@ -4,20 +4,15 @@
 //! also been at this node for the maximum age of its log. Some *marks* for each log tell that roughly.
 //!
 //! ```text
-//! table "$logs", key "arrivals"   for each mark: u64 log, u64 offset, u64 steady time
+//! for each mark: u64 log, u64 offset, u64 steady time
 //! ```
 
 use std::collections::BTreeMap;
 
-use primer_mesh::log::wire::LogId;
-
 use super::{
-    aging::TABLE,
     limits::{MOVE_MS, RETENTION_STEPS},
+    wire::LogId,
 };
-use crate::node::Node;
-
-const KEY: &str = "arrivals";
 
 /// Moment by which all records before an offset had come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +23,7 @@ struct Mark {
 
 /// Marks of all logs, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Arrivals {
+pub struct Arrivals {
     marks: BTreeMap<LogId, Vec<Mark>>,
     /// Steady time at which the marks have to be stored; `None` if the store has them.
     store_at_ms: Option<u64>,
@@ -36,22 +31,29 @@ pub(super) struct Arrivals {
 
 /// Offsets of one log at this node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ends {
+pub struct Ends {
     /// Offset behind the records that the start of this process has found.
-    pub(super) restored: u64,
+    pub restored: u64,
     /// Offset behind all records.
-    pub(super) present: u64,
+    pub present: u64,
 }
 
 impl Arrivals {
     /// Reads the stored marks.
-    pub(super) fn new(node: &Node) -> Self {
-        Self::from_bytes(&node.inner.tables.value(TABLE, KEY).unwrap_or_default())
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        let mut arrivals = Self::default();
+        let (numbers, _) = bytes.as_chunks();
+        for entry in numbers.as_chunks::<3>().0 {
+            let [log, offset, steady_ms] = entry.map(u64::from_le_bytes);
+            arrivals.marks.entry(log).or_default().push(Mark { offset, steady_ms });
+        }
+        arrivals
     }
 
     /// Notes the end of a log. Returns the offset below which records may be removed for their dates. Records from
     /// before the first mark are among them, because nothing else is known of them.
-    pub(super) fn old_end(&mut self, steady_ms: u64, log: LogId, ends: Ends, age_ms: u64) -> u64 {
+    pub fn old_end(&mut self, steady_ms: u64, log: LogId, ends: Ends, age_ms: u64) -> u64 {
         let marks = self.marks.entry(log).or_insert_with(|| {
             self.store_at_ms = Some(steady_ms);
             vec![Mark { offset: ends.restored, steady_ms }]
@@ -69,28 +71,17 @@ impl Arrivals {
         marks.first().map_or(0, |mark| mark.offset)
     }
 
-    /// Stores the marks of the logs that still exist, if it is time to.
-    pub(super) fn store(&mut self, node: &Node, steady_ms: u64, exists: impl Fn(LogId) -> bool) {
-        if self.store_at_ms.take_if(|at_ms| *at_ms <= steady_ms).is_some() {
-            self.marks.retain(|log, _| exists(*log));
-            // Without the entry, the next process trusts the dates.
-            let _ = node.table(TABLE).set(KEY, Some(&self.to_bytes()));
-        }
+    /// Returns the marks of the logs that still exist, if it is time to store them. Without them, the next process
+    /// trusts the dates.
+    pub fn take_unstored(&mut self, steady_ms: u64, exists: impl Fn(LogId) -> bool) -> Option<Vec<u8>> {
+        self.store_at_ms.take_if(|at_ms| *at_ms <= steady_ms)?;
+        self.marks.retain(|log, _| exists(*log));
+        Some(self.to_bytes())
     }
 
     fn to_bytes(&self) -> Vec<u8> {
         let all = self.marks.iter().flat_map(|(log, marks)| marks.iter().map(move |mark| (*log, mark)));
         all.flat_map(|(log, mark)| [log, mark.offset, mark.steady_ms]).flat_map(u64::to_le_bytes).collect()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Self {
-        let mut arrivals = Self::default();
-        let (numbers, _) = bytes.as_chunks();
-        for entry in numbers.as_chunks::<3>().0 {
-            let [log, offset, steady_ms] = entry.map(u64::from_le_bytes);
-            arrivals.marks.entry(log).or_default().push(Mark { offset, steady_ms });
-        }
-        arrivals
     }
 }
 

@@ -7,19 +7,14 @@
 //! An *offset* is the time of day minus the steady time, in milliseconds.
 //!
 //! ```text
-//! table "$logs", key "time"   u8 version 1, i64 offset; after a leap also i64 offset before it, u64 its steady time
+//! u8 version 1, i64 offset; after a leap also i64 offset before it, u64 its steady time
 //! ```
 
-use primer_mesh::wall_clock::WallTime;
+use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS, LEAP_MS};
 
-use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS};
-use crate::{clock::OFF_MS_MAX, node::Node};
-
-pub(super) const TABLE: &str = "$logs";
-const KEY: &str = "time";
 const VERSION: u8 = 1;
 
-/// Step of the time of day by more than [`OFF_MS_MAX`].
+/// Step of the time of day by more than [`LEAP_MS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Leap {
     offset_before_ms: i64,
@@ -36,50 +31,41 @@ struct History {
 
 /// Detector of leaps.
 #[derive(Debug, Default)]
-pub(super) struct Aging {
+pub struct Aging {
     history: History,
     /// Steady time since which the clock has been far behind the history.
     behind_since_ms: Option<u64>,
+    has_changed: bool,
 }
 
 /// One reading of the clocks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ClockReading {
+pub struct ClockReading {
     unix_ms: u64,
     steady_ms: u64,
     leap: Option<Leap>,
+    /// True if this reading has found the leap.
+    pub has_leapt: bool,
 }
 
 impl Aging {
-    /// Creates the detector from the stored history.
-    pub(super) fn new(node: &Node) -> Self {
-        let stored = node.inner.tables.value(TABLE, KEY).and_then(|bytes| History::from_bytes(&bytes));
-        Self { history: stored.unwrap_or_default(), behind_since_ms: None }
+    /// Creates the detector from the stored history, which is empty if there is none.
+    #[must_use]
+    pub fn from_bytes(stored: &[u8]) -> Self {
+        Self { history: History::from_bytes(stored).unwrap_or_default(), ..Self::default() }
     }
 
-    /// Reads the clocks, and stores a changed history. Returns `None` while the members disagree about the time of day.
-    pub(super) fn read_clocks(&mut self, node: &Node) -> Option<ClockReading> {
-        let clock = &node.inner.clock;
-        let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
+    /// Returns the history if it has changed since the last call. If it is lost, the next process finds the same leap.
+    pub fn take_unstored(&mut self) -> Option<Vec<u8>> {
+        std::mem::take(&mut self.has_changed).then(|| self.history.to_bytes())
+    }
+
+    /// Takes a reading of the clocks on which the members agree.
+    pub fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
         let before = self.history;
-        let reading = self.handle_time(unix_ms, clock.stamp().steady_ms);
-        if reading.leap.is_some() && reading.leap != before.leap {
-            tracing::warn!(
-                "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box \
-                 was not off for so long, check its clock"
-            );
-        }
-        if self.history != before {
-            // If the entry is lost, the next process finds the same leap again.
-            let _ = node.table(TABLE).set(KEY, Some(&self.history.to_bytes()));
-        }
-        Some(reading)
-    }
-
-    fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
         let offset_ms = unix_ms.cast_signed().saturating_sub_unsigned(steady_ms);
         let step_ms = offset_ms.abs_diff(self.history.offset_ms);
-        let is_far = step_ms > OFF_MS_MAX;
+        let is_far = step_ms > LEAP_MS;
         let behind_since_ms = self.behind_since_ms.take().unwrap_or(steady_ms);
         if unix_ms < CLOCK_SET_FROM_UNIX_MS {
             // The clock has not been set, and says nothing.
@@ -94,13 +80,16 @@ impl Aging {
             // Small steps must not add up to a leap.
             self.history.offset_ms = offset_ms;
         }
-        ClockReading { unix_ms, steady_ms, leap: self.history.leap }
+        self.has_changed |= self.history != before;
+        let leap = self.history.leap;
+        ClockReading { unix_ms, steady_ms, leap, has_leapt: leap.is_some() && leap != before.leap }
     }
 }
 
 impl ClockReading {
     /// Returns the time of day for a log whose records have the maximum age `age_ms`.
-    pub(super) fn unix_ms_for(self, age_ms: u64) -> u64 {
+    #[must_use]
+    pub fn unix_ms_for(self, age_ms: u64) -> u64 {
         match self.leap.filter(|leap| self.steady_ms < leap.steady_ms.saturating_add(age_ms)) {
             Some(leap) => self.unix_ms.min(self.steady_ms.saturating_add_signed(leap.offset_before_ms)),
             None => self.unix_ms,
@@ -113,7 +102,7 @@ impl History {
         let offset_before_ms = std::mem::replace(&mut self.offset_ms, offset_ms);
         let is_first_setting = steady_ms.saturating_add_signed(offset_before_ms) < CLOCK_SET_FROM_UNIX_MS;
         // The leaps of one week count as one. Otherwise, a box that is off most of the time would never age a record.
-        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(OFF_MS_MAX));
+        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(LEAP_MS));
         if !is_first_setting && !has_recent_leap {
             self.leap = Some(Leap { offset_before_ms, steady_ms });
         }

@@ -1,0 +1,96 @@
+//! Decisions of a node about the records of its publishers, while the head does not take them and afterwards.
+
+use primer_core::commit::Refused;
+
+use super::wire::{Append, Message as _};
+use crate::{replica::intake::Short, wall_clock::WallTime};
+
+/// Request that the head has not taken.
+#[derive(Debug, Clone, Copy)]
+pub struct Failure {
+    /// True if the log was unknown at the attempt.
+    pub was_unknown: bool,
+    /// True if the log exists now, or is about to be created.
+    pub is_known: bool,
+    /// True if the records may wait in the outbox.
+    pub has_outbox: bool,
+    /// True if the outbox alone is fewer copies than the log should have.
+    pub is_outbox_short: bool,
+}
+
+/// Treatment of such a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    /// Acknowledge the records. The log was deleted, and needs them no more.
+    Discard,
+    /// Refuse the records.
+    Refuse(Refused),
+    /// Put the request into the outbox.
+    Outbox,
+}
+
+impl Failure {
+    /// Returns the treatment under the policy of the node.
+    #[must_use]
+    pub fn fallback(self, short: Short) -> Fallback {
+        if !self.has_outbox {
+            return Fallback::Refuse(if self.was_unknown { Refused::NoSuchLog } else { Refused::LogBlocked });
+        }
+        if self.was_unknown && !self.is_known {
+            return Fallback::Discard;
+        }
+        if short == Short::Reject && self.is_outbox_short {
+            return Fallback::Refuse(Refused::TooFewCopies);
+        }
+        Fallback::Outbox
+    }
+}
+
+/// Returns the time of day for the records that go to an outbox; `None` if they get the time of their append.
+///
+/// A time on which the members have not agreed may be that of 1970. It counts only if it is not before the last record
+/// that the node has. `last_unix_ms` is 0 without such a record.
+#[must_use]
+pub const fn outbox_time(time: WallTime, last_unix_ms: u64) -> Option<u64> {
+    match time {
+        WallTime::Agreed(unix_ms) => Some(unix_ms),
+        WallTime::InDoubt(unix_ms) if last_unix_ms > 0 && unix_ms >= last_unix_ms => Some(unix_ms),
+        WallTime::InDoubt(_) => None,
+    }
+}
+
+/// Returns the number of requests at the front of an outbox that can go to the head as one, with about `bytes_max`.
+///
+/// Their records must have consecutive numbers of one appender, or no numbers, so that the head takes each record once.
+pub fn joinable<'r>(mut requests: impl Iterator<Item = &'r Append>, bytes_max: usize) -> usize {
+    let Some(first) = requests.next() else { return 0 };
+    let mut records = first.records.len() as u64;
+    let mut bytes = first.encoded_len();
+    let continues = |request: &&Append| {
+        let next_number = if first.appender == 0 { 0 } else { first.number + records };
+        records += request.records.len() as u64;
+        bytes += request.encoded_len();
+        request.appender == first.appender && request.number == next_number && bytes <= bytes_max
+    };
+    1 + requests.take_while(continues).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::wire::Submission;
+
+    #[test]
+    fn requests_are_joined_only_while_their_numbers_go_on() {
+        let request = |(appender, number)| Append {
+            appender,
+            number,
+            records: vec![Submission::default(); 2],
+            ..Append::default()
+        };
+        assert_eq!(joinable([(1, 4), (1, 6), (1, 9)].map(request).iter(), usize::MAX), 2);
+        assert_eq!(joinable([(1, 4), (2, 6)].map(request).iter(), usize::MAX), 1);
+        assert_eq!(joinable([(0, 0); 3].map(request).iter(), usize::MAX), 3, "wills have no numbers");
+        assert_eq!(joinable([(0, 0); 3].map(request).iter(), 1), 1, "a large request goes alone");
+    }
+}

@@ -1,0 +1,416 @@
+//! A consumer group at the node that deals it: waiting consumers, the records to read, and the commits of the progress.
+//!
+//! Each commit expects the last one. A dealer whose commit fails ends, so that a group has one dealer. While the log is
+//! out of reach, a replica deals for its own consumers, with the records of its outbox, and commits nothing (see
+//! [`provisional`]).
+//!
+//! The host's turn is: [`handle_pull`](Dealing::handle_pull) and [`offer`](Dealing::offer) for all inputs,
+//! [`expire`](Dealing::expire), the move of the [dead letters](Dealing::dead), [`deal`](Dealing::deal), the commit that
+//! the deal asks for, and [`answer`](Dealing::answer).
+
+#[cfg(test)]
+mod tests;
+
+use primer_core::queue::Credit;
+
+use super::{
+    GROUP, LocalLog,
+    dealer::{Dealer, Dealt, Death},
+    encoded::{self, Row},
+    limits::{BEAT_MS, DEALER_STALL_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
+    provisional::{self, ProvisionalGroup},
+    query::{Answer, Deal, Pull, Verdict, fault},
+    wire::{Bytes, Entry, Message as _, Progress, Put},
+};
+
+/// Separator of a group's name and its filter in the key of the group. No name has this character.
+const SEPARATOR: char = '+';
+
+/// Dealer of one group with its waiting consumers. `A` stands for the receiver of an answer.
+#[derive(Debug)]
+pub struct Dealing<A> {
+    /// Name and filter of the group.
+    group: String,
+    dealer: Dealer<Deal>,
+    keeper: Keeper,
+    commit_at_ms: u64,
+    /// Earliest time of the next move to the dead letters.
+    bury_at_ms: u64,
+    /// Time at which the dealer ends.
+    idle_at_ms: u64,
+    /// Time before the last commit. Consumers that wait for a slow commit are not silent.
+    listened_ms: u64,
+    /// Time before which no lease ends, after a stall of the process.
+    grace_end_ms: Option<u64>,
+    /// Number of records that are gone before the next one.
+    skipped: u64,
+    /// Trim point at the start of the dealer.
+    first: u64,
+    /// See [`Progress::replays_below`].
+    replays_below: u64,
+    waiting: Vec<Waiting<A>>,
+}
+
+/// Place of a group's progress.
+#[derive(Debug)]
+enum Keeper {
+    /// The log, which has this entry.
+    Log(Bytes),
+    /// The memory of this node, for a provisional dealer, for as long as the progress there has this writer.
+    Memory { writer: u64 },
+}
+
+#[derive(Debug)]
+struct Waiting<A> {
+    consumer: u64,
+    wants_records: bool,
+    until_ms: u64,
+    asker: A,
+}
+
+/// Place of the next records for a dealer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// The log, from this offset on.
+    Log(u64),
+    /// The outbox, from this offset on.
+    Outbox(u64),
+}
+
+/// Records that have been dealt, and not delivered yet.
+#[derive(Debug)]
+#[must_use = "the consumers wait for their records"]
+pub struct Round {
+    hands: Vec<Vec<Dealt<Deal>>>,
+    /// Work before the delivery.
+    pub keeping: Keeping,
+}
+
+/// State of a group's progress after a deal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Keeping {
+    /// All verdicts are in the progress, and that is where it belongs.
+    Kept,
+    /// A later turn commits the progress.
+    Deferred,
+    /// The host has to commit this change, and ends the dealer if that fails.
+    Commit(Put),
+}
+
+impl<A> Dealing<A> {
+    /// Begins to deal a group at the head, from its [committed entry](LocalLog::group_entry). `writer` is random.
+    #[must_use]
+    pub fn at_head(log: &LocalLog, group: &str, entry: Bytes, writer: u64) -> Self {
+        let progress = Progress { writer, ..Progress::decode(&*entry).unwrap_or_default() };
+        Self::new(log, group, progress, Keeper::Log(entry))
+    }
+
+    /// Begins to deal a group provisionally; `None` if the group has to wait for the log. The dealer goes on where the
+    /// last one has ended, unless the log has gone on. `if_new` is the progress of a group that the log does not have.
+    pub fn provisional(
+        now_ms: u64,
+        log: &mut LocalLog,
+        group: &str,
+        if_new: &Progress,
+        random: impl FnOnce() -> u64,
+    ) -> Option<Self> {
+        let of_last = log.current_provisional(now_ms, group).map(|known| known.progress.clone());
+        let of_log = || log.groups.get(group).and_then(|entry| Progress::decode(&**entry).ok());
+        let progress = of_last.or_else(of_log).unwrap_or_else(|| if_new.clone());
+        let has_room = log.provisional.groups.len() < GROUPS_MAX || log.provisional.has_group(group);
+        if !log.is_provisional(now_ms) || !has_room || progress.is_at_most_once {
+            return None;
+        }
+        // The head may be dealing all records of the log on the other side of a cut.
+        let writer = random();
+        let progress = Progress { writer, horizon: log.committed.offset, ..progress };
+        let dealing = Self::new(log, group, progress.clone(), Keeper::Memory { writer });
+        let last = log.provisional.groups.remove(group);
+        let has_overtaken = last.as_ref().is_some_and(|last| last.has_overtaken);
+        let earlier = last.and_then(ProvisionalGroup::into_earlier);
+        let new = ProvisionalGroup { base: log.committed, progress, earlier, has_overtaken };
+        log.provisional.groups.insert(group.to_owned(), new);
+        Some(dealing)
+    }
+
+    fn new(log: &LocalLog, group: &str, progress: Progress, keeper: Keeper) -> Self {
+        Self {
+            group: group.to_owned(),
+            replays_below: progress.replays_below,
+            dealer: Dealer::new(progress, log.committed.offset),
+            keeper,
+            commit_at_ms: 0,
+            bury_at_ms: 0,
+            idle_at_ms: 0,
+            listened_ms: 0,
+            grace_end_ms: None,
+            skipped: 0,
+            first: log.first,
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Takes the verdicts of a consumer, and lets it wait for records. `credit` and `deliveries_max` follow from the
+    /// definition of the log.
+    pub fn handle_pull(&mut self, now_ms: u64, pull: Pull, credit: Credit, deliveries_max: u32, asker: A) {
+        let consumer = pull.consumer;
+        let wants_records = pull.prefetch > 0;
+        self.dealer.set_deliveries_max(deliveries_max);
+        self.dealer.hear(now_ms, consumer, wants_records.then_some(credit));
+        self.idle_at_ms = now_ms + GROUP_IDLE_MS;
+        for verdict in pull.verdicts {
+            self.on_verdict(now_ms, verdict);
+        }
+        if pull.has_left {
+            self.dealer.leave(now_ms, consumer);
+        }
+        self.waiting.retain(|one| one.consumer != consumer || !pull.is_closed);
+        let until_ms = if wants_records { now_ms + BEAT_MS } else { 0 };
+        self.waiting.push(Waiting { consumer, wants_records, until_ms, asker });
+    }
+
+    /// Passes over the records before `next`, of which `missing` are gone.
+    pub fn skip(&mut self, next: u64, missing: u64) {
+        self.dealer.skip_to(next);
+        self.skipped += missing;
+    }
+
+    /// Adds a record to the window, if it is the next one that the group needs. `key_of` returns the hash of its
+    /// ordering key.
+    pub fn offer(&mut self, log: &LocalLog, row: &Row, key_of: impl FnOnce(&Row) -> Option<u64>) {
+        let (offset, unix_ms, ref record) = *row;
+        // Provisional offsets have gaps.
+        if provisional::is_offset(offset) && self.dealer.wanted().is_some_and(|wanted| wanted < offset) {
+            self.dealer.skip_to(offset);
+        }
+        if self.dealer.wanted() != Some(offset) {
+            return;
+        }
+        let place = log.provisional.place_of(offset, record);
+        // A record of the log names the groups that are done with it. One in the outbox does not.
+        let is_done = match &place {
+            Some(place) => place.done_by.contains(&self.group),
+            None => log.provisional.is_done(&self.group, offset),
+        };
+        if (is_done && offset >= self.replays_below) || !encoded::is_wanted(split_key(&self.group).1, record) {
+            return self.dealer.skip_to(offset + 1);
+        }
+        let deal = Deal {
+            offset,
+            unix_ms,
+            record: Bytes::copy_from_slice(record), // a slice would keep its whole block in memory
+            skipped: std::mem::take(&mut self.skipped),
+            is_doubtful: place.is_some(),
+            ..Deal::default()
+        };
+        self.dealer.offer(offset, key_of(row), record.len(), deal);
+    }
+
+    /// Ends the leases whose time is up.
+    pub fn expire(&mut self, now_ms: u64) {
+        // After a stall, each lease stays until the answers have been read. Leases still end if each turn is slow.
+        let was_stalled = now_ms > self.listened_ms + TICK_MS + DEALER_STALL_MS;
+        if was_stalled && self.grace_end_ms.is_none() {
+            self.grace_end_ms = Some(now_ms + DEALER_STALL_MS);
+        }
+        if self.grace_end_ms.is_none_or(|end_ms| now_ms >= end_ms) {
+            self.grace_end_ms = None;
+            self.dealer.expire(now_ms, self.listened_ms);
+        }
+        self.listened_ms = now_ms;
+    }
+
+    /// Takes the answer of the queue of dead letters. A record counts as acknowledged only when the queue has it, so a
+    /// crash in between repeats the record and loses nothing.
+    pub fn handle_burial(&mut self, now_ms: u64, offset: u64, is_accepted: bool) {
+        if is_accepted {
+            self.dealer.acknowledge(now_ms, offset);
+        } else {
+            self.bury_at_ms = now_ms + BEAT_MS;
+        }
+    }
+
+    /// Forgets the consumers that have given up waiting.
+    pub fn retain_askers(&mut self, is_there: impl Fn(&A) -> bool) {
+        self.waiting.retain(|one| is_there(&one.asker));
+    }
+
+    /// Deals records to the waiting consumers. With `is_flushing`, no commit is put off.
+    pub fn deal(&mut self, now_ms: u64, log: &mut LocalLog, is_flushing: bool) -> Round {
+        let consumers: Vec<u64> = self.waiting.iter().filter(|one| one.wants_records).map(|one| one.consumer).collect();
+        for consumer in &consumers {
+            self.dealer.hear(now_ms, *consumer, None);
+        }
+        let (hands, must_commit) = self.dealer.deal(now_ms, &consumers);
+        let is_urgent = must_commit || self.dealer.consumers() == 0 || is_flushing;
+        Round { hands, keeping: self.keep_progress(now_ms, log, is_urgent) }
+    }
+
+    /// Returns the answers of a round whose progress is kept. Consumers without records wait a while longer.
+    ///
+    /// # Panics
+    /// Panics if consumers have come or gone since the deal.
+    pub fn answer(&mut self, now_ms: u64, round: Round) -> Vec<(A, Answer)> {
+        let mut hands = round.hands.into_iter();
+        let mut answers = Vec::new();
+        for one in std::mem::take(&mut self.waiting) {
+            let hand = if one.wants_records { hands.next().expect("each consumer has a hand") } else { Vec::new() };
+            if hand.is_empty() && now_ms < one.until_ms {
+                self.waiting.push(one);
+                continue;
+            }
+            let deals = hand.into_iter().map(|Dealt { record, attempts, is_doubtful }| Deal {
+                attempt: attempts.number(),
+                unanswered: attempts.unanswered,
+                is_doubtful: is_doubtful || record.is_doubtful,
+                ..record
+            });
+            answers.push((one.asker, Answer { deals: deals.collect(), ..Answer::default() }));
+        }
+        assert!(hands.next().is_none(), "each hand has a consumer");
+        answers
+    }
+
+    /// Records that the dealer has ended.
+    pub fn end(&self, log: &mut LocalLog) {
+        if !self.is_provisional() {
+            log.consumers.remove(&self.group);
+        }
+    }
+
+    /// Returns false once the dealer has to end, because another one may have begun.
+    #[must_use]
+    pub fn is_in_charge(&self, log: &LocalLog) -> bool {
+        // Without consumers, a window with records that retention has removed is not worth keeping.
+        let is_current = self.dealer.consumers() > 0 || log.first == self.first;
+        let is_kept = match &self.keeper {
+            Keeper::Log(entry) => log.is_head && log.groups.get(&self.group) == Some(entry),
+            Keeper::Memory { writer } => {
+                log.provisional.groups.get(&self.group).is_some_and(|known| known.progress.writer == *writer)
+            }
+        };
+        is_current && is_kept && !log.is_deleted
+    }
+
+    /// Returns true if no consumer has come for a while, and no delay of a record would be forgotten.
+    #[must_use]
+    pub fn is_idle(&self, now_ms: u64) -> bool {
+        now_ms >= self.idle_at_ms && !self.dealer.has_delayed(now_ms)
+    }
+
+    /// Returns the place of the next records; `None` if the dealer needs none now. A dealer with records waits while
+    /// the node `lacks_memory`.
+    #[must_use]
+    pub fn wanted(&self, now_ms: u64, log: &LocalLog, lacks_memory: bool) -> Option<Source> {
+        let has_room = self.dealer.is_half_empty() && (self.dealer.bytes() == 0 || !lacks_memory);
+        let offset = self.dealer.wanted().filter(|_| has_room && self.dealer.consumers() > 0)?;
+        if !self.is_provisional() {
+            return Some(Source::Log(offset));
+        }
+        // If the log has gone on, its new records have to come before those of the outbox.
+        let is_current = log.provisional.groups.get(&self.group)?.base == log.committed && log.is_provisional(now_ms);
+        is_current.then_some(if offset < log.committed.offset { Source::Log(offset) } else { Source::Outbox(offset) })
+    }
+
+    /// Returns the records that have to move to the dead letters now, each with its number of failed deliveries.
+    pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&Deal, &Death, u32)> {
+        self.dealer.dead().filter(move |_| now_ms >= self.bury_at_ms)
+    }
+
+    /// Returns the name and the filter of the group, as one text.
+    #[must_use]
+    pub fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// Returns true if the dealer commits nothing, and goes on with the outbox.
+    #[must_use]
+    pub const fn is_provisional(&self) -> bool {
+        matches!(self.keeper, Keeper::Memory { .. })
+    }
+
+    /// Returns the number of bytes of the records in memory.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.dealer.bytes()
+    }
+
+    fn on_verdict(&mut self, now_ms: u64, answer: Verdict) {
+        let (kind, time_ms) = answer.meaning();
+        let Verdict { consumer, offset, reason, is_declined, .. } = answer;
+        match kind.verdict(time_ms) {
+            _ if is_declined => self.dealer.decline(now_ms, consumer, offset),
+            Some(verdict) => self.dealer.settle(now_ms, consumer, offset, verdict, reason),
+            None => self.dealer.extend(now_ms, consumer, offset, time_ms),
+        }
+    }
+
+    fn keep_progress(&mut self, now_ms: u64, log: &mut LocalLog, is_urgent: bool) -> Keeping {
+        let committed = match &mut self.keeper {
+            Keeper::Log(committed) => committed,
+            Keeper::Memory { writer } => {
+                let own = log.provisional.groups.get_mut(&self.group).filter(|known| known.progress.writer == *writer);
+                if let Some(own) = own {
+                    own.progress = self.dealer.progress();
+                }
+                return Keeping::Kept;
+            }
+        };
+        log.consumers.insert(self.group.clone(), self.dealer.consumers() as u32);
+        if !is_urgent && now_ms < self.commit_at_ms {
+            return Keeping::Deferred;
+        }
+        let entry = Entry::of(format!("{GROUP}{}", self.group), &self.dealer.progress());
+        if entry.value == *committed {
+            return Keeping::Kept;
+        }
+        self.commit_at_ms = now_ms + BEAT_MS;
+        let expected = Some(std::mem::replace(committed, entry.value.clone()));
+        Keeping::Commit(Put { entry, expected })
+    }
+}
+
+impl LocalLog {
+    /// Returns the committed progress of a group, if this node is the one to deal it.
+    ///
+    /// # Errors
+    /// Returns the [`fault`] for the consumer.
+    pub fn group_entry(&self, group: &str) -> Result<Bytes, u32> {
+        // A head that has just started may not know yet that the group is committed.
+        let is_removed = self.is_head && self.has_caught_up;
+        let entry = self.groups.get(group).filter(|_| self.is_head).cloned();
+        entry.ok_or(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })
+    }
+
+    /// Returns true if the last provisional dealer of a group may take further requests.
+    #[must_use]
+    pub fn continues_provisional(&self, now_ms: u64, group: &str) -> bool {
+        self.current_provisional(now_ms, group).is_some()
+    }
+
+    /// Lets a provisional group go on with the outbox in place of records that it cannot get. Returns false if the
+    /// group has to wait.
+    pub fn overtake(&mut self, now_ms: u64, group: &str) -> bool {
+        let may_overtake = self.may_overtake(now_ms);
+        let Some(group) = self.provisional.groups.get_mut(group).filter(|_| may_overtake) else { return false };
+        group.has_overtaken = true;
+        true
+    }
+
+    fn current_provisional(&self, now_ms: u64, group: &str) -> Option<&ProvisionalGroup> {
+        // Once the log is back, a dealer only takes the last verdicts.
+        self.provisional.groups.get(group).filter(|known| known.base == self.committed || !self.is_provisional(now_ms))
+    }
+}
+
+/// Returns the name and the filter of a group in one text, by which the log knows the group.
+#[must_use]
+pub fn group_key(name: &str, filter: Option<&str>) -> String {
+    filter.map_or_else(|| name.to_owned(), |filter| format!("{name}{SEPARATOR}{filter}"))
+}
+
+/// Returns the name and the filter in the key of a group.
+#[must_use]
+pub fn split_key(key: &str) -> (&str, Option<&str>) {
+    key.split_once(SEPARATOR).map_or((key, None), |(name, filter)| (name, Some(filter)))
+}
