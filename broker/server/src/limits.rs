@@ -268,9 +268,6 @@ pub(crate) const IDLE_TURN: Duration = Duration::from_millis(100);
 /// Maximum number of replicas whose reports share a notice.
 pub(crate) const REPLICAS_PER_NOTICE_MAX: usize = 1_000;
 
-/// Time after the last message with too few copies for which its alarm stays in the log, in milliseconds.
-pub(crate) const SHORT_ALARM_MS_MIN: u64 = 2_000;
-
 /// Pause before work about an absent node is repeated, in milliseconds, so that many causes share one repetition.
 pub(crate) const SWEEP_PAUSE_MS: u64 = 200;
 

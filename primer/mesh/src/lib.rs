@@ -3,6 +3,7 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod delivery;
 pub mod endpoint;
 pub mod feed;
 pub mod forwards;
@@ -17,6 +18,7 @@ pub mod mesh;
 pub mod plumtree;
 pub mod queue;
 pub mod replica;
+pub mod retained;
 pub mod routes;
 pub mod stall;
 pub mod wall_clock;

@@ -304,3 +304,10 @@ pub const QUEUE_TICK_MS: u64 = 50;
 
 /// Number of queues that get a turn before packets are read again.
 pub const QUEUES_PER_TURN_MAX: usize = 256;
+
+/// Time after the last message with too few copies for which its alarm stays in the log, in milliseconds.
+pub const SHORT_ALARM_MS_MIN: u64 = 2_000;
+
+/// Shortest absence of a node that gets a report, in milliseconds. Each node that was lost has been absent for so long,
+/// even if its silence was noticed a turn late.
+pub const REPORTED_ABSENCE_MS: u64 = LOST_MS - QUIET_MS - TURN_MS;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use primer::{
     cluster::{
-        Arrived, Audience, Cluster, Confirmation, Forwarded, Reply, ReplyTo, Short, last_values::Recipient,
-        replica::intake::NOT_HELD,
+        Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, Short,
+        delivery::{self, Outcome},
+        last_values::Recipient,
     },
     journal::CommitId,
 };
@@ -29,6 +30,8 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     batch.is_foreign = true;
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
+    // These answers wait even for a disk that hangs, because no copy may be missing.
+    let mut patient = Vec::new();
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {
             Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
@@ -37,17 +40,17 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
             _ => deliver_burst(hub, &mut batch, same),
         };
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
-            if taken.awaits_store || !taken.elsewhere.is_empty() {
+            if taken.must_wait() {
                 let topic = same.first().map_or("", |first| first.forwarded.message.topic());
-                let needs_all_copies = hub.options.cluster.short(topic) != Short::Accept;
-                waiting.push((to, Taken { needs_all_copies, ..taken }));
+                let list = if hub.options.cluster.short(topic) == Short::Accept { &mut waiting } else { &mut patient };
+                list.push((to, taken));
             } else {
                 answers.push((to, taken.reply(Ok(()))));
             }
         }
     }
     let mut commit = None;
-    if waiting.iter().any(|(_, taken)| taken.awaits_store) {
+    if waiting.iter().chain(&patient).any(|(_, taken)| taken.awaits_store) {
         commit = batch.submit_awaited(hub);
     } else if let Some(journal) = hub.plane.journal().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
         // A copy that is done before the next commit never touches the flash.
@@ -55,9 +58,10 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     }
     batch.finish(hub);
     cluster.answer(&answers);
-    let (patient, others): (Vec<_>, _) = waiting.into_iter().partition(|(_, taken)| taken.needs_all_copies);
-    for waiting in [patient, others].into_iter().filter(|waiting| !waiting.is_empty()) {
-        tokio::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, waiting));
+    for (messages, may_give_up) in [(patient, false), (waiting, true)] {
+        if !messages.is_empty() {
+            tokio::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, messages, may_give_up));
+        }
     }
 }
 
@@ -70,73 +74,15 @@ fn is_burst(one: &Arrived, next: &Arrived) -> bool {
         && one.forwarded.message.topic() == next.forwarded.message.topic()
 }
 
-/// Result of a delivery.
-#[derive(Debug, Clone)]
-struct Taken {
-    /// Answer for all but the share groups.
-    answer: Result<(), u8>,
-    /// Audience of a message for share groups.
-    audience: Option<Arc<Audience>>,
-    /// Result for each of these groups.
-    groups: Vec<GroupResult>,
-    /// True if the answer waits until the message is durable.
-    awaits_store: bool,
-    /// True if the sender holds the message itself when this node cannot store it.
-    has_stand_in: bool,
-    /// True if the answer waits for a disk that hangs, because no copy may be missing.
-    needs_all_copies: bool,
-    /// Answers of further nodes that the answer waits for.
-    elsewhere: Vec<Arc<Confirmation>>,
-}
-
-/// Result of a delivery to a share group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum GroupResult {
-    /// The reason code says why another node has to serve the group.
-    Refused(u8),
-    Accepted,
-    /// The member has the message only if the store and the further nodes accept it.
-    Pending,
-}
-
-impl Taken {
-    const fn new(answer: Result<(), u8>) -> Self {
-        Self {
-            answer,
-            audience: None,
-            groups: Vec::new(),
-            awaits_store: false,
-            has_stand_in: false,
-            needs_all_copies: false,
-            elsewhere: Vec::new(),
-        }
-    }
-
-    /// Returns the reply, given the result of what it has waited for. Only members of share groups wait in a message
-    /// that is for such groups, because other persistent sessions get copies that name them.
-    fn reply(&self, awaited: Result<(), u8>) -> Reply {
-        let Some(audience) = self.audience.as_ref().filter(|_| awaited.is_ok() || self.has_pending_group()) else {
-            return self.answer.and(awaited).into();
-        };
-        let answer_of = |group: &GroupResult| match *group {
-            GroupResult::Refused(code) => Err(code),
-            GroupResult::Accepted => Ok(()),
-            GroupResult::Pending => awaited,
-        };
-        Reply::new(audience, self.answer, self.groups.iter().map(answer_of))
-    }
-
-    fn has_pending_group(&self) -> bool {
-        self.groups.contains(&GroupResult::Pending)
-    }
-}
+/// Result of a delivery, with the answers of further nodes that it waits for.
+type Taken = delivery::Taken<Arc<Confirmation>>;
 
 /// Holds a message for the sessions that its sender has named.
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
     let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(hub, why).0);
-    Taken { awaits_store: holding.awaits_store, has_stand_in: true, ..Taken::new(answer) }
+    Taken::of_copy(answer, holding.awaits_store)
 }
 
 fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<Taken> {
@@ -147,10 +93,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     let publications: Vec<Publication<'_>> = publications.collect();
     let (Some(burst), Some(first)) = (Burst::new(&publications), messages.first()) else { return Vec::new() };
     batch.next_burst();
-    let audience = (!first.audience.groups.is_empty()).then(|| Arc::new(first.audience.clone()));
-    // Another node may have members of a share group that has none here.
-    let groups = vec![GroupResult::Refused(ReasonCode::NO_MATCHING_SUBSCRIBERS.0); first.audience.groups.len()];
-    let mut taken = vec![Taken { audience, groups, ..Taken::new(Ok(())) }; messages.len()];
+    let mut taken = vec![Taken::for_audience(&first.audience, ReasonCode::NO_MATCHING_SUBSCRIBERS.0); messages.len()];
     let mut elsewhere = Vec::new();
     let Publication { topic, payload, qos, retain, .. } = *burst.first();
     let is_retained = retain && first.audience.has_subscribers;
@@ -161,19 +104,16 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     }
     fanout::route(hub, batch, burst, Some(&first.audience), |index, places, delivered| {
         let taken = &mut taken[index];
-        let mut result = GroupResult::Pending;
+        let mut result = Outcome::Pending;
         match delivered {
             Delivered::Gone => return,
-            Delivered::Queued(Ok(_)) => result = GroupResult::Accepted,
-            Delivered::Queued(Err(why)) => result = GroupResult::Refused(refusal::code_of(hub, why).0),
+            Delivered::Queued(Ok(_)) => result = Outcome::Accepted,
+            Delivered::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(hub, why).0),
             Delivered::Stored => taken.awaits_store = true,
             Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}
         }
-        if let (GroupResult::Refused(code), []) = (result, places) {
-            taken.answer = taken.answer.and(Err(code));
-        }
-        places.iter().for_each(|place| taken.groups[*place] = result);
+        taken.handle_outcome(places, result);
     });
     if is_retained {
         retained::after_arrival(hub, now_ms, recipients, topic, payload);
@@ -191,12 +131,18 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     taken
 }
 
-/// Answers messages once they are durable, and once all further nodes have answered.
-async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>, messages: Vec<(ReplyTo, Taken)>) {
+/// Answers messages once they are durable, and once all further nodes have answered. With `may_give_up`, a disk
+/// that hangs counts as failed.
+async fn answer_later(
+    hub: Arc<Hub>,
+    cluster: Cluster,
+    commit: Option<CommitId>,
+    messages: Vec<(ReplyTo, Taken)>,
+    may_give_up: bool,
+) {
     let mut stored = Ok(());
     let mut answers = Vec::new();
     if let Some((journal, commit)) = hub.plane.journal().zip(commit) {
-        let may_give_up = messages.iter().all(|(_, taken)| !taken.needs_all_copies);
         tokio::select! {
             biased;
             _ = journal.store().ended(commit) => {}
@@ -206,14 +152,11 @@ async fn answer_later(hub: Arc<Hub>, cluster: Cluster, commit: Option<CommitId>,
     }
     let code = |why| refusal::code_of(&hub, why).0;
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
-    let answer_here = |taken: &Taken| match stored {
-        Err(why) if taken.awaits_store => Err(code(if taken.has_stand_in { NOT_HELD } else { why })),
-        _ => Ok(()),
-    };
-    answers.extend(here.iter().map(|(to, taken)| (*to, taken.reply(answer_here(taken)))));
+    let stored = stored.map_err(code);
+    answers.extend(here.iter().map(|(to, taken)| (*to, taken.reply(taken.after_commit(stored)))));
     cluster.answer(&answers);
     for (to, taken) in further {
-        let mut answer = answer_here(&taken);
+        let mut answer = taken.after_commit(stored);
         for confirmation in &taken.elsewhere {
             answer = answer.and(confirmation.wait().await.map_err(code));
         }

@@ -1,8 +1,8 @@
 //! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
 
-use primer::cluster::{Answer, Cluster, NodeId, Request};
+use primer::cluster::{Answer, Cluster, NodeId, Request, replica::stopping::Objection};
 
-use super::sessions::leaving::{self, Objection};
+use super::sessions::leaving;
 use crate::{
     hub::Hub,
     pulls::{PullAnswer, PullError},

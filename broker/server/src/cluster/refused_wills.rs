@@ -62,8 +62,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let needs_help = has_failed || hub.replication.is_draining() && !recovery::may_publish(hub);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
-    let is_sound = |one: &&Candidate| one.node != view.own && !one.is_unwritable && !one.is_draining;
-    let sound: Vec<&Candidate> = view.nodes.iter().filter(is_sound).collect();
+    let sound: Vec<&Candidate> = view.staying().filter(|one| !one.is_unwritable).collect();
     // At random, so that the next attempt gets past a node of an older version.
     let chosen = sound.get(primer::system::random() as usize % sound.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };

@@ -1,7 +1,7 @@
 //! State of a node that all replicated sessions share: the rows, the wills, and the work for the next turn.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::VecDeque,
     hash::{DefaultHasher, Hasher},
     ops::RangeInclusive,
     sync::{
@@ -16,15 +16,15 @@ use primer::{
     cluster::{
         Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
         last_values::{LastValues, Recipient},
-        replica::View,
+        replica::{View, agenda::Agenda, wills::KeptWills},
+        retained::RetainedWills,
     },
     face::Clock,
 };
 use primer_core::message::Message;
-use primer_mqtt::codec::packet::QoS;
 use tokio::sync::{Notify, Semaphore};
 
-use super::{kept_wills::KeptWills, options::ClusterOptions};
+use super::{options::ClusterOptions, sessions::wills::Awaited};
 use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
 
 /// Value for [`LastValues`] that is the hash of no payload, so that a correction follows.
@@ -35,14 +35,14 @@ const UNKNOWN_PAYLOAD: u64 = 0;
 pub(crate) struct Replication {
     /// Keeps the rows about sessions and the sessions themselves in the same order. Taken before all other locks.
     pub(super) order: ReentrantMutex<()>,
-    pub(super) work: Mutex<Work>,
+    pub(super) agenda: Mutex<Agenda<Arc<Confirmation>>>,
     pub(super) has_work: Notify,
     /// Permits for serving the requests of other nodes for messages.
     pub(super) fetches: Semaphore,
     /// Share of the links for all messages that leave the backlog of a session: that of one user.
     backlog_share: LinkShare,
     pub(super) retained_wills: Mutex<RetainedWills>,
-    pub(super) kept_wills: Mutex<KeptWills>,
+    pub(super) kept_wills: Mutex<KeptWills<Awaited>>,
     pub(super) last_values: Mutex<LastValues>,
     /// Latest reports of healed partitions, oldest first.
     pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
@@ -59,33 +59,11 @@ pub(crate) struct Replication {
     yielded_ms: Mutex<Option<u64>>,
 }
 
-/// Work for later turns.
-#[derive(Debug, Default)]
-pub(super) struct Work {
-    /// Sessions whose replicas have reports to send, now or later.
-    pub(super) busy: Vec<Arc<str>>,
-    /// Sessions whose rows have to be carried out again.
-    pub(super) deferred: BTreeSet<Box<str>>,
-    /// Time of the next look at all sessions.
-    pub(super) sweep_at_ms: Option<u64>,
-    /// Publishers that wait until all sessions have their copies again.
-    pub(super) awaiting_copies: Vec<Arc<Confirmation>>,
-}
-
-/// Retained wills of the connected clients.
-#[derive(Debug, Default)]
-pub(super) struct RetainedWills {
-    /// Wills by topic, each with its client identifier.
-    pub(super) by_topic: HashMap<Box<str>, (Arc<str>, Message)>,
-    /// Retained messages that another node has replaced by such a will.
-    pub(super) replaced: BTreeMap<Box<str>, (Message, QoS)>,
-}
-
 impl Replication {
     pub(crate) fn new(options: &ClusterOptions) -> Self {
         Self {
             order: ReentrantMutex::new(()),
-            work: Mutex::default(),
+            agenda: Mutex::default(),
             has_work: Notify::new(),
             fetches: Semaphore::new(FETCHES_MAX),
             backlog_share: LinkShare::default(),
@@ -160,7 +138,7 @@ impl Replication {
     /// Returns the confirmation that enough nodes answer, and that all holders have their messages.
     pub(crate) fn await_copies(&self) -> Arc<Confirmation> {
         let copied = Confirmation::of(1);
-        self.work.lock().awaiting_copies.push(Arc::clone(&copied));
+        self.agenda.lock().await_copies(Arc::clone(&copied));
         copied
     }
 
@@ -188,20 +166,19 @@ impl Replication {
 
     /// Lists a session whose replica has work.
     pub(crate) fn schedule(&self, client_id: &Arc<str>) {
-        self.work.lock().busy.push(Arc::clone(client_id));
+        self.agenda.lock().schedule(Arc::clone(client_id));
         self.has_work.notify_one();
     }
 
     /// Lists a session whose row cannot be carried out now.
     pub(super) fn defer(&self, client_id: &str) {
-        self.work.lock().deferred.insert(client_id.into());
+        self.agenda.lock().defer(client_id);
         self.has_work.notify_one();
     }
 
     /// Schedules a look at all sessions.
     pub(super) fn sweep_at(&self, at_ms: u64) {
-        let mut work = self.work.lock();
-        work.sweep_at_ms = Some(work.sweep_at_ms.map_or(at_ms, |known| known.min(at_ms)));
+        self.agenda.lock().sweep_at(at_ms);
         self.has_work.notify_one();
     }
 
@@ -261,26 +238,9 @@ impl Replication {
         }
     }
 
-    /// Returns true if a connected client has a retained will with the topic.
-    pub(super) fn has_will(&self, topic: &str) -> bool {
-        self.retained_wills.lock().by_topic.contains_key(topic)
-    }
-
     /// Forgets the retained will of a client whose connection ends.
     pub(crate) fn forget_will(&self, client_id: &str, will: &Message) {
-        let mut wills = self.retained_wills.lock();
-        if wills.by_topic.get(will.topic()).is_some_and(|(known, _)| **known == *client_id) {
-            wills.by_topic.remove(will.topic());
-        }
-    }
-
-    /// Remembers a retained message if a late row has replaced it by the will of a client that is connected here.
-    pub(super) fn note_replaced(&self, before: (Message, QoS), new: &Message) {
-        let mut wills = self.retained_wills.lock();
-        let is_will = wills.by_topic.get(new.topic()).is_some_and(|(_, will)| will.payload() == new.payload());
-        if is_will && before.0.payload() != new.payload() {
-            wills.replaced.insert(new.topic().into(), before);
-        }
+        self.retained_wills.lock().remove(client_id, will.topic());
     }
 }
 

@@ -6,10 +6,7 @@
 
 use std::sync::Arc;
 
-use primer::{
-    cluster::{Cluster, Confirmation, Forwarded, LOST_MS, QUIET_MS, Stamp, last_values::Recipient},
-    face::RetainedMessage,
-};
+use primer::cluster::{Cluster, Confirmation, Forwarded, last_values::Recipient, retained::Replacement};
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},
@@ -128,37 +125,35 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     }
     let (message, qos) = content_of(topic, message);
     let membership = cluster.membership();
-    if let Some(before) = present.as_ref().filter(|before| before.message.payload() != message.payload())
-        && before
-            .stamp
-            .as_deref()
-            .is_some_and(|own| !own.is_by(stamp.node) && membership.is_of_partition(batch.now_ms, own.unix_ms))
-        && membership.is_of_partition(batch.now_ms, stamp.unix_ms)
-        && !hub.replication.has_will(topic)
+    let replacement = Replacement {
+        message: &message,
+        stamp,
+        before: present.as_ref().map(|before| &before.message),
+        stamp_before: present.as_ref().and_then(|before| before.stamp.as_deref().copied()),
+    };
+    if let Some(before) = replacement.before
+        && replacement.is_conflict(batch.now_ms, &membership)
+        && !hub.replication.retained_wills.lock().has_topic(topic)
     {
         let shown = |message: &Message| {
             String::from_utf8_lossy(message.payload()).chars().take(SHOWN_CHARS_MAX).collect::<String>()
         };
-        hub.replication
-            .note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(&before.message)}));
+        hub.replication.note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(before)}));
     }
-    // The row has waited for the end of a cut, for a third node, or for the local disk. The first rows after a cut come
-    // even before their node is in the view again.
-    let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !stamp.is_by(one.node));
-    let is_old = cluster.stamp().unix_ms > stamp.unix_ms.saturating_add(QUIET_MS);
-    let is_late = is_from_absent_node || is_old || membership.is_healing(batch.now_ms);
+    let is_late = replacement.is_late(batch.now_ms, cluster.stamp().unix_ms, &membership);
     // Subscribers also get the messages that the store refuses, and may then have any value.
     let was_refused = refused.is_some();
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
-    if let Some(before) = before.filter(|_| is_late) {
-        hub.replication.note_replaced(before, &message);
+    if let Some((before, qos)) = before.filter(|_| is_late) {
+        let before = Forwarded { message: before, qos: qos as u8, retain: true };
+        hub.replication.retained_wills.lock().handle_late_row(before, &message);
     }
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
     if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into(), (message.clone(), qos));
-    } else if !is_quiet(batch.now_ms, present.as_ref(), &message, stamp) {
+    } else if !replacement.is_quiet(batch.now_ms) {
         // The message of the row never arrives if a cut has dropped it at QoS 0, or if its node has died meanwhile.
         let last = (!was_refused).then(|| present.as_ref().map_or(&[][..], |kept| kept.message.payload()));
         hub.replication.note_stale(batch.now_ms, &recipients, topic, last);
@@ -174,13 +169,6 @@ pub(super) fn after_arrival(hub: &Hub, now_ms: u64, recipients: &[Recipient], to
     if stored.as_ref().map_or(&[][..], |kept| kept.message.payload()) != payload {
         hub.replication.note_stale(now_ms, recipients, topic, Some(payload));
     }
-}
-
-/// Returns true for a deletion of which subscribers are not told: an operator's, or an expiry.
-fn is_quiet(now_ms: u64, before: Option<&RetainedMessage>, new: &Message, stamp: Stamp) -> bool {
-    // The node of the publisher notices an expiry a moment before the others.
-    let is_expiry = before.is_some_and(|kept| kept.message.is_expired(now_ms + LOST_MS));
-    new.payload().is_empty() && (is_expiry || stamp.is_quiet())
 }
 
 /// Returns the subscribers at this node for which the message of a topic's row is on its way, and not in a queue.

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc, task::Waker};
 use primer::{
     cluster::{
         Cluster, Confirmation, Forwarded, LinkShare, NodeId, Reach, Receivers, Short,
-        replica::{Dot, wire::Addressee},
+        replica::{Dot, bundles::Addressing, wire::Addressee},
     },
     face::{Along, SubscriberKey},
     journal::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
@@ -120,15 +120,6 @@ struct Elsewhere {
     /// Confirmation until which the publisher is not read.
     pause: Option<Arc<Confirmation>>,
     addressings: Vec<Addressing>,
-}
-
-/// Consecutive publications of the current burst that one session gets at one holder.
-#[derive(Debug)]
-pub(crate) struct Addressing {
-    pub(crate) node: NodeId,
-    pub(crate) indexes: Range<usize>,
-    /// The session, with the number of the first publication.
-    pub(crate) addressee: Addressee,
 }
 
 /// A publication on its way to the store.

@@ -9,6 +9,9 @@
 //! The host keeps the messages in a queue, and passes only their positions. The replica says where each message goes,
 //! and which one the client gets next (docs/decisions/0065).
 
+pub mod absences;
+pub mod agenda;
+pub mod bundles;
 mod catch_up;
 pub mod claim;
 mod dots;
@@ -17,14 +20,17 @@ mod gaps;
 mod held;
 pub mod intake;
 pub mod ownership;
+pub mod packet_ids;
 mod report;
 mod send_order;
 mod sending;
+pub mod stopping;
 mod stub;
 pub mod take_over;
 #[cfg(test)]
 mod tests;
 mod view;
+pub mod wills;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};

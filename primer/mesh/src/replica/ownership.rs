@@ -246,6 +246,22 @@ pub fn first_epoch(claim: Stamp, is_clean_start: bool, before: Option<&(Option<S
     }
 }
 
+/// Returns the value of a subscription's row.
+#[must_use]
+pub fn subscription_row(epoch: u64, subscription: &[u8]) -> Vec<u8> {
+    [&epoch.to_le_bytes(), subscription].concat()
+}
+
+/// Returns true if a SUBSCRIBE with the row `value`, or an UNSUBSCRIBE, has to replace the present `row`.
+///
+/// One that changes nothing here still has to beat an earlier change on the other side of a cut. It is left out if no
+/// member is away, or if the row is from this millisecond, because each claim takes a millisecond of its own.
+#[must_use]
+pub fn must_record(now: Stamp, value: Option<&[u8]>, row: Option<(Option<&[u8]>, Stamp)>, is_whole: bool) -> bool {
+    let is_recent = row.is_some_and(|(_, stamp)| stamp.unix_ms >= now.unix_ms);
+    row.and_then(|(known, _)| known) != value || !(is_recent || is_whole)
+}
+
 /// Compares the subscription `own` of a replica with its row: an epoch of 8 bytes and a subscription, or a deletion.
 ///
 /// Only an UNSUBSCRIBE, whose stamp is a claim without a revision, removes a subscription from a session that goes on.

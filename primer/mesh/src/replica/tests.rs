@@ -128,7 +128,7 @@ fn deliver(replica: &mut Replica, now_ms: u64) -> Vec<u64> {
 /// Lets a client wait through one search that no node answers. Returns what it gets afterwards.
 fn search(replica: &mut Replica, now_ms: u64, view: &View) -> Vec<u64> {
     replica.place(view, "a", view.own);
-    assert_eq!(deliver(replica, now_ms), []);
+    assert_eq!(deliver(replica, now_ms), [0; 0]);
     for waited_ms in [GAP_PATIENCE_MS / 2, FETCH_PATIENCE_MS + GAP_PATIENCE_MS] {
         replica.poll(now_ms + waited_ms, view);
     }
@@ -172,7 +172,7 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
     let spare = replica.next_dot();
     hold(&mut replica, 0, spare, Supply::Spare);
     replica.catch_up();
-    assert_eq!(deliver(&mut replica, 0), []);
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
 
     let at_holder = [of_other(1), of_other(2), spare, of_other(3)];
     let (_, question) =
@@ -205,7 +205,7 @@ fn a_node_that_becomes_a_holder_parks_new_messages_behind_its_spare_copies() {
 fn a_message_waits_for_the_backlog_of_a_silent_node_while_the_view_awaits_it() {
     let (mut replica, whole) = behind_a_backlog();
     let alone = cut_off(&whole);
-    assert_eq!(search(&mut replica, 0, &alone), []);
+    assert_eq!(search(&mut replica, 0, &alone), [0; 0]);
     let own = replica.next_dot();
     hold(&mut replica, 50_000, own, PUBLISHED);
     assert_eq!(deliver(&mut replica, 50_000), [1], "this side of the cut goes on");
@@ -218,7 +218,7 @@ fn the_wait_for_a_backlog_outlives_a_restart() {
     let (mut replica, _) = home(0);
     replica.insert(0, of_other(6));
     replica.restore_gaps(before.take_unstored_gaps().unwrap().clone());
-    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), []);
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [0; 0]);
 }
 
 /// One thread has sent its message, and the node has died before the other thread could send an earlier one.
@@ -240,7 +240,7 @@ fn a_replica_learns_of_a_backlog_from_a_new_holder() {
     let (mut replica, _) = home(0);
     replica.handle_report(&whole, NodeId(3), &new_holder.report(Purpose::Offer));
     hold(&mut replica, 0, of_other(31), Supply::Repaired);
-    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), []);
+    assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [0; 0]);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn a_message_does_not_wait_for_done_ones_that_the_replica_has_forgotten() {
 #[test]
 fn a_full_queue_ends_the_wait_of_its_client() {
     let (mut replica, _) = behind_a_backlog();
-    assert_eq!(deliver(&mut replica, 0), []);
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
     let arrival = intake::Arrival { dot: of_other(7), supply: PUBLISHED, is_first: true };
     replica.take_in(0, arrival, Err(primer_core::commit::Refused::QueueFull), PARKING_DISTANCE + 1);
     assert_eq!(deliver(&mut replica, 0), [6]);
@@ -284,7 +284,7 @@ fn a_publisher_on_this_side_of_a_cut_does_not_wait_for_its_backlog() {
 #[test]
 fn a_client_that_leaves_during_the_search_gets_its_messages_the_next_time() {
     let (mut replica, view) = behind_a_backlog();
-    assert_eq!(deliver(&mut replica, 0), []);
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
     replica.handle_disconnect();
     replica.poll(GAP_PATIENCE_MS, &view);
     replica.poll(GAP_PATIENCE_MS + FETCH_PATIENCE_MS, &view);
@@ -294,7 +294,7 @@ fn a_client_that_leaves_during_the_search_gets_its_messages_the_next_time() {
 /// Returns a replica whose client waits, and that has asked `OTHER` for the backlog, with the report of `OTHER`.
 fn fetching() -> (Replica, View, Report) {
     let (mut replica, view) = behind_a_backlog();
-    assert_eq!(deliver(&mut replica, 0), []);
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
     let mut offer = replica.report(Purpose::Offer);
     offer.held.insert_run(of_other(1), 5);
     replica.handle_report(&view, OTHER, &offer);

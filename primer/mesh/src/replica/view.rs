@@ -51,6 +51,17 @@ impl View {
         self.nodes.iter().map(|one| one.node).filter(|node| *node != self.own)
     }
 
+    /// Returns true if enough nodes stay for all copies.
+    #[must_use]
+    pub fn has_enough_nodes(&self) -> bool {
+        self.nodes.iter().filter(|one| !one.is_draining).count() >= self.copies
+    }
+
+    /// Returns the other nodes that are not draining.
+    pub fn staying(&self) -> impl Iterator<Item = &Candidate> {
+        self.nodes.iter().filter(|one| one.node != self.own && !one.is_draining)
+    }
+
     /// Returns the nodes for the messages of a session, at least one: the home if reachable, then followers. Each
     /// follower is in a new zone if possible. A draining home does not count as a copy.
     ///

@@ -39,6 +39,7 @@ use self::{
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
+    delivery,
     endpoint::{
         Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
         content::{FEATURE_LEVEL, Forwarded, Member},
@@ -51,6 +52,7 @@ pub use primer_mesh::{
     membership::Membership,
     mesh::{PeerInfo, Presence},
     replica::{self, intake::Short},
+    retained,
     routes::{Audience, Interest, Reach},
     wall_clock::Skew,
 };

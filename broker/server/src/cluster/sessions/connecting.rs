@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use primer::cluster::{
-    Confirmation, NodeId,
+    Confirmation,
     replica::{
-        DotSet, ownership,
+        DotSet, ownership, wills,
         wire::{Message as _, Notice, SessionRow},
     },
 };
@@ -89,14 +89,9 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let replica = state.replica.as_mut().filter(|_| may_move)?;
     if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
         replica.messages.catch_up();
-        // A will without a delay is the business of the former home. If that node is dead, the client is back in time.
-        // A delay that has passed at a living home means that the will is published, even if the row still keeps it.
-        let is_home_alive = hub.replication.view().get(NodeId(row.home)).is_some();
-        let gone_at_ms = replica.ownership.gone_at_ms().filter(|_| is_home_alive);
-        let is_pending = |will: &Will| {
-            let due_ms = gone_at_ms.map(|gone_at_ms| gone_at_ms + u64::from(will.delay_s) * 1000);
-            row.expiry_s > 0 && will.delay_s > 0 && due_ms.is_none_or(|due_ms| hub.plane.clock.now_ms() < due_ms)
-        };
+        let view = hub.replication.view();
+        let now_ms = hub.plane.clock.now_ms();
+        let is_pending = |will: &Will| wills::moves_along(now_ms, &row, will.delay_s, &replica.ownership, &view);
         let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
         let claim = rows.cluster.next_claim(client_id);
         client_ids::tell(rows.cluster, claim, identity);
@@ -180,8 +175,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         state.announce_all(hub);
     }
     if let Some(will) = state.will.as_ref().and_then(|will| will.retained()) {
-        let entry = (Arc::clone(&session.client_id), will.clone());
-        hub.replication.retained_wills.lock().by_topic.insert(will.topic().into(), entry);
+        hub.replication.retained_wills.lock().insert(Arc::clone(&session.client_id), will.clone());
     }
     client_ids::tell(rows.cluster, claim, identity);
     client_ids::protect(rows.cluster, &mut state);

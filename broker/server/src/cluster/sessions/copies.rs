@@ -6,7 +6,6 @@
 //! instead, and offers it until the holders have it. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
     task::{Wake, Waker},
@@ -18,6 +17,7 @@ use primer::{
         last_values::Recipient,
         replica::{
             Dot, Purpose, Report, Supply,
+            bundles::{self, Piece},
             intake::{Holding, Reaction},
             wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
         },
@@ -36,7 +36,7 @@ use crate::{
     cluster::retained,
     hub::Hub,
     limits::BUNDLE_BYTES_MAX,
-    publish::batch::{Addressing, Batch, Burst, Publication},
+    publish::batch::{Batch, Burst, Publication},
     schema::{self, Ids},
     session::{
         delivery::{Delivered, Wish},
@@ -49,7 +49,7 @@ use crate::{
 pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
     let addressings = batch.take_addressed();
     let Some(hub) = hub.me() else { return };
-    for ((node, start), (end, all)) in cut_at_borders(addressings) {
+    for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(addressings) {
         // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
         let may_refuse =
             || all.iter().any(|one| one.is_first) || batch.short(&hub, burst.first().topic) == Short::Reject;
@@ -57,7 +57,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
         let mut index = start;
         while index < end {
             let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
-            let all = all.iter().map(|one| later(one, index - start)).collect();
+            let all = all.iter().map(|one| one.later(index - start)).collect();
             let addressees = Addressees { all, is_repair: false, more_payloads };
             let message = batch.own_message(burst, index);
             let settled = send_bundle(&hub, batch, node, message, addressees);
@@ -67,27 +67,6 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
             index += count;
         }
     }
-}
-
-/// Cuts the ranges for each node at all their borders, so that no publication goes to a node twice. Returns the end
-/// and the sessions of each piece, by its node and its start.
-fn cut_at_borders(addressings: Vec<Addressing>) -> BTreeMap<(NodeId, usize), (usize, Vec<Addressee>)> {
-    let borders: BTreeSet<(NodeId, usize)> =
-        addressings.iter().flat_map(|one| [(one.node, one.indexes.start), (one.node, one.indexes.end)]).collect();
-    let mut pieces = BTreeMap::new();
-    for Addressing { node, indexes, addressee } in addressings {
-        let own = borders.range((node, indexes.start)..=(node, indexes.end)).map(|(_, index)| *index);
-        for (start, end) in own.clone().zip(own.skip(1)) {
-            let (_, all) = pieces.entry((node, start)).or_insert((end, Vec::new()));
-            all.push(later(&addressee, start - indexes.start));
-        }
-    }
-    pieces
-}
-
-/// Returns the addressee of the message that comes `count` messages later.
-fn later(addressee: &Addressee, count: usize) -> Addressee {
-    Addressee { number: addressee.number + count as u64, ..addressee.clone() }
 }
 
 fn takes_bundles(hub: &Hub, node: NodeId) -> bool {

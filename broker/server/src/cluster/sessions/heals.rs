@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::cluster::{Cluster, Forwarded, HEAL_PATIENCE_MS, LOST_MS, NodeId, QUIET_MS, TURN_MS};
+use primer::cluster::{
+    Cluster,
+    replica::absences::{Absences, Heal},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -10,108 +13,81 @@ use crate::{
     hub::Hub,
     limits::HEALS_KEPT_MAX,
     publish::{
-        batch::{Batch, Publication},
+        batch::{Batch, Publication, qos_of},
         pipeline::{self, Via},
     },
 };
 
-/// Shortest absence that gets a report, in milliseconds. Each node that was lost has been absent for so long, even if
-/// its silence was noticed a turn late.
-const REPORTED_MS: u64 = LOST_MS - QUIET_MS - TURN_MS;
-
-/// Nodes that are absent, or have just returned.
-#[derive(Debug, Default)]
-pub(super) struct Heals {
-    /// Other nodes in the view of the last turn, with the time and the counters of that turn.
-    last: Option<(Vec<NodeId>, Absence)>,
-    absences: BTreeMap<NodeId, Absence>,
-}
-
+/// Counters of the node at one moment.
 #[derive(Debug, Clone)]
-struct Absence {
-    since_ms: u64,
-    until_ms: Option<u64>,
-    /// Counters at the beginning.
-    counters: [(&'static str, u64); 8],
-    queues: BTreeMap<Arc<str>, u64>,
+pub(super) struct Counters {
+    all: [(&'static str, u64); 8],
+    merged_by_queue: BTreeMap<Arc<str>, u64>,
 }
 
-impl Heals {
-    pub(super) fn turn(&mut self, hub: &Hub, cluster: &Cluster, now_ms: u64) {
-        let view = hub.replication.view();
+impl Counters {
+    fn now(hub: &Hub) -> Self {
         let queues = hub.plane.node.backend().queue_copies();
-        let now = Absence {
-            since_ms: now_ms,
-            until_ms: None,
-            counters: hub.counters.of_cluster(&queues),
-            queues: queues.merged,
-        };
-        if let Some((nodes, before)) = self.last.replace((view.others().collect(), now)) {
-            for node in nodes.into_iter().filter(|node| view.get(*node).is_none()) {
-                if self.absences.is_empty() {
-                    hub.replication.conflicts.lock().clear();
-                }
-                self.absences.entry(node).or_insert_with(|| before.clone()).until_ms = None;
-            }
-        }
-        self.absences.retain(|node, absence| {
-            view.get(*node).is_none() || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= REPORTED_MS
-        });
-        if hub.replication.membership().is_healing(now_ms) {
-            return; // wills may still be on their way to subscribers
-        }
-        withdraw_wills(hub, cluster);
-        let Some(until_ms) = self.absences.values().filter_map(|absence| absence.until_ms).max() else { return };
-        let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
-        if is_complete || now_ms >= until_ms + HEAL_PATIENCE_MS {
-            let returned = self.absences.extract_if(.., |_, absence| absence.until_ms.is_some()).collect();
-            report(hub, cluster, &returned, until_ms, is_complete);
-        }
+        Self { all: hub.counters.of_cluster(&queues), merged_by_queue: queues.merged }
+    }
+}
+
+pub(super) fn turn(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Cluster, now_ms: u64) {
+    if absences.handle_turn(now_ms, &hub.replication.view(), Counters::now(hub)) {
+        hub.replication.conflicts.lock().clear();
+    }
+    if hub.replication.membership().is_healing(now_ms) {
+        return; // wills may still be on their way to subscribers
+    }
+    withdraw_wills(hub, cluster);
+    let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
+    if let Some(heal) = absences.take_heal(now_ms, is_complete) {
+        report(hub, cluster, &heal, is_complete);
     }
 }
 
 /// Publishes the retained messages again that the wills of connected clients have replaced.
 fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
-    let replaced = std::mem::take(&mut hub.replication.retained_wills.lock().replaced);
-    for (topic, (before, qos)) in replaced {
-        let Some((_, will)) = hub.replication.retained_wills.lock().by_topic.get(&topic).cloned() else { continue };
-        // Any other payload is a later publish, and stays.
-        if retained::of_cluster(cluster, &topic).is_none_or(|(present, _)| present.payload() != will.payload()) {
-            continue;
+    let replaced = hub.replication.retained_wills.lock().take_replaced();
+    for (topic, before) in replaced {
+        let present = cluster.retained(&topic).and_then(|(value, _)| value);
+        if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
+            continue; // a later publish, which stays
         }
         let mut batch = Batch::of_task(hub);
-        let publication = Publication::of_message(&before, qos, true, batch.now_ms);
+        let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
         let stamp = cluster.next_retained_stamp(&topic);
         let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
         batch.finish(hub);
         if is_refused {
             // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
-            let _ = cluster.retain(&Forwarded { message: before, qos: qos as u8, retain: true }, stamp);
+            let _ = cluster.retain(&before, stamp);
             retained::store_later(hub, &topic);
         }
         hub.counters.wills_withdrawn.add(1);
     }
 }
 
-fn report(hub: &Hub, cluster: &Cluster, returned: &BTreeMap<NodeId, Absence>, until_ms: u64, is_complete: bool) {
-    let Some(first) = returned.values().min_by_key(|absence| absence.since_ms) else { return };
+fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool) {
+    let Heal { returned, until_ms, duration_ms, counters: before } = heal;
     let peers = cluster.peers();
     let side = |has_returned: bool| -> Vec<&str> {
-        let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains_key(&peer.id) == has_returned);
+        let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
         its.map(|peer| &*peer.member.name).collect()
     };
     let clock = &hub.plane.clock;
-    let queues = hub.plane.node.backend().queue_copies();
-    let merged = queues.merged.iter().map(|(name, all)| (&**name, all - first.queues.get(name).unwrap_or(&0)));
+    let after = Counters::now(hub);
+    let merged = after.merged_by_queue.iter();
+    let merged = merged.map(|(name, all)| (&**name, all - before.merged_by_queue.get(name).unwrap_or(&0)));
     let mut report = json!({
         "id": clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
         "this_side": side(false),
         "other_side": side(true),
-        "duration_ms": until_ms - first.since_ms + QUIET_MS,
+        "duration_ms": duration_ms,
         "is_complete": is_complete,
         "merged_by_queue": merged.filter(|(_, count)| *count > 0).collect::<BTreeMap<_, _>>(),
     });
-    for ((name, before), (_, after)) in first.counters.into_iter().zip(hub.counters.of_cluster(&queues)) {
+    for ((name, before), (_, after)) in before.all.into_iter().zip(after.all) {
         report[name] = (after - before).into();
     }
     tracing::info!("Merged with {}: {report}", side(true).join(", "));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use primer::cluster::replica::stopping::{Findings, Objection};
 use primer_mqtt::ReasonCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -19,8 +20,7 @@ pub(crate) const NOT_DRAINED: &str = "the other nodes do not have all messages o
 
 /// Returns true if another node answers and is not draining.
 pub(crate) fn has_successor(hub: &Hub) -> bool {
-    let view = hub.replication.view();
-    view.nodes.iter().any(|one| one.node != view.own && !one.is_draining)
+    hub.replication.view().staying().next().is_some()
 }
 
 /// Begins or ends the draining of the local node.
@@ -69,46 +69,6 @@ async fn check_view(hub: &Hub) {
     }
 }
 
-/// Reason against a stop. The numbers travel between nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Objection {
-    NoSuccessor = 2,
-    SessionsNotCopied = 3,
-    OnlyCopy = 4,
-    QueuesNotCopied = 5,
-    LogsNotCopied = 6,
-    OtherDiskFailed = 7,
-    SlowLink = 8,
-}
-
-impl Objection {
-    pub(crate) const ALL: [Self; 7] = [
-        Self::NoSuccessor,
-        Self::SessionsNotCopied,
-        Self::OnlyCopy,
-        Self::QueuesNotCopied,
-        Self::LogsNotCopied,
-        Self::OtherDiskFailed,
-        Self::SlowLink,
-    ];
-
-    pub(crate) const fn text(self) -> &'static str {
-        match self {
-            Self::NoSuccessor => "all other nodes are lost or draining",
-            Self::SessionsNotCopied => "messages of sessions are still being copied, or a node has no room for them",
-            Self::OnlyCopy => "cluster.copies is 1: run `primer cluster drain` first",
-            Self::QueuesNotCopied => {
-                "messages of queues are still being copied, or the other nodes are full, or of feature level 0"
-            }
-            Self::LogsNotCopied => {
-                "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
-            }
-            Self::OtherDiskFailed => "the disk of another node takes no writes: see `primer cluster status`",
-            Self::SlowLink => "messages between nodes wait for seconds: see `primer cluster status`",
-        }
-    }
-}
-
 /// Returns the first objection against a stop of the local node.
 pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     // Both questions can wait for a disk that hangs.
@@ -116,17 +76,11 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
     // On a thin link, the question waits behind all messages.
     let is_answered = timeout(MOVE_PATIENCE, check_view(hub)).await.is_ok();
-    let view = hub.replication.view();
+    let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
+    let are_sessions_copied = hub.replication.is_in_step();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
-    Objection::ALL.into_iter().find(|objection| match objection {
-        Objection::NoSuccessor => !has_successor(hub),
-        Objection::SessionsNotCopied => !hub.replication.is_in_step(),
-        Objection::OnlyCopy => view.copies < 2 && !hub.replication.is_draining(),
-        Objection::QueuesNotCopied => !at_risk.as_ref().is_ok_and(Vec::is_empty),
-        Objection::LogsNotCopied => !are_logs_safe,
-        Objection::OtherDiskFailed => view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
-        Objection::SlowLink => !is_answered || peers.iter().flat_map(|peer| &peer.link).any(|link| link.is_slow),
-    })
+    let findings = Findings { are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
+    findings.objection(&hub.replication.view(), &peers)
 }
 
 /// Drops the sessions of a cluster that the local node has left.

@@ -7,13 +7,13 @@ use primer::cluster::{
     NodeId, Stamp,
     replica::{
         DotSet, claim,
-        ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict},
+        ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict, subscription_row},
         wire::SessionRow,
     },
 };
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 
-use super::rows::{Rows, subscription_row};
+use super::rows::Rows;
 use crate::{
     cluster::client_ids,
     hub::{Hub, Timer},

@@ -14,6 +14,7 @@ use primer::cluster::{
     Cluster, Confirmation, NodeId, Stamp,
     replica::{
         claim,
+        ownership::{self, subscription_row},
         wire::{Message as _, Notice, SessionRow, UrgentRow},
     },
 };
@@ -176,13 +177,10 @@ impl<'h> Rows<'h> {
     }
 
     /// Returns true if a SUBSCRIBE or an UNSUBSCRIBE needs a row.
-    ///
-    /// One that changes nothing here still has to beat an earlier change on the other side of a cut. It is left out if
-    /// no member is away, or if the row is from this millisecond, because each claim takes a millisecond of its own.
     fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
-        let (known, stamp) = self.cluster.session_row(key).unzip();
-        let is_recent = stamp.is_some_and(|stamp| stamp.unix_ms >= self.cluster.stamp().unix_ms);
-        known.flatten().as_deref() != value || !(is_recent || self.cluster.is_whole())
+        let row = self.cluster.session_row(key);
+        let row = row.as_ref().map(|(known, stamp)| (known.as_deref(), *stamp));
+        ownership::must_record(self.cluster.stamp(), value, row, self.cluster.is_whole())
     }
 
     /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all
@@ -197,8 +195,4 @@ impl<'h> Rows<'h> {
         let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
         Confirmation::all(answers.chain(self.cluster.routes_known()))
     }
-}
-
-pub(super) fn subscription_row(epoch: u64, subscription: &[u8]) -> Vec<u8> {
-    [&epoch.to_le_bytes(), subscription].concat()
 }

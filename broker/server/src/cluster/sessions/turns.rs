@@ -2,22 +2,25 @@
 
 use std::sync::Arc;
 
-use primer::cluster::Cluster;
+use primer::cluster::{
+    Cluster,
+    replica::{absences::Absences, agenda::ShortAlarm, packet_ids},
+};
 use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{heals::Heals, reconcile, reports, rows::Rows, take_over, wills};
+use super::{heals, reconcile, reports, rows::Rows, take_over, wills};
 use crate::{
-    cluster::{corrections, packet_ids},
+    cluster::corrections,
     hub::Hub,
-    limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SHORT_ALARM_MS_MIN, SWEEP_SLICE},
+    limits::{IDLE_TURN, REPLICA_TURN, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
 };
 
 /// Makes the node's sessions known to its cluster, if there is one, and starts the task.
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
     reconcile::begin(&rows);
-    packet_ids::update(hub, rows.cluster); // before the first client
+    update_packet_ids(hub, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
     tokio::spawn(async move {
@@ -26,6 +29,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
             && error.is_panic()
         {
             tracing::error!(%error, "the replication of sessions ended and is started again");
+            hub.replication.sweep_at(0); // the panic may have ended a sweep
             sleep(IDLE_TURN).await;
         }
         answer_awaiting(&hub, usize::MAX, Err(Refused::TooFewCopies));
@@ -34,25 +38,22 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 
 async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
-    let mut heals = Heals::default();
+    let mut absences = Absences::default();
     let mut last_failed = None;
-    let mut swept_view = 0;
     let mut alarm = ShortAlarm::default();
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
-        packet_ids::update(&hub, &cluster);
+        update_packet_ids(&hub, &cluster);
         let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
             hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));
         }
         wills::release_confirmed(&hub);
-        let deferred = std::mem::take(&mut replication.work.lock().deferred);
-        reconcile::changed(&hub, &Vec::from_iter(deferred));
-        let awaiting = replication.work.lock().awaiting_copies.len();
+        let deferred = replication.agenda.lock().take_deferred();
+        reconcile::changed(&hub, &deferred);
+        let awaiting = replication.agenda.lock().awaiting();
         let view = replication.view_number();
-        let is_due = replication.work.lock().sweep_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
-        if is_due || view != swept_view {
-            swept_view = view;
+        if replication.agenda.lock().take_sweep(now_ms, view) {
             sweep(&hub, &cluster).await;
         }
         let begun = Instant::now();
@@ -61,11 +62,11 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         if awaiting > 0 && has_all_copies(&hub) {
             answer_awaiting(&hub, awaiting, Ok(()));
         }
-        alarm.look(&hub, now_ms);
-        heals.turn(&hub, &cluster, now_ms);
+        check_copies(&hub, &mut alarm, now_ms);
+        heals::turn(&hub, &mut absences, &cluster, now_ms);
         corrections::send_due(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TURN, IDLE_TURN)).await; // many busy replicas leave time for clients
-        let has_busy_replicas = !replication.work.lock().busy.is_empty();
+        let has_busy_replicas = replication.agenda.lock().is_busy();
         if !has_busy_replicas && replication.kept_wills.lock().is_empty() {
             // New work and the end of the pause both lead to the next turn.
             let _ = timeout(IDLE_TURN, replication.has_work.notified()).await;
@@ -73,20 +74,27 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     }
 }
 
+fn update_packet_ids(hub: &Hub, cluster: &Cluster) {
+    let brokers = cluster.brokers();
+    // A node that has left has forgotten the others, which are still members.
+    if !cluster.has_ended() {
+        *hub.replication.packet_ids.write() = packet_ids::own_range(&brokers);
+    }
+}
+
 fn has_all_copies(hub: &Hub) -> bool {
-    let view = hub.replication.view();
-    view.nodes.iter().filter(|one| !one.is_draining).count() >= view.copies && hub.replication.is_in_step()
+    hub.replication.view().has_enough_nodes() && hub.replication.is_in_step()
 }
 
 /// Answers the first publishers that wait for copies.
 fn answer_awaiting(hub: &Hub, count: usize, answer: Result<(), Refused>) {
-    let first: Vec<_> = hub.replication.work.lock().awaiting_copies.extract_if(.., |_| true).take(count).collect();
+    let first = hub.replication.agenda.lock().take_awaiting(count);
     first.iter().for_each(|copied| copied.confirm(answer));
 }
 
 /// Lets the busy replicas act. Returns true if all are in step.
 async fn poll_busy(hub: &Arc<Hub>) -> bool {
-    let busy = std::mem::take(&mut hub.replication.work.lock().busy);
+    let busy = hub.replication.agenda.lock().take_busy();
     let mut is_in_step = true;
     for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
         let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
@@ -110,29 +118,13 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
     }
 }
 
-/// Alarm in the log from the first short message until all copies are complete, and no new message has lacked one for
-/// a while. A node with a bad disk would otherwise raise and clear it for each message.
-#[derive(Debug, Default)]
-struct ShortAlarm {
-    short: u64,
-    raised_until_ms: u64,
-    is_raised: bool,
-}
-
-impl ShortAlarm {
-    fn look(&mut self, hub: &Hub, now_ms: u64) {
-        let short = hub.counters.short.get() + hub.plane.node.backend().queue_copies().short;
-        if std::mem::replace(&mut self.short, short) != short {
-            self.raised_until_ms = now_ms + SHORT_ALARM_MS_MIN;
-        }
-        let is_whole = has_all_copies(hub) && hub.plane.node.backend().are_queues_in_step();
-        let is_raised = now_ms < self.raised_until_ms || self.is_raised && !is_whole;
-        match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
-            (false, true) => {
-                tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks");
-            }
-            (true, false) => tracing::info!("All messages have their copies again"),
-            _ => {}
-        }
+/// Logs the beginning and the end of a lack of copies.
+fn check_copies(hub: &Hub, alarm: &mut ShortAlarm, now_ms: u64) {
+    let backend = hub.plane.node.backend();
+    let short = hub.counters.short.get() + backend.queue_copies().short;
+    match alarm.update(now_ms, short, has_all_copies(hub) && backend.are_queues_in_step()) {
+        Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
+        Some(false) => tracing::info!("All messages have their copies again"),
+        None => {}
     }
 }

@@ -1,13 +1,15 @@
-//! Wills on their way to their destinations.
-//!
-//! No client repeats a will. At QoS 1 and 2, the will therefore stays in the row of its session for as long as a
-//! publisher would wait for its acknowledgement. If the node dies before, its successor or its next process finds the
-//! will there, and publishes it again.
+//! Keeps a will in its row until it is confirmed. [`wills`] says why, and makes the decisions about the row.
 
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Confirmation, NodeId, Stamp, replica::claim},
+    cluster::{
+        Confirmation, Stamp,
+        replica::{
+            claim,
+            wills::{self, KeptWill, Release},
+        },
+    },
     face::Journal,
     journal::CommitId,
 };
@@ -15,7 +17,6 @@ use primer_core::commit::Durable as _;
 
 use super::rows::Rows;
 use crate::{
-    cluster::kept_wills::KeptWill,
     hub::Hub,
     limits::REPLICA_TURN,
     publish::{batch::Batch, recovery, uncommitted::Due},
@@ -27,13 +28,22 @@ use crate::{
     },
 };
 
+/// Answers that a published will waits for.
+#[derive(Debug)]
+pub(crate) struct Awaited {
+    /// Answers of the other nodes.
+    confirmations: Vec<Arc<Confirmation>>,
+    /// Commit with the will's own record. If it fails, the will is published again.
+    own_commit: Option<CommitId>,
+    /// Commit that makes the will durable at the local destinations; `None` if none is awaited.
+    commit: Option<CommitId>,
+}
+
 /// Returns the stamp of a client's row, if that row has the will that the local node is publishing.
 pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {
     let rows = Rows::lock(hub)?;
     let (row, stamp) = rows.session(client_id)?;
-    let home = NodeId(row.filter(|row| row.will.is_some())?.home);
-    let is_of_later_connection = home != rows.own && hub.replication.view().get(home).is_some();
-    (!is_of_later_connection).then_some(stamp)
+    wills::is_in_row(&row?, &hub.replication.view()).then_some(stamp)
 }
 
 /// Keeps a will in its [row](row_with_will) until the other nodes have answered, and all submitted drafts are durable.
@@ -45,7 +55,8 @@ pub(crate) fn keep(
     own_commit: Option<CommitId>,
 ) {
     let commit = hub.plane.journal().and_then(Journal::sync_unless_never);
-    let will = KeptWill { client_id: Arc::clone(client_id), stamp, confirmations, own_commit, commit };
+    let will =
+        KeptWill { client_id: Arc::clone(client_id), stamp, awaited: Awaited { confirmations, own_commit, commit } };
     hub.replication.kept_wills.lock().insert(will);
     hub.replication.has_work.notify_one();
 }
@@ -65,35 +76,35 @@ pub(super) fn release_confirmed(hub: &Hub) {
     let Some(rows) = Rows::lock(hub) else { return };
     // No other node adopts a session whose row says `connected`, and a hung disk must not hold up a drain.
     let skips_disk = hub.replication.is_draining() && hub.plane.journal().is_some_and(Journal::is_hung);
-    let confirmed = hub.replication.kept_wills.lock().take_if(|will| {
-        let has_answers = will.confirmations.iter().all(|confirmation| confirmation.is_complete());
-        has_answers && (skips_disk || outcome(hub, will.commit).is_some())
+    let confirmed = hub.replication.kept_wills.lock().take_if(|awaited| {
+        let has_answers = awaited.confirmations.iter().all(|confirmation| confirmation.is_complete());
+        has_answers && (skips_disk || outcome(hub, awaited.commit).is_some())
     });
     for will in confirmed {
         settle(&rows, &will);
-        if outcome(hub, will.commit) == Some(false) {
+        if outcome(hub, will.awaited.commit) == Some(false) {
             hub.timers_changed.notify_one(); // the will can now be handed to another node
         }
     }
 }
 
 /// Takes a will that has all its answers out of the store and its row, unless it has to be published again.
-fn settle(rows: &Rows<'_>, will: &KeptWill) {
+fn settle(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
     let hub = rows.hub;
-    if outcome(hub, will.own_commit) == Some(false) || rows.keeps_will(&will.client_id, will.stamp) {
+    if outcome(hub, will.awaited.own_commit) == Some(false) || rows.keeps_will(&will.client_id, will.stamp) {
         return;
     }
     // If another node does not take a will for its sessions or share groups, the local disk has to.
-    let has_refusal = will.confirmations.iter().any(|one| matches!(one.outcome(()), Some(Err(_))));
+    let has_refusal = will.awaited.confirmations.iter().any(|one| matches!(one.outcome(()), Some(Err(_))));
     if has_refusal && !recovery::may_publish(hub) {
         return postpone(rows, will);
     }
-    let session = hub.registry.get(&will.client_id).filter(|_| outcome(hub, will.commit) == Some(true));
+    let session = hub.registry.get(&will.client_id).filter(|_| outcome(hub, will.awaited.commit) == Some(true));
     session.iter().for_each(|session| remove_stored(hub, session));
     release(rows, &will.client_id, will.stamp);
 }
 
-fn postpone(rows: &Rows<'_>, will: &KeptWill) {
+fn postpone(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
     let hub = rows.hub;
     let row = rows.session(&will.client_id).filter(|(_, stamp)| claim::of(*stamp) == claim::of(will.stamp));
     let Some(in_row) = row.and_then(|(row, _)| Will::from_row(&row?)) else { return };
@@ -113,16 +124,11 @@ fn outcome(hub: &Hub, commit: Option<CommitId>) -> Option<bool> {
 /// Takes a will out of the row that had the stamp `kept`.
 pub(crate) fn release(rows: &Rows<'_>, client_id: &str, kept: Stamp) {
     let Some((Some(row), stamp)) = rows.session(client_id) else { return };
-    let has_reconnected = claim::of(stamp) != claim::of(kept);
-    if has_reconnected {
-        return;
+    match Release::of(rows.own, &row, stamp, kept) {
+        Release::Nothing => {}
+        Release::Update => rows.hub.registry.get(client_id).iter().for_each(|session| rows.update(session)),
+        Release::Delete(read) => rows.revise(client_id, None, read),
     }
-    if row.is_persistent {
-        return rows.hub.registry.get(client_id).iter().for_each(|session| rows.update(session));
-    }
-    // A home that was only silent may have taken the row back since, and that revision has to win.
-    let revised = if row.home == rows.own.0 { stamp } else { kept };
-    rows.revise(client_id, None, revised);
 }
 
 /// Removes the will of a persistent session from the store, unless a new connection has replaced it there.

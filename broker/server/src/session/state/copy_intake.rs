@@ -1,13 +1,14 @@
 //! Delivery to a replicated session. The publisher's node numbers each message and chooses its holders. Each holder
 //! adds the message to its own queue. [`intake`](primer::cluster::replica::intake) makes the decisions.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use primer::{
     cluster::{
-        NodeId, Receivers, Short,
+        Receivers, Short,
         replica::{
             Dot, Supply,
+            bundles::{Addressing, Bundles},
             intake::{Arrival, DiskHealth, Intake, Storage},
             wire::Addressee,
         },
@@ -40,31 +41,6 @@ pub(crate) struct Held<'h> {
     pub(crate) supply: Supply,
     /// True if the local node decides about the message by the overflow policy. Other holders only need room.
     pub(crate) is_first: bool,
-}
-
-/// Consecutive publications with consecutive dots, for one other holder.
-#[derive(Debug)]
-struct Bundle {
-    node: NodeId,
-    indexes: Range<usize>,
-    first: Dot,
-    /// True if the node decides about the messages.
-    is_first: bool,
-}
-
-impl Bundle {
-    /// Adds a bundle of one publication to the last bundle for the same node, or else to the list.
-    fn add_to(self, bundles: &mut Vec<Self>) {
-        match bundles.iter_mut().rfind(|bundle| bundle.node == self.node).filter(|last| self.continues(last)) {
-            Some(last) => last.indexes.end = self.indexes.end,
-            None => bundles.push(self),
-        }
-    }
-
-    fn continues(&self, last: &Self) -> bool {
-        let next_number = last.first.number + last.indexes.len() as u64;
-        self.indexes.start == last.indexes.end && self.first.number == next_number && self.is_first == last.is_first
-    }
 }
 
 impl SessionState {
@@ -102,7 +78,7 @@ impl SessionState {
         let (epoch, placement) = self.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
         let addressee =
             Addressee { client_id: self.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
-        let mut bundles = Vec::new();
+        let mut bundles = Bundles::default();
         for index in which {
             if is_kept(wish.qos) {
                 let delivered = self.copy(hub, batch, burst, index, wish, &mut bundles);
@@ -127,8 +103,8 @@ impl SessionState {
                 answer(index, Delivered::Live);
             }
         }
-        for Bundle { node, indexes, first: Dot { actor, number }, is_first } in bundles {
-            batch.address(indexes, node, Addressee { actor, number, is_first, ..addressee.clone() });
+        for Addressing { node, indexes, addressee } in bundles.into_addressings(&addressee) {
+            batch.address(indexes, node, addressee);
         }
         true
     }
@@ -141,7 +117,7 @@ impl SessionState {
         burst: Burst<'_, '_>,
         index: usize,
         wish: Wish<'_>,
-        bundles: &mut Vec<Bundle>,
+        bundles: &mut Bundles,
     ) -> Delivered {
         let (Some(replica), Some(cluster)) = (&mut self.replica, hub.plane.node.cluster()) else {
             return Delivered::Gone;
@@ -178,10 +154,7 @@ impl SessionState {
             delivered = Delivered::Live;
         }
         hub.counters.short.add(u64::from(message.counts_as_short()));
-        for node in message.holders.into_iter().filter(|node| *node != own) {
-            Bundle { node, indexes: index..index + 1, first: dot, is_first: message.first == Some(node) }
-                .add_to(bundles);
-        }
+        bundles.add(own, index, &message);
         delivered
     }
 

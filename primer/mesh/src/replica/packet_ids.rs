@@ -5,19 +5,16 @@
 
 use std::ops::RangeInclusive;
 
-use primer::cluster::{Cluster, Peer};
+use crate::endpoint::Peer;
 
-use crate::hub::Hub;
-
-/// Brings the range of the local node up to date.
-pub(super) fn update(hub: &Hub, cluster: &Cluster) {
-    let peers = cluster.brokers();
-    if cluster.has_ended() {
-        return; // the local node has forgotten the others, which are still members
-    }
+/// Returns the identifiers that the local node may assign. It is the first of `brokers`.
+#[must_use]
+pub fn own_range(brokers: &[Peer]) -> RangeInclusive<u16> {
     // By name, so that the replacement of a box moves no range for good.
-    let rank = peers.iter().filter(|peer| (&*peer.member.name, peer.id) < (cluster.name(), cluster.node())).count();
-    *hub.replication.packet_ids.write() = range(rank, peers.len(), peers.iter().all(Peer::is_steady));
+    let order = |peer: &Peer| (peer.member.name.clone(), peer.id);
+    let own = brokers.first().map(order);
+    let rank = brokers.iter().filter(|peer| Some(order(peer)) < own).count();
+    range(rank, brokers.len(), brokers.iter().all(Peer::is_steady))
 }
 
 /// Returns one of the two ranges of a member. A lost follower may repeat the publishes that were open when it was last

@@ -1,0 +1,116 @@
+//! Wills on their way to their destinations (docs/decisions/0066).
+//!
+//! No client repeats a will. At QoS 1 and 2, the will therefore stays in the row of its session for as long as a
+//! publisher would wait for its acknowledgement. If the node dies before, its successor or its next process finds the
+//! will there, and publishes it again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{View, claim, ownership::Ownership, wire::SessionRow};
+use crate::id::{NodeId, Stamp};
+
+/// Will that is published, and not confirmed yet. `A` stands for the answers that it waits for.
+#[derive(Debug)]
+pub struct KeptWill<A> {
+    /// Client identifier of the session.
+    pub client_id: Arc<str>,
+    /// Stamp of the row at the time of the publish.
+    pub stamp: Stamp,
+    /// Answers of the store and of the other nodes.
+    pub awaited: A,
+}
+
+/// Kept wills by client identifier and claim, so that a later connection of the client is not affected.
+#[derive(Debug)]
+pub struct KeptWills<A>(BTreeMap<(Arc<str>, Stamp), KeptWill<A>>);
+
+/// Change of a row whose will is confirmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// None: the client has connected again.
+    Nothing,
+    /// Write the row of the persistent session anew.
+    Update,
+    /// Delete the row, by a revision of this stamp.
+    Delete(Stamp),
+}
+
+impl<A> Default for KeptWills<A> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<A> KeptWills<A> {
+    /// Adds a will, which replaces an earlier attempt to publish it.
+    pub fn insert(&mut self, will: KeptWill<A>) {
+        self.0.insert((Arc::clone(&will.client_id), claim::of(will.stamp)), will);
+    }
+
+    /// Removes and returns the wills that wait no longer.
+    pub fn take_if(&mut self, is_over: impl Fn(&A) -> bool) -> Vec<KeptWill<A>> {
+        self.0.extract_if(.., |_, will| is_over(&will.awaited)).map(|(_, will)| will).collect()
+    }
+
+    /// Returns true if the row with this stamp keeps a published will.
+    #[must_use]
+    pub fn contains(&self, client_id: &str, stamp: Stamp) -> bool {
+        !self.is_empty() && self.0.contains_key(&(client_id.into(), claim::of(stamp)))
+    }
+
+    /// Returns true if no row keeps a published will.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Release {
+    /// Decides about the present row, given the stamp `kept` that it had when its will was published.
+    #[must_use]
+    pub fn of(own: NodeId, row: &SessionRow, stamp: Stamp, kept: Stamp) -> Self {
+        if claim::of(stamp) != claim::of(kept) {
+            return Self::Nothing;
+        }
+        if row.is_persistent {
+            return Self::Update;
+        }
+        // A home that was only silent may have taken the row back since, and that revision has to win.
+        Self::Delete(if row.home == own.0 { stamp } else { kept })
+    }
+}
+
+/// Returns true if a row has the will that the local node is publishing, and not that of a later connection.
+#[must_use]
+pub fn is_in_row(row: &SessionRow, view: &View) -> bool {
+    let home = NodeId(row.home);
+    row.will.is_some() && (home == view.own || view.get(home).is_none())
+}
+
+/// Returns true if the will in a row moves with its session to the node of a new connection, which then cancels it.
+///
+/// A will without a delay is the business of the former home. If that node is dead, the client is back in time. A delay
+/// that has passed at a living home means that the will is published, even if the row still keeps it.
+#[must_use]
+pub fn moves_along(now_ms: u64, row: &SessionRow, delay_s: u32, ownership: &Ownership, view: &View) -> bool {
+    let is_home_alive = view.get(NodeId(row.home)).is_some();
+    let gone_at_ms = ownership.gone_at_ms().filter(|_| is_home_alive);
+    let is_due = gone_at_ms.is_some_and(|gone_at_ms| now_ms >= gone_at_ms + u64::from(delay_s) * 1000);
+    row.expiry_s > 0 && delay_s > 0 && !is_due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_that_releases_a_will_loses_against_a_home_that_has_taken_its_row_back() {
+        let [home, successor] = [NodeId(1 << 32), NodeId(2 << 32)];
+        let kept = claim::of(Stamp { unix_ms: 5, node: home });
+        let taken_back = claim::revise(kept, home);
+        let row = SessionRow { home: home.0, ..SessionRow::default() };
+        let Release::Delete(revised) = Release::of(successor, &row, taken_back, kept) else { panic!("no deletion") };
+        assert!(claim::revise(revised, successor) < taken_back);
+        assert_eq!(Release::of(successor, &row, Stamp { unix_ms: 6, ..kept }, kept), Release::Nothing);
+    }
+}
