@@ -7,6 +7,7 @@ mod language;
 mod names;
 mod packing;
 mod publishing;
+mod purity;
 mod replay;
 mod rings;
 mod sizes;
@@ -64,6 +65,7 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
     let ratchet = workspace.read(sizes::RATCHET)?;
     let mut sizes = sizes::Sizes::new(&ratchet)?;
     let mut rings = rings::Rings::default();
+    let mut purity = purity::Purity::default();
     for file in workspace.files_ending(".rs") {
         let source = RustSource::new(&workspace.read(file)?);
         findings.extend(names::check(file));
@@ -74,8 +76,10 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
             findings.extend(language::check(file, &source));
             findings.extend(replay::check(file, &source));
             rings.read(file, &source);
+            purity.read(file, &source);
         }
     }
+    findings.extend(purity.check());
     findings.extend(sizes.check_leftovers());
     findings.extend(rings.check(&ratchet)?);
     Ok(findings)

@@ -9,7 +9,10 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Answer, Cluster, Request, Stamp, replica::claim};
+use primer::cluster::{
+    Answer, Cluster, Request, Stamp,
+    replica::claim::{self, Connected},
+};
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::{access::Identity, hub::Hub, limits::MOVE_PATIENCE, schema, session::SessionState};
@@ -98,37 +101,6 @@ pub(super) fn defend(hub: &Hub, state: &mut SessionState, theirs: Stamp) -> bool
 pub(super) fn protect(cluster: &Cluster, state: &mut SessionState) {
     if state.replica.is_none() && state.reader().is_some_and(|owner| owner.proven().is_some()) {
         state.add_gate(cluster.set_has_users());
-    }
-}
-
-/// News that a client has connected to the sender.
-///
-/// ```text
-/// u64 time in milliseconds, u64 node, u8 length of the address, address, client identifier
-/// ```
-#[derive(Debug)]
-pub(super) struct Connected {
-    stamp: Stamp,
-    address: String,
-    client_id: String,
-}
-
-impl Request for Connected {
-    const CHANNEL: &'static str = "$cluster/connected";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        let len = u8::try_from(self.address.len()).unwrap_or(0);
-        [&self.stamp.to_bytes()[..], &[len], self.address.as_bytes(), self.client_id.as_bytes()].concat()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (stamp, rest) = Stamp::read(bytes)?;
-        let mut value = schema::ValueReader(rest);
-        let len = usize::from(value.u8()?);
-        let address = std::str::from_utf8(value.bytes(len)?).ok()?.to_owned();
-        let client_id = std::str::from_utf8(value.0).ok()?.to_owned();
-        Some(Self { stamp, address, client_id })
     }
 }
 

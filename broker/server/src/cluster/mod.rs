@@ -20,13 +20,15 @@ pub(crate) mod sessions;
 use std::{io, sync::Arc};
 
 use primer::{
-    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport},
+    cluster::{
+        Cluster, OWN_TABLE, Request, Responder, Transport,
+        replica::stopping::{MayStop, Readiness},
+    },
     face::name,
     tls::{self, KEY_ENTRY, TlsTransport},
 };
 use serde_json::{Value, json};
 
-use self::questions::{MayStop, Readiness};
 use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored};
 
 pub(crate) use self::arrivals::deliver;

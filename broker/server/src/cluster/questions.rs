@@ -1,6 +1,9 @@
 //! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
 
-use primer::cluster::{Answer, Cluster, NodeId, Request, replica::stopping::Objection};
+use primer::cluster::{
+    Answer, Cluster, NodeId, Request,
+    replica::stopping::{MayStop, Objection, Readiness},
+};
 
 use super::sessions::leaving;
 use crate::{
@@ -8,45 +11,11 @@ use crate::{
     pulls::{PullAnswer, PullError},
 };
 
-/// Question whether the receiver may be stopped now.
-#[derive(Debug)]
-pub(super) struct MayStop;
-
-/// Answer to [`MayStop`].
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Readiness(pub(super) Option<Objection>);
-
 /// Answer to a [`PullAnswer`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LeaseOutcome {
     Settled,
     NoLease,
-}
-
-impl Request for MayStop {
-    const CHANNEL: &'static str = "$cluster/ready";
-    type Answer = Readiness;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn from_bytes(_: &[u8]) -> Option<Self> {
-        Some(Self)
-    }
-}
-
-impl Answer for Readiness {
-    fn to_code(&self) -> Option<u8> {
-        Some(self.0.map_or(1, |objection| objection as u8))
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        match code? {
-            1 => Some(Self(None)),
-            code => Objection::ALL.into_iter().find(|known| *known as u8 == code).map(|known| Self(Some(known))),
-        }
-    }
 }
 
 impl Request for PullAnswer {
@@ -103,21 +72,5 @@ pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
     match cluster.ask(node, &MayStop).await {
         Some(Readiness(objection)) => objection.map(Objection::text),
         None => Some("the node does not answer, or has another version: ask the node itself"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn answers_keep_the_codes_of_earlier_versions() {
-        let answers = std::iter::once(None).chain(Objection::ALL.map(Some)).map(Readiness);
-        for (answer, code) in answers.zip(1..) {
-            assert_eq!(answer.to_code(), Some(code));
-            assert_eq!(Readiness::from_code(Some(code)), Some(answer));
-        }
-        assert_eq!(Readiness::from_code(Some(99)), None, "an objection of a later version is no consent");
-        assert_eq!(Readiness::from_code(None), None, "nor is the answer of a node without the channel");
     }
 }

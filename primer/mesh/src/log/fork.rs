@@ -9,7 +9,8 @@ use std::ops::Range;
 
 use super::{
     Reach,
-    query::{Span, Status},
+    query::{Page, Span, Status},
+    search::Found,
     wire::{Directory, Life},
 };
 
@@ -35,6 +36,36 @@ pub enum Evidence {
     Different,
     /// The two records at this offset decide.
     Compare(u64),
+}
+
+/// Record by which a reader notices that its offsets have come to mean other records. That happens after a node has
+/// gone on alone from an old image of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Anchor {
+    /// Offset of the record.
+    pub offset: u64,
+    /// Time at which the log has taken the record, in milliseconds since 1970.
+    pub unix_ms: u64,
+}
+
+impl Anchor {
+    /// Returns the last record of a page.
+    #[must_use]
+    pub fn of(page: &Page) -> Option<Self> {
+        page.unix_ms.last().map(|&unix_ms| Self { offset: page.end() - 1, unix_ms })
+    }
+
+    /// Returns true if a search for the offset shows that the log does not have this record; `None` if it cannot tell.
+    #[must_use]
+    pub fn is_replaced(self, found: &Found) -> Option<bool> {
+        match found {
+            Found::NotYet | Found::Blocked => None,
+            Found::Page(page) => Some(page.unix_ms.first() != Some(&self.unix_ms)),
+            // If the offsets have jumped over this one, the log has never had the record. If retention has removed the
+            // record, that says nothing against the reader.
+            Found::Skipped { missing, .. } => Some(*missing == 0),
+        }
+    }
 }
 
 impl ForkSearch {

@@ -2,37 +2,52 @@
 
 /// Maximum number of logs.
 pub const LOGS_MAX: usize = 1_000;
+
 /// Maximum number of groups of a log.
 pub const GROUPS_MAX: usize = 64;
+
 /// Maximum number of producers whose last number a log keeps.
 pub const PRODUCERS_MAX: usize = 10_000;
+
 /// Time for which a log keeps the last number of a producer.
 pub const PRODUCER_KEPT_MS: u64 = 24 * 3600 * 1000;
+
 /// Maximum number of appenders whose last number a log keeps. Each start of a node makes two at most.
 pub const APPENDERS_MAX: usize = 500;
+
 /// Time for which a log keeps the last number of an appender. An outbox may repeat a request this late.
 pub const APPENDER_KEPT_MS: u64 = 30 * PRODUCER_KEPT_MS;
+
 /// Maximum number of batches that are not committed.
 pub const TAIL_BATCHES_MAX: usize = 128;
+
 /// Number of closed ranges in the directory. A replica that has missed more drops its uncommitted batches.
 pub const CLOSED_RANGES_MAX: usize = 16;
+
 /// Number of earlier starts of which a node remembers the last generation.
 pub const STARTS_MAX: usize = 64;
+
 /// Distance between the first offsets of forced ranges.
 pub const FORCED_OFFSET_STEP: u64 = 1_000_000_000_000;
+
 /// Maximum number of unacknowledged records of a group.
 pub const WINDOW_RECORDS_MAX: usize = 4_096;
 
 /// Time after which an unanswered message is sent again.
 pub const RESEND_MS: u64 = 1_000;
+
 /// Time without progress after which a replica counts as failed, although its node answers.
 pub const STALL_MS: u64 = 5_000;
+
 /// Time for which such a replica is left out of chains.
 pub const SHUN_MS: u64 = 30_000;
+
 /// Age of a range before a roll that no failure demands. Also the head start of a sealer over the next replica.
 pub const ROLL_PAUSE_MS: u64 = 2_000;
+
 /// Time for which an amendment is proposed.
 pub const AMENDMENT_MS: u64 = 5_000;
+
 /// Silence after which a consumer loses its leases.
 pub const CONSUMER_SILENT_MS: u64 = 4_000;
 
@@ -124,3 +139,6 @@ pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum number of bytes of the directory. Each segment of the store begins with a copy.
 pub const DIRECTORY_BYTES_MAX: usize = 1 << 20;
+
+/// Number of bytes at which records move from the store to the files.
+pub const MOVE_BYTES: usize = 1 << 20;

@@ -21,6 +21,7 @@ mod lives;
 mod local;
 mod member;
 mod node;
+pub mod pace;
 pub mod provisional;
 pub mod query;
 mod register;

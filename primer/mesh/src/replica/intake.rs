@@ -120,7 +120,37 @@ pub enum Reaction {
     StandIn,
 }
 
+/// Reason why a holder's queue has dropped a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dropped {
+    /// The overflow policy of the session.
+    ByPolicy,
+    /// The limit of the local disk.
+    Evicted,
+    /// The expiry of the message.
+    Expired {
+        /// True if the other holders have to judge for themselves, as after a start with a clock that may be ahead.
+        is_in_doubt: bool,
+    },
+}
+
 impl Replica {
+    /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a full
+    /// disk does not. Returns true if the message now lacks a copy.
+    pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
+        let is_first = view.first_holder(self.holders()) == Some(view.own);
+        match dropped {
+            Dropped::ByPolicy | Dropped::Expired { is_in_doubt: false } if is_first => self.finish(position),
+            // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].
+            Dropped::Expired { .. } => self.remove(position),
+            Dropped::ByPolicy | Dropped::Evicted => {
+                self.lose(now_ms, position);
+                return true;
+            }
+        }
+        false
+    }
+
     /// Numbers a new message, and chooses the holder that decides about it.
     ///
     /// # Errors

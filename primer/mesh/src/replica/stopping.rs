@@ -1,7 +1,10 @@
 //! Whether a node may be stopped now, without a loss of acknowledged messages.
 
 use super::View;
-use crate::endpoint::Peer;
+use crate::{
+    channel::{Answer, Request},
+    endpoint::Peer,
+};
 
 /// Reason against a stop. The numbers travel between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,5 +85,55 @@ impl Findings {
                 !self.is_answered || peers.iter().flat_map(|peer| &peer.link).any(|link| link.is_slow)
             }
         })
+    }
+}
+
+/// Question whether the receiver may be stopped now.
+#[derive(Debug)]
+pub struct MayStop;
+
+/// Answer to [`MayStop`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Readiness(pub Option<Objection>);
+
+impl Request for MayStop {
+    const CHANNEL: &'static str = "$cluster/ready";
+    type Answer = Readiness;
+
+    fn to_bytes(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn from_bytes(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+impl Answer for Readiness {
+    fn to_code(&self) -> Option<u8> {
+        Some(self.0.map_or(1, |objection| objection as u8))
+    }
+
+    fn from_code(code: Option<u8>) -> Option<Self> {
+        match code? {
+            1 => Some(Self(None)),
+            code => Objection::ALL.into_iter().find(|known| *known as u8 == code).map(|known| Self(Some(known))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_keep_the_codes_of_earlier_versions() {
+        let answers = std::iter::once(None).chain(Objection::ALL.map(Some)).map(Readiness);
+        for (answer, code) in answers.zip(1..) {
+            assert_eq!(answer.to_code(), Some(code));
+            assert_eq!(Readiness::from_code(Some(code)), Some(answer));
+        }
+        assert_eq!(Readiness::from_code(Some(99)), None, "an objection of a later version is no consent");
+        assert_eq!(Readiness::from_code(None), None, "nor is the answer of a node without the channel");
     }
 }

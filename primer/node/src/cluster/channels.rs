@@ -1,8 +1,4 @@
-//! Typed channels for the requests of one node to another, and for their answers.
-//!
-//! A request travels as a message without an audience, with the name of its channel as the topic. It therefore arrives
-//! once, and in order with the messages of its sender. The answer is the one byte that answers each message. A node
-//! that does not know a channel answers without a code, so that a new version can add channels.
+//! Requests over the [typed channels](primer_mesh::channel): their handlers, and the waits for their answers.
 //!
 //! Rows take other ways, so a request can overtake them. A request that relies on a row first waits for
 //! [`Cluster::routes_known`].
@@ -10,55 +6,14 @@
 use std::{collections::BTreeMap, fmt::Debug, marker::PhantomData, sync::Arc};
 
 use parking_lot::RwLock;
-use primer_core::{
-    commit::Refused,
-    message::{Message, NEVER_MS, Parts},
-};
+use primer_core::{commit::Refused, message::Message};
 use primer_mesh::{
-    endpoint::content::Forwarded,
+    channel::{Answer, Encoded, Request, own_parcel},
     forwards::Parcel,
     id::NodeId,
-    queue::wire::Packet,
-    replica::wire::{Message as _, Notice},
-    routes::Audience,
 };
 
 use super::{Cluster, ReplyTo, confirmation::Confirmation};
-
-/// Request of a node to another. Each type has a channel of its own.
-pub trait Request: Sized + 'static {
-    /// Name of the channel, which begins with `$cluster/`. All versions must use the same name.
-    const CHANNEL: &'static str;
-
-    /// Answer of the receiver.
-    type Answer: Answer;
-
-    /// Returns the bytes of the request.
-    fn to_bytes(&self) -> Vec<u8>;
-
-    /// Decodes a request. Returns `None` if the bytes are damaged.
-    fn from_bytes(bytes: &[u8]) -> Option<Self>;
-}
-
-/// Answer to a [`Request`].
-pub trait Answer: Sized {
-    /// Returns the code of the answer, which is neither 0 nor 0x10.
-    fn to_code(&self) -> Option<u8>;
-
-    /// Decodes an answer. `code` is `None` from a node that does not know the channel.
-    fn from_code(code: Option<u8>) -> Option<Self>;
-}
-
-/// The receiver has carried out the request.
-impl Answer for () {
-    fn to_code(&self) -> Option<u8> {
-        None
-    }
-
-    fn from_code(_: Option<u8>) -> Option<Self> {
-        Some(())
-    }
-}
 
 /// Means to answer one request. The sender waits until the answer comes, or until this node falls silent.
 #[derive(Debug)]
@@ -74,29 +29,6 @@ impl<A: Answer> Responder<A> {
     pub fn send(self, answer: &A) {
         let code = answer.to_code().map_or(Ok(()), Err);
         self.cluster.answer(self.to.map(|to| (to, code)).as_slice());
-    }
-}
-
-/// Request that is ready to be sent, also more than once.
-#[derive(Debug)]
-pub(crate) struct Encoded<R>(Message, PhantomData<fn(R)>);
-
-impl<R: Request> Encoded<R> {
-    pub(crate) fn new(request: &R) -> Self {
-        Self::of_bytes(&request.to_bytes())
-    }
-
-    pub(crate) fn of_bytes(payload: &[u8]) -> Self {
-        Self(Message::new(&Parts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.payload().len()
-    }
-
-    /// Returns the request as a message that publishers cannot crowd out.
-    fn parcel(&self) -> Parcel<Forwarded> {
-        Parcel { may_use_reserve: true, ..own_parcel(&self.0) }
     }
 }
 
@@ -177,37 +109,5 @@ impl Cluster {
             let at_once = Parcel { may_use_reserve: true, ..own_parcel(reply) };
             endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, own_parcel(reply))
         })
-    }
-}
-
-fn own_parcel(message: &Message) -> Parcel<Forwarded> {
-    Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
-}
-
-/// The answer comes once the notice is carried out.
-impl Request for Notice {
-    const CHANNEL: &'static str = "$cluster/sessions";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
-    }
-}
-
-/// The answer comes once the queues have the packet, and opens the sender's congestion window.
-impl Request for Packet {
-    const CHANNEL: &'static str = "$cluster/queues";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
     }
 }

@@ -39,6 +39,7 @@ use self::{
 use crate::{clock::Clock, watched::Watched};
 
 pub use primer_mesh::{
+    channel::{Answer, Request},
     delivery,
     endpoint::{
         Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
@@ -57,15 +58,15 @@ pub use primer_mesh::{
     wall_clock::Skew,
 };
 
-pub(crate) use self::channels::Encoded;
 #[cfg(feature = "cluster")]
 pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
-    channels::{Answer, Channels, Request, Responder},
+    channels::{Channels, Responder},
     confirmation::Confirmation,
     shares::LinkShare,
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
+pub(crate) use primer_mesh::channel::Encoded;
 
 /// Nodes that get a message.
 pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;

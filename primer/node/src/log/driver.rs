@@ -9,6 +9,7 @@ use std::{
 use primer_mesh::log::{
     Admitted, Lives, LogNode, Rejection,
     limits::{BLOCKED_MS, STALL_MS},
+    pace::{Pace, Turn},
     query::{Answer, Frame, Query, fault},
     wire::{Layout, LogId, Message, Standing, StoredGenerations},
 };
@@ -19,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    limits::{BACKLOG_BYTES_MAX, BEAT, MOVE_BYTES, TICK},
+    limits::{BACKLOG_BYTES_MAX, BEAT, TICK},
     lives,
     logs::{Catalog, Input, Logs},
     outbox,
@@ -27,7 +28,6 @@ use super::{
     stored::{Commit, Places, Restored},
 };
 use crate::{
-    clock::millis,
     definition::Keeping,
     journal::{Disk, Journal, Store, Sync},
     node::Node,
@@ -47,9 +47,7 @@ pub(crate) struct Driver {
     /// Logs of a cluster that the node has left.
     abandoned: Option<Vec<LogId>>,
     flushes: Vec<oneshot::Sender<()>>,
-    tick_at_ms: u64,
-    /// Number of bytes that were acknowledged without a write, with `sync = "never"`.
-    deferred_bytes: usize,
+    pace: Pace,
     /// True while the files do not take the records of the store.
     is_backlogged: bool,
 }
@@ -95,8 +93,7 @@ impl Driver {
             waiting,
             abandoned,
             flushes,
-            tick_at_ms: 0,
-            deferred_bytes: 0,
+            pace: Pace::default(),
             is_backlogged: false,
         });
         driver.look(node);
@@ -110,7 +107,7 @@ impl Driver {
     pub(super) async fn run(mut self: Box<Self>) {
         while let Some(node) = self.logs.node() {
             self.turn(&node).await;
-            let is_idle = node.cluster().is_none() && self.deferred_bytes == 0;
+            let is_idle = node.cluster().is_none() && !self.pace.has_deferred();
             drop(node);
             // New work and the end of the pause both lead to the next turn.
             let _ = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
@@ -126,12 +123,8 @@ impl Driver {
         self.lives.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
         self.lives.own.wants_directory |= node.cluster().is_none() && !self.shared.is_empty();
         self.lives.own.wants_directory &= self.machine.directory().voters.is_empty();
-        let must_write = deferred.is_none_or(|bytes| self.deferred_bytes + bytes > MOVE_BYTES);
-        let is_tick = now_ms >= self.tick_at_ms
-            || must_write && self.deferred_bytes > 0
-            || self.lives.own.wants_directory
-            || inputs.iter().any(is_stranger);
-        if is_tick {
+        let turn = self.pace.plan(now_ms, deferred, self.lives.own.wants_directory || inputs.iter().any(is_stranger));
+        if turn == Turn::Tick {
             self.tick(node, now_ms);
         }
         // In a chain, a replica that lost records with its power would count as a new disk.
@@ -139,19 +132,17 @@ impl Driver {
         let may_skip_sync = node.cluster().is_none() && !inputs.is_empty() && inputs.iter().all(is_unawaited);
         let is_awaited = inputs.iter().any(|input| matches!(input, Input::Request(..)) && !is_unawaited(input));
         inputs.into_iter().for_each(|input| self.handle(now_ms, input));
-        if is_tick || must_write {
+        if turn != Turn::Defer {
             self.machine.decide(now_ms);
             self.write(node, may_skip_sync).await;
             // The answer for a duplicate writes nothing, and needs the sync of the original.
             if is_awaited && !self.logs.sync().await {
                 self.waiting.clear(); // the requests are repeated
             }
-        } else {
-            self.deferred_bytes += deferred.unwrap_or(0);
         }
         let packets = self.machine.send(self.logs.clock.now_ms());
         // Readers see no record that a crash can take back.
-        if self.deferred_bytes == 0 {
+        if !self.pace.has_deferred() {
             self.publish(); // before other nodes hear that this one knows a log
         }
         for (to, packet) in packets {
@@ -175,7 +166,6 @@ impl Driver {
     }
 
     fn tick(&mut self, node: &Node, now_ms: u64) {
-        self.tick_at_ms = now_ms + millis(TICK);
         self.is_backlogged = node.cluster().is_some()
             && self.shared.values().any(|log| log.state.lock().recent_bytes() >= BACKLOG_BYTES_MAX);
         if self.machine.is_broken() {
@@ -348,7 +338,6 @@ impl Driver {
                 self.logs.generations.lock().advance();
             }
         }
-        self.deferred_bytes = 0;
         let is_stuck = self.is_backlogged || self.lives.identity.must_reconcile;
         if !self.lives.is_durable || self.lives.own.is_stuck != is_stuck {
             self.lives.is_durable = true;

@@ -71,7 +71,8 @@ impl Logs {
         }
     }
 
-    async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Found {
+    /// Asks one node after another for the record at an offset.
+    pub(super) async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Found {
         let is_whole = self.reach.borrow().is_whole;
         let mut search = Search::new(offset);
         for life in self.sources(log) {

@@ -6,28 +6,37 @@ use primer_mesh::log::limits::{BEAT_MS, TICK_MS};
 
 /// Maximum number of bytes of the name of a log or a producer.
 pub(super) const NAME_BYTES_MAX: usize = 200;
+
 /// Maximum number of bytes of a record. A small disk limit lowers it.
 pub(super) const RECORD_BYTES_MAX: usize = 4 << 20;
+
 /// Number of bytes at which a request takes no further records.
 pub(super) const REQUEST_BYTES: usize = 256 << 10;
+
 /// Number of waiting requests from which publishers are read more slowly.
 pub(super) const CONGESTED_REQUESTS: usize = 4;
+
 /// Maximum number of bytes that wait for the head of a log, or for its files.
 pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// Number of bytes at which records move from the store to the files.
-pub(super) const MOVE_BYTES: usize = 1 << 20;
+
 /// Interval at which a node in a cluster looks at the other nodes.
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
+
 /// Interval of retention, repair, commits of groups and signs of life. Also the longest wait within a query.
 pub(super) const BEAT: Duration = Duration::from_millis(BEAT_MS);
+
 /// Pause before a query is repeated.
 pub(super) const RETRY: Duration = Duration::from_millis(20);
+
 /// Time after which a request fails, although all nodes answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+
 /// Time after which a request goes to the outbox, although all nodes answer. A chain drops a stalled replica sooner.
 pub(super) const OUTBOX_PATIENCE: Duration = Duration::from_secs(7);
+
 /// Time for which a node waits for the answer to one query.
 pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+
 /// Time after which a command that reads answers with the records that it has. Longer than `BLOCKED_MS`, so that a
 /// log that is out of reach gives an error.
 pub(super) const SEARCH: Duration = Duration::from_secs(5);
@@ -40,7 +49,9 @@ pub(super) const LAST_PAGE_BYTES: usize = 512 << 10;
 
 /// Time between two warnings about the duplicates of one log.
 pub(super) const DUPLICATE_WARNING_MS: u64 = 60_000;
+
 /// Number of requests that a provisional reader or group takes from the outbox at a time.
 pub(super) const PROVISIONAL_REQUESTS: usize = 8;
+
 /// Time for which the alarm about a history that has lost stays on.
 pub(super) const DIVERGENCE_ALARM_MS: u64 = 3_600_000;

@@ -33,13 +33,16 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use primer_core::address::Start;
-pub use primer_mesh::log::provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords};
+pub use primer_mesh::log::{
+    fork::Anchor,
+    provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords},
+};
 
 pub use crate::log_port::Origin;
 
 pub use self::{
     appender::{Appender, Appending},
-    bookmark::{Anchor, Bookmark},
+    bookmark::Bookmark,
     definition::{LogDefinition, Replication, WhenBlocked},
     delivery::LogDelivery,
     error::LogError,

@@ -9,7 +9,7 @@ use primer_core::message::Parts;
 use primer_mesh::log::{
     ReplicaWrite, Writes,
     encoded::{self, Row},
-    limits::{BLOCK_BYTES, FILE_BYTES_MAX, RETENTION_STEPS},
+    limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
     query::Page,
     wire::{Bytes, Checkpoint, Directory, Entry, Identity, Layout, Mark, Message, Standing, Voter},
 };
@@ -18,7 +18,6 @@ use primer_storage::history::History;
 use super::{
     definition::LogDefinition,
     error::LogError,
-    limits::MOVE_BYTES,
     record::{self, Record},
     shared_log,
     stored::{FoundBatches, Places},

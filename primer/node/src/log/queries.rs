@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer_mesh::log::{
     Reach,
     query::{Answer, Frame, Query, Status, fault},
-    wire::{Bytes, Entry, Life, Message as _, Packet, Put},
+    wire::{Bytes, Entry, Life, Packet, Put},
 };
 use tokio::{
     sync::oneshot,
@@ -21,24 +21,10 @@ use super::{
 };
 use crate::{
     clock::millis,
-    cluster::{Encoded, NodeId, Request, Responder},
+    cluster::{Encoded, NodeId, Responder},
     node::Node,
     system::random,
 };
-
-/// Frames may be lost, so the answer says nothing. A query gets its answer in a frame of its own.
-impl Request for Frame {
-    const CHANNEL: &'static str = "$cluster/logs";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(Bytes::copy_from_slice(bytes)).ok()
-    }
-}
 
 /// Lets the logs of a node take the frames of other nodes.
 pub(crate) fn serve(node: &Node) {

@@ -10,6 +10,7 @@ use futures_core::Stream;
 use primer_core::address::Start;
 use primer_mesh::log::{
     Divergence, encoded,
+    fork::Anchor,
     last::Topics,
     limits::BLOCK_BYTES,
     provisional::{SeenRecords, is_offset},
@@ -22,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    bookmark::{Anchor, Bookmark},
+    bookmark::{self, Bookmark},
     error::LogError,
     handle::Log,
     limits::{BEAT, TICK},
@@ -301,7 +302,7 @@ impl Reading {
                 continue;
             }
             if let Some(anchor) = self.anchor
-                && let Some(checked) = anchor.check(&self.logs, &self.log, offset).await
+                && let Some(checked) = bookmark::check(anchor, &self.logs, &self.log, offset).await
             {
                 offset = checked;
                 self.anchor = None;

@@ -3,15 +3,10 @@
 
 use std::sync::Arc;
 
+use primer_mesh::log::limits::MOVE_BYTES;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    error::LogError,
-    limits::{BEAT, MOVE_BYTES},
-    logs::Logs,
-    shared_log::SharedLog,
-    upkeep,
-};
+use super::{error::LogError, limits::BEAT, logs::Logs, shared_log::SharedLog, upkeep};
 use crate::node::Node;
 
 pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {

@@ -9,7 +9,7 @@ use primer_mesh::{
         aging::{Aging, ClockReading},
         arrivals::{Arrivals, Ends},
         encoded::Row,
-        limits::{BLOCK_BYTES, RETENTION_STEPS},
+        limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
         query::Page,
         retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
         wire::{Entry, Layout, LogId, Message},
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::{
     definition::LogDefinition,
     error::LogError,
-    limits::{BEAT, MOVE_BYTES},
+    limits::BEAT,
     logs::{Input, Logs, OwnedTask},
     outbox, reconcile, repair,
     shared_log::{self, SharedLog},

@@ -5,7 +5,7 @@ use primer::{
         NodeId,
         replica::{
             Dot, DotSet, Purpose, Replica, Report,
-            intake::DiskHealth,
+            intake::{DiskHealth, Dropped},
             new_actor,
             ownership::{Moving, Ownership},
             wire::{Message as _, Runs, SessionReport},
@@ -242,8 +242,7 @@ impl SessionState {
         self.schedule(hub);
     }
 
-    /// Records the messages that the queue has dropped. Expiry and overflow at the first holder count for all
-    /// nodes; a full disk does not.
+    /// Records the messages that the queue has dropped.
     #[cold]
     pub(super) fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
         for (position, left) in self.queue.take_left() {
@@ -253,20 +252,14 @@ impl SessionState {
                 Left::Item(item) => item.expires_at_ms,
                 Left::Stub(stub) => stub.expires_at_ms,
             };
-            let view = hub.replication.view();
-            let is_first = view.first_holder(replica.messages.holders()) == Some(view.own);
-            // The wall clock may have been ahead at the start. Other holders know whether the message has expired.
             let at = durable::whereabouts(left);
-            let is_expiry_in_doubt = now_ms > expires_at_ms && is_from_before_long_pause(hub, &at);
-            match is_first && !is_evicted && !is_expiry_in_doubt {
-                true => replica.messages.finish(position.0),
-                // The home may have sent the message, which then does not expire [MQTT-4.3.3-7].
-                false if now_ms > expires_at_ms => replica.messages.remove(position.0),
-                false => {
-                    replica.messages.lose(now_ms, position.0);
-                    hub.counters.short.add(1);
-                }
-            }
+            let dropped = match now_ms > expires_at_ms {
+                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(hub, &at) },
+                false if is_evicted => Dropped::Evicted,
+                false => Dropped::ByPolicy,
+            };
+            let is_short = replica.messages.handle_drop(now_ms, &hub.replication.view(), position.0, dropped);
+            hub.counters.short.add(u64::from(is_short));
             self.store_gone(position, at);
         }
         self.schedule(hub);

@@ -23,7 +23,7 @@ use tokio::{
 use super::{copies, replicator::Replicator};
 use crate::{
     clock::{time_of, unix_ms_of},
-    cluster::{Answer, Cluster, NodeId, Request, Responder},
+    cluster::{Cluster, NodeId, Responder},
     inner::Inner,
     limits::QUERY_PATIENCE,
     node::Node,
@@ -43,42 +43,6 @@ struct Asked<'r> {
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
         self.replicator.askers.lock().remove(&self.number);
-    }
-}
-
-impl Request for Query {
-    const CHANNEL: &'static str = "$cluster/queues/query";
-    type Answer = Begun;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok().filter(|query| query.operation.is_some())
-    }
-}
-
-impl Answer for Begun {
-    fn to_code(&self) -> Option<u8> {
-        Some(1)
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        code.map(|_| Self)
-    }
-}
-
-impl Request for Reply {
-    const CHANNEL: &'static str = "$cluster/queues/reply";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
     }
 }
 
