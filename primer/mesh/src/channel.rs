@@ -74,7 +74,7 @@ impl<R: Request> Encoded<R> {
 
     /// Returns the length of the request.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         self.0.payload().len()
     }
 

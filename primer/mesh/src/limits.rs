@@ -311,3 +311,10 @@ pub const SHORT_ALARM_MS_MIN: u64 = 2_000;
 /// Shortest absence of a node that gets a report, in milliseconds. Each node that was lost has been absent for so long,
 /// even if its silence was noticed a turn late.
 pub const REPORTED_ABSENCE_MS: u64 = LOST_MS - QUIET_MS - TURN_MS;
+
+/// Lateness of a timer that shows a stall of the process, in milliseconds. No lease ends for as long again, so that the
+/// answers of consumers are read first.
+pub const PROCESS_STALL_MS: u64 = 250;
+
+/// Longest step of the time of day that counts as time that has passed, in milliseconds: a week.
+pub const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;

@@ -38,8 +38,8 @@ impl Replacement<'_> {
             && is_of_partition(self.stamp)
     }
 
-    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk. `cluster_ms` is
-    /// the present cluster time.
+    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk. `cluster_ms`
+    /// is the present cluster time.
     #[must_use]
     pub fn is_late(&self, now_ms: u64, cluster_ms: u64, membership: &Membership) -> bool {
         // The first rows after a cut come even before their node is in the view again.

@@ -21,7 +21,7 @@ use primer_core::message::NEVER_MS;
 use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 
 /// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
-pub(crate) const OFF_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+const OFF_MS_MAX: u64 = primer_mesh::limits::OFF_MS_MAX;
 
 /// Time after the start in which a step of the wall clock counts as its first setting, in milliseconds. A later step
 /// says nothing about the time without a process.

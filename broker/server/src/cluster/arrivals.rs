@@ -31,7 +31,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
     // These answers wait even for a disk that hangs, because no copy may be missing.
-    let mut patient = Vec::new();
+    let mut needing_all_copies = Vec::new();
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {
             Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
@@ -42,7 +42,11 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
             if taken.must_wait() {
                 let topic = same.first().map_or("", |first| first.forwarded.message.topic());
-                let list = if hub.options.cluster.short(topic) == Short::Accept { &mut waiting } else { &mut patient };
+                let list = if hub.options.cluster.short(topic) == Short::Accept {
+                    &mut waiting
+                } else {
+                    &mut needing_all_copies
+                };
                 list.push((to, taken));
             } else {
                 answers.push((to, taken.reply(Ok(()))));
@@ -50,7 +54,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
         }
     }
     let mut commit = None;
-    if waiting.iter().chain(&patient).any(|(_, taken)| taken.awaits_store) {
+    if waiting.iter().chain(&needing_all_copies).any(|(_, taken)| taken.awaits_store) {
         commit = batch.submit_awaited(hub);
     } else if let Some(journal) = hub.plane.journal().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
         // A copy that is done before the next commit never touches the flash.
@@ -58,7 +62,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     }
     batch.finish(hub);
     cluster.answer(&answers);
-    for (messages, may_give_up) in [(patient, false), (waiting, true)] {
+    for (messages, may_give_up) in [(needing_all_copies, false), (waiting, true)] {
         if !messages.is_empty() {
             tokio::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, messages, may_give_up));
         }

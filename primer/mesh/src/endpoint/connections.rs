@@ -14,6 +14,17 @@ pub enum Target {
     Seed(usize),
 }
 
+/// State of a connection, as its task has to know it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LinkState {
+    /// The task goes on.
+    Open,
+    /// The task has to call [`Mesh::resume`](crate::mesh::Mesh::resume), and then goes on.
+    MustResume,
+    /// The task has to end.
+    Closed,
+}
+
 /// Reason to end a connection because of its frames. None of them was used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrames {
@@ -79,8 +90,6 @@ impl<W: Clone> Endpoint<W> {
     /// Moves about `bytes_max` of the bytes that wait for a connection to `out`, which is empty. If none wait, `waker`
     /// is signalled when some do.
     ///
-    /// Returns true if the task has to call [`Mesh::resume`](crate::mesh::Mesh::resume); `None` if it has to end.
-    ///
     /// # Panics
     /// Panics if `out` has bytes.
     pub fn poll_transmit(
@@ -90,11 +99,13 @@ impl<W: Clone> Endpoint<W> {
         out: &mut Vec<u8>,
         bytes_max: usize,
         waker: &Waker,
-    ) -> Option<bool> {
+    ) -> LinkState {
         assert!(out.is_empty(), "the task has written all earlier bytes");
-        let must_resume = self.outflow.take(clock_ms, connection, out, bytes_max, waker)?;
+        let Some(must_resume) = self.outflow.take(clock_ms, connection, out, bytes_max, waker) else {
+            return LinkState::Closed;
+        };
         self.check_busy_period();
-        Some(must_resume)
+        if must_resume { LinkState::MustResume } else { LinkState::Open }
     }
 
     /// Removes a connection whose task has ended.

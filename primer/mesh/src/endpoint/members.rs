@@ -16,7 +16,7 @@ impl<W: Clone> Endpoint<W> {
     /// Sends the heartbeats, and notices silent nodes. Returns the time of the next turn.
     pub fn handle_turn(&mut self, now_ms: u64) -> u64 {
         self.mesh.handle_turn(now_ms);
-        // Each turn also ends the long waits for unsteady nodes.
+        // The driver ends the long waits for unsteady nodes after each turn.
         let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
         self.mesh.next_deadline_ms().min(tick_ms)
     }

@@ -1,8 +1,8 @@
-//! A node's end of its cluster: the [`Mesh`], the bytes that wait for its connections, and all who wait for other nodes.
+//! A node's end of its cluster: the [`Mesh`], the bytes for its connections, and all who wait for other nodes.
 //!
 //! The driver keeps the [`Endpoint`] under one lock, and uses it in three steps:
 //!
-//! 1. It passes an input: a connection's event (`connections.rs`), a message (`sending.rs`), or the time (`members.rs`).
+//! 1. It passes an input: from a connection (`connections.rs`), a client (`sending.rs`) or the timer (`members.rs`).
 //! 2. It calls [`Endpoint::poll`], and carries out the [signals](Endpoint::signals) while it still has the lock.
 //! 3. It releases the lock, and carries out the [`Todo`].
 //!
@@ -22,7 +22,7 @@ mod sending;
 mod tests;
 mod waits;
 
-use std::{collections::BTreeMap, task::Waker};
+use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
 
 use primer_core::{commit::Refused, shares::PartyId};
 
@@ -41,7 +41,7 @@ use crate::{
 };
 
 pub use self::{
-    connections::{BadFrames, Target},
+    connections::{BadFrames, LinkState, Target},
     peer::{Peer, blocked_pairs},
     redundancy::{CopySync, Redundancy},
     remarks::{Remark, Severity},
@@ -81,12 +81,11 @@ pub struct ReplyTo {
 }
 
 /// User whose publishes have caused the outputs of a [`poll`](Endpoint::poll).
-#[derive(Debug)]
-pub struct Publisher<'p> {
-    /// The user.
-    pub party: PartyId,
-    /// Bytes that the user has added to the links.
-    pub usage: &'p mut Usage,
+pub trait Publisher {
+    /// Returns the user.
+    fn party(&self) -> PartyId;
+    /// Lends the bytes that the user has added to the links.
+    fn usage(&self) -> impl DerefMut<Target = Usage>;
 }
 
 /// Work for the driver before it releases the lock.
@@ -159,14 +158,14 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Carries out the outputs of the mesh. `clock_ms` is the time by which messages expire.
-    pub fn poll(&mut self, clock_ms: u64, mut publisher: Option<Publisher<'_>>) -> Todo {
+    pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl Publisher>) -> Todo {
         let mut todo = Todo::default();
         for output in self.mesh.take_outputs() {
             match output {
                 Output::Send(connection, frame) => {
                     self.waits.wake(self.outflow.take_waker(connection));
                     let is_awaited = || self.mesh.is_awaited(connection);
-                    let is_sent = self.outflow.send(clock_ms, connection, frame, publisher.as_mut(), is_awaited);
+                    let is_sent = self.outflow.send(clock_ms, connection, frame, publisher, is_awaited);
                     self.dropped += u64::from(!is_sent);
                 }
                 Output::Close(connection) => {

@@ -53,7 +53,7 @@ impl Outflow {
         clock_ms: u64,
         connection: ConnectionId,
         frame: NodeFrame,
-        publisher: Option<&mut Publisher<'_>>,
+        publisher: Option<&impl Publisher>,
         is_awaited: impl FnOnce() -> bool,
     ) -> bool {
         let Some(link) = self.links.get_mut(&connection) else { return true };
@@ -61,9 +61,9 @@ impl Outflow {
         let is_busy = self.load.handle_waiting(connection, waiting_bytes, is_awaited);
         let live = live_message(&frame).map(|live| (PARCEL_BYTES + live.message.len(), live.retain));
         if let Some((publisher, (bytes, is_retained))) = publisher.zip(live)
-            && self.load.defers(publisher.usage, connection, bytes, is_retained)
+            && self.load.defers(&mut publisher.usage(), connection, bytes, is_retained)
         {
-            return link.defer(frame, publisher.party, bytes);
+            return link.defer(frame, publisher.party(), bytes);
         }
         let may_be_lost = frame.is_live() || matches!(frame, Frame::Rows(_) | Frame::Relay { .. });
         if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {
@@ -76,7 +76,7 @@ impl Outflow {
         true
     }
 
-    /// See [`Endpoint::poll_transmit`](super::Endpoint::poll_transmit).
+    /// Moves waiting bytes to `out`. Returns true if the task has to resume messages; `None` after the end.
     pub(super) fn take(
         &mut self,
         clock_ms: u64,
@@ -182,7 +182,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        endpoint::content::Common,
+        endpoint::{content::Common, tests::NOBODY},
         feed::Feed,
         id::{NodeId, Origin},
         mesh::Value,
@@ -200,10 +200,10 @@ mod tests {
         let mut feed: Feed<Value<Common>> = Feed::new(Origin { node: NodeId(1), term: 1 });
         for _ in 0..40 {
             let rows = feed.write(0, b"picture", Value::Host(Common::Retained(forwarded.clone())));
-            assert!(outflow.send(0, id, Frame::Rows(rows), None, || false), "the receiver asks for missing rows");
+            assert!(outflow.send(0, id, Frame::Rows(rows), NOBODY, || false), "the receiver asks for missing rows");
         }
         let live = Frame::Live(Audience::subscribers(), forwarded);
-        assert!(!outflow.send(0, id, live, None, || false), "a dropped message is counted");
+        assert!(!outflow.send(0, id, live, NOBODY, || false), "a dropped message is counted");
         let waiting = outflow.links[&id].encoder.len();
         assert!(waiting < OUTGOING_BYTES_MAX + (2 << 20), "{waiting} bytes");
     }

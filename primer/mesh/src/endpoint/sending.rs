@@ -89,7 +89,7 @@ impl<W: Clone> Endpoint<W> {
         self.await_row(self.mesh.written())
     }
 
-    /// Ends the waits for unsteady nodes that have lasted since the call before the last one.
+    /// Ends the waits for unsteady nodes that began before the last call.
     pub fn end_long_waits(&mut self) {
         self.waits.tick();
     }

@@ -10,6 +10,19 @@ use crate::{
     wire::Decoder,
 };
 
+/// Publisher of the outputs that no user has caused.
+pub(super) const NOBODY: Option<&PartyId> = None;
+
+impl Publisher for PartyId {
+    fn party(&self) -> PartyId {
+        *self
+    }
+
+    fn usage(&self) -> impl DerefMut<Target = Usage> {
+        Box::<Usage>::default()
+    }
+}
+
 /// Endpoint whose waiters are the numbers of answers that they expect.
 struct Side {
     endpoint: Endpoint<usize>,
@@ -31,7 +44,7 @@ impl Side {
     }
 
     fn poll(&mut self) {
-        let todo = self.endpoint.poll(0, None);
+        let todo = self.endpoint.poll(0, NOBODY);
         self.arrived.extend(todo.arrived);
         self.changes.extend(todo.change);
         self.log.extend(todo.remarks.into_iter().map(|remark| remark.text));
@@ -40,7 +53,7 @@ impl Side {
     fn send_to(&mut self, other: &mut Self) {
         self.poll();
         let mut bytes = Vec::new();
-        self.endpoint.poll_transmit(0, self.connection, &mut bytes, usize::MAX, Waker::noop()).unwrap();
+        self.endpoint.poll_transmit(0, self.connection, &mut bytes, usize::MAX, Waker::noop());
         let mut frames = Vec::new();
         other.decoder.read(0, &bytes, &mut frames).unwrap();
         other.endpoint.handle_frames(0, other.connection, bytes.len(), frames);

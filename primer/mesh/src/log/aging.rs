@@ -10,11 +10,12 @@
 //! u8 version 1, i64 offset; after a leap also i64 offset before it, u64 its steady time
 //! ```
 
-use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS, LEAP_MS};
+use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS};
+use crate::limits::OFF_MS_MAX;
 
 const VERSION: u8 = 1;
 
-/// Step of the time of day by more than [`LEAP_MS`].
+/// Step of the time of day by more than [`OFF_MS_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Leap {
     offset_before_ms: i64,
@@ -65,7 +66,7 @@ impl Aging {
         let before = self.history;
         let offset_ms = unix_ms.cast_signed().saturating_sub_unsigned(steady_ms);
         let step_ms = offset_ms.abs_diff(self.history.offset_ms);
-        let is_far = step_ms > LEAP_MS;
+        let is_far = step_ms > OFF_MS_MAX;
         let behind_since_ms = self.behind_since_ms.take().unwrap_or(steady_ms);
         if unix_ms < CLOCK_SET_FROM_UNIX_MS {
             // The clock has not been set, and says nothing.
@@ -102,7 +103,7 @@ impl History {
         let offset_before_ms = std::mem::replace(&mut self.offset_ms, offset_ms);
         let is_first_setting = steady_ms.saturating_add_signed(offset_before_ms) < CLOCK_SET_FROM_UNIX_MS;
         // The leaps of one week count as one. Otherwise, a box that is off most of the time would never age a record.
-        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(LEAP_MS));
+        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(OFF_MS_MAX));
         if !is_first_setting && !has_recent_leap {
             self.leap = Some(Leap { offset_before_ms, steady_ms });
         }

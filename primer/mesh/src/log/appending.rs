@@ -3,7 +3,7 @@
 use primer_core::commit::Refused;
 
 use super::wire::{Append, Message as _};
-use crate::{replica::intake::Short, wall_clock::WallTime};
+use crate::wall_clock::WallTime;
 
 /// Request that the head has not taken.
 #[derive(Debug, Clone, Copy)]
@@ -14,8 +14,8 @@ pub struct Failure {
     pub is_known: bool,
     /// True if the records may wait in the outbox.
     pub has_outbox: bool,
-    /// True if the outbox alone is fewer copies than the log should have.
-    pub is_outbox_short: bool,
+    /// True if the publishers must not be acknowledged with the one copy in the outbox.
+    pub needs_more_copies: bool,
 }
 
 /// Treatment of such a request.
@@ -30,16 +30,16 @@ pub enum Fallback {
 }
 
 impl Failure {
-    /// Returns the treatment under the policy of the node.
+    /// Returns the treatment of the request.
     #[must_use]
-    pub fn fallback(self, short: Short) -> Fallback {
+    pub fn fallback(self) -> Fallback {
         if !self.has_outbox {
             return Fallback::Refuse(if self.was_unknown { Refused::NoSuchLog } else { Refused::LogBlocked });
         }
         if self.was_unknown && !self.is_known {
             return Fallback::Discard;
         }
-        if short == Short::Reject && self.is_outbox_short {
+        if self.needs_more_copies {
             return Fallback::Refuse(Refused::TooFewCopies);
         }
         Fallback::Outbox

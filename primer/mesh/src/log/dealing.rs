@@ -5,8 +5,8 @@
 //! [`provisional`]).
 //!
 //! The host's turn is: [`handle_pull`](Dealing::handle_pull) and [`offer`](Dealing::offer) for all inputs,
-//! [`expire`](Dealing::expire), the move of the [dead letters](Dealing::dead), [`deal`](Dealing::deal), the commit that
-//! the deal asks for, and [`answer`](Dealing::answer).
+//! [`expire`](Dealing::expire), the move of the [dead letters](Dealing::dead), [`deal`](Dealing::deal),
+//! [`publish`](Dealing::publish), the commit that the deal asks for, and [`answer`](Dealing::answer).
 
 #[cfg(test)]
 mod tests;
@@ -17,11 +17,12 @@ use super::{
     GROUP, LocalLog,
     dealer::{Dealer, Dealt, Death},
     encoded::{self, Row},
-    limits::{BEAT_MS, DEALER_STALL_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
+    limits::{BEAT_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
     provisional::{self, ProvisionalGroup},
     query::{Answer, Deal, Pull, Verdict, fault},
     wire::{Bytes, Entry, Message as _, Progress, Put},
 };
+use crate::limits::PROCESS_STALL_MS;
 
 /// Separator of a group's name and its filter in the key of the group. No name has this character.
 const SEPARATOR: char = '+';
@@ -77,6 +78,15 @@ pub enum Source {
     Outbox(u64),
 }
 
+/// History of a record at the provisional dealers of this node.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Past {
+    /// True if the record has been in an outbox with provisional readers.
+    was_provisional: bool,
+    /// True if the group has acknowledged it there.
+    is_done: bool,
+}
+
 /// Records that have been dealt, and not delivered yet.
 #[derive(Debug)]
 #[must_use = "the consumers wait for their records"]
@@ -89,7 +99,7 @@ pub struct Round {
 /// State of a group's progress after a deal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Keeping {
-    /// All verdicts are in the progress, and that is where it belongs.
+    /// No verdict waits for a commit.
     Kept,
     /// A later turn commits the progress.
     Deferred,
@@ -177,7 +187,7 @@ impl<A> Dealing<A> {
 
     /// Adds a record to the window, if it is the next one that the group needs. `key_of` returns the hash of its
     /// ordering key.
-    pub fn offer(&mut self, log: &LocalLog, row: &Row, key_of: impl FnOnce(&Row) -> Option<u64>) {
+    pub fn offer(&mut self, row: &Row, past: Past, key_of: impl FnOnce(&Row) -> Option<u64>) {
         let (offset, unix_ms, ref record) = *row;
         // Provisional offsets have gaps.
         if provisional::is_offset(offset) && self.dealer.wanted().is_some_and(|wanted| wanted < offset) {
@@ -186,13 +196,7 @@ impl<A> Dealing<A> {
         if self.dealer.wanted() != Some(offset) {
             return;
         }
-        let place = log.provisional.place_of(offset, record);
-        // A record of the log names the groups that are done with it. One in the outbox does not.
-        let is_done = match &place {
-            Some(place) => place.done_by.contains(&self.group),
-            None => log.provisional.is_done(&self.group, offset),
-        };
-        if (is_done && offset >= self.replays_below) || !encoded::is_wanted(split_key(&self.group).1, record) {
+        if (past.is_done && offset >= self.replays_below) || !encoded::is_wanted(split_key(&self.group).1, record) {
             return self.dealer.skip_to(offset + 1);
         }
         let deal = Deal {
@@ -200,7 +204,7 @@ impl<A> Dealing<A> {
             unix_ms,
             record: Bytes::copy_from_slice(record), // a slice would keep its whole block in memory
             skipped: std::mem::take(&mut self.skipped),
-            is_doubtful: place.is_some(),
+            is_doubtful: past.was_provisional,
             ..Deal::default()
         };
         self.dealer.offer(offset, key_of(row), record.len(), deal);
@@ -209,9 +213,9 @@ impl<A> Dealing<A> {
     /// Ends the leases whose time is up.
     pub fn expire(&mut self, now_ms: u64) {
         // After a stall, each lease stays until the answers have been read. Leases still end if each turn is slow.
-        let was_stalled = now_ms > self.listened_ms + TICK_MS + DEALER_STALL_MS;
+        let was_stalled = now_ms > self.listened_ms + TICK_MS + PROCESS_STALL_MS;
         if was_stalled && self.grace_end_ms.is_none() {
-            self.grace_end_ms = Some(now_ms + DEALER_STALL_MS);
+            self.grace_end_ms = Some(now_ms + PROCESS_STALL_MS);
         }
         if self.grace_end_ms.is_none_or(|end_ms| now_ms >= end_ms) {
             self.grace_end_ms = None;
@@ -236,14 +240,14 @@ impl<A> Dealing<A> {
     }
 
     /// Deals records to the waiting consumers. With `is_flushing`, no commit is put off.
-    pub fn deal(&mut self, now_ms: u64, log: &mut LocalLog, is_flushing: bool) -> Round {
+    pub fn deal(&mut self, now_ms: u64, is_flushing: bool) -> Round {
         let consumers: Vec<u64> = self.waiting.iter().filter(|one| one.wants_records).map(|one| one.consumer).collect();
         for consumer in &consumers {
             self.dealer.hear(now_ms, *consumer, None);
         }
         let (hands, must_commit) = self.dealer.deal(now_ms, &consumers);
         let is_urgent = must_commit || self.dealer.consumers() == 0 || is_flushing;
-        Round { hands, keeping: self.keep_progress(now_ms, log, is_urgent) }
+        Round { hands, keeping: self.keep_progress(now_ms, is_urgent) }
     }
 
     /// Returns the answers of a round whose progress is kept. Consumers without records wait a while longer.
@@ -271,7 +275,18 @@ impl<A> Dealing<A> {
         answers
     }
 
-    /// Records that the dealer has ended.
+    /// Shows the state after a deal in the log: the number of consumers at the head, or a provisional progress.
+    pub fn publish(&mut self, log: &mut LocalLog) {
+        let Keeper::Memory { writer } = self.keeper else {
+            log.consumers.insert(self.group.clone(), self.dealer.consumers() as u32);
+            return;
+        };
+        if let Some(own) = log.provisional.groups.get_mut(&self.group).filter(|own| own.progress.writer == writer) {
+            own.progress = self.dealer.progress();
+        }
+    }
+
+    /// Records that the dealer has ended. The host calls this before another dealer of the group can begin.
     pub fn end(&self, log: &mut LocalLog) {
         if !self.is_provisional() {
             log.consumers.remove(&self.group);
@@ -345,18 +360,8 @@ impl<A> Dealing<A> {
         }
     }
 
-    fn keep_progress(&mut self, now_ms: u64, log: &mut LocalLog, is_urgent: bool) -> Keeping {
-        let committed = match &mut self.keeper {
-            Keeper::Log(committed) => committed,
-            Keeper::Memory { writer } => {
-                let own = log.provisional.groups.get_mut(&self.group).filter(|known| known.progress.writer == *writer);
-                if let Some(own) = own {
-                    own.progress = self.dealer.progress();
-                }
-                return Keeping::Kept;
-            }
-        };
-        log.consumers.insert(self.group.clone(), self.dealer.consumers() as u32);
+    fn keep_progress(&mut self, now_ms: u64, is_urgent: bool) -> Keeping {
+        let Keeper::Log(committed) = &mut self.keeper else { return Keeping::Kept };
         if !is_urgent && now_ms < self.commit_at_ms {
             return Keeping::Deferred;
         }
@@ -380,6 +385,16 @@ impl LocalLog {
         let is_removed = self.is_head && self.has_caught_up;
         let entry = self.groups.get(group).filter(|_| self.is_head).cloned();
         entry.ok_or(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })
+    }
+
+    /// Returns the history of a record for a group.
+    #[must_use]
+    pub fn past_of(&self, group: &str, &(offset, _, ref record): &Row) -> Past {
+        // A record of the log names the groups that are done with it. One in the outbox does not.
+        match self.provisional.place_of(offset, record) {
+            Some(place) => Past { was_provisional: true, is_done: place.done_by.iter().any(|done| done == group) },
+            None => Past { was_provisional: false, is_done: self.provisional.is_done(group, offset) },
+        }
     }
 
     /// Returns true if the last provisional dealer of a group may take further requests.

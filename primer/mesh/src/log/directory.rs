@@ -34,8 +34,8 @@ impl Directory {
         others().count() < LOGS_MAX && bytes + new.encoded_len() <= DIRECTORY_BYTES_MAX.min(record_bytes_max / 2)
     }
 
-    /// Returns true if the voters can still decide after a stop of the local node. `is_spread` is true if all nodes that
-    /// answer have this directory.
+    /// Returns true if the voters can still decide after a stop of the local node. `is_spread` is true if all nodes
+    /// that answer have this directory.
     #[must_use]
     pub fn outlasts_stop(&self, reach: &Reach, is_spread: bool, is_draining: bool) -> bool {
         // The only voter passes its vote on when it begins to drain.

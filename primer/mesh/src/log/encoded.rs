@@ -41,8 +41,7 @@ pub fn dated(encoded: &Bytes, unix_ms: u64) -> Bytes {
 }
 
 /// Returns an encoded record without the time of its publish.
-#[must_use]
-pub fn undated(encoded: &Bytes) -> Bytes {
+pub(super) fn undated(encoded: &Bytes) -> Bytes {
     let Ok(content) = Content::decode(encoded.clone()) else { return encoded.clone() };
     Content { published_unix_ms: None, ..content }.encode_to_vec().into()
 }

@@ -78,12 +78,6 @@ pub const TICK_MS: u64 = 100;
 /// Interval of retention, repair, commits of groups and signs of life. Also the longest wait within a query.
 pub const BEAT_MS: u64 = 1_000;
 
-/// Delay of a dealer's turn that shows a stall of the process. No lease ends for as long again.
-pub const DEALER_STALL_MS: u64 = 250;
-
-/// Step of the time of day from which it counts as a leap: a week.
-pub const LEAP_MS: u64 = 7 * 24 * 3600 * 1000;
-
 /// Bytes that the ranges of a log can take in the directory.
 pub(super) const RANGES_BYTES: usize = 640;
 
@@ -104,41 +98,41 @@ pub const BLOCKED_MS: u64 = 4_000;
 
 /// Time beyond [`BLOCKED_MS`] after which the outbox may overtake the records that only silent nodes have. A restart
 /// or a short cut takes less.
-pub const OVERTAKE_MS: u64 = 25_000;
+pub(super) const OVERTAKE_MS: u64 = 25_000;
 
 /// Time for which an outbox waits for its node to be a replica again, once the log is back.
-pub const REJOIN_PATIENCE_MS: u64 = 10_000;
+pub(super) const REJOIN_PATIENCE_MS: u64 = 10_000;
 
 /// Time for which the task of a group outlives its last consumer.
-pub const GROUP_IDLE_MS: u64 = 60_000;
+pub(super) const GROUP_IDLE_MS: u64 = 60_000;
 
 /// Time for which readers wait for an absent node that may have records for which the others had no room. A restart
 /// takes less.
-pub const EVICTED_PATIENCE_MS: u64 = 600_000;
+pub(super) const EVICTED_PATIENCE_MS: u64 = 600_000;
 
 /// Number of [`RETENTION_STEPS`] by which the other replicas apply the retention later than the head.
-pub const FOLLOWER_STEPS: u64 = 2;
+pub(super) const FOLLOWER_STEPS: u64 = 2;
 
 /// The year 2020. A clock that shows an earlier time has not been set.
-pub const CLOCK_SET_FROM_UNIX_MS: u64 = 1_577_836_800_000;
+pub(super) const CLOCK_SET_FROM_UNIX_MS: u64 = 1_577_836_800_000;
 
 /// Time after which a clock that went far back is believed. NTP sets the clock of a box sooner after its start.
-pub const CLOCK_SETTLED_MS: u64 = 3_600_000;
+pub(super) const CLOCK_SETTLED_MS: u64 = 3_600_000;
 
 /// Time in which each block is verified once.
-pub const SCRUB_MS: u64 = 30 * 24 * 3600 * 1000;
+pub(super) const SCRUB_MS: u64 = 30 * 24 * 3600 * 1000;
 
 /// Maximum number of bytes of the index of a log's last records: about 130,000 topics.
 pub const LAST_INDEX_BYTES_MAX: usize = 16 << 20;
 
 /// Number of bytes that a topic takes in that index, beside its name.
-pub const LAST_INDEX_ENTRY_BYTES: usize = 80;
+pub(super) const LAST_INDEX_ENTRY_BYTES: usize = 80;
 
 /// Maximum length of a file.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum number of bytes of the directory. Each segment of the store begins with a copy.
-pub const DIRECTORY_BYTES_MAX: usize = 1 << 20;
+pub(super) const DIRECTORY_BYTES_MAX: usize = 1 << 20;
 
 /// Number of bytes at which records move from the store to the files.
 pub const MOVE_BYTES: usize = 1 << 20;

@@ -48,7 +48,7 @@ pub struct LocalLog {
     /// Committed progress of each group.
     pub groups: BTreeMap<String, Bytes>,
     /// Number of consumers of each group that the node deals as the head.
-    pub consumers: BTreeMap<String, u32>,
+    pub(super) consumers: BTreeMap<String, u32>,
     /// Committed batches that have not moved to the files.
     recent: VecDeque<Batch>,
     recent_bytes: usize,
@@ -295,7 +295,9 @@ impl LocalLog {
 
     /// Returns the records in the files and in memory, as spans that neither overlap nor touch.
     fn held(&self) -> Vec<Span> {
-        let recent = self.recent.iter().map(|batch| Span { first: batch.first(), end: batch.end.offset });
+        let (front, back) = self.recent.as_slices();
+        let runs = [front, back].into_iter().flat_map(|batches| batches.chunk_by(|a, b| a.end.offset == b.first()));
+        let recent = runs.filter_map(|run| Some(Span { first: run.first()?.first(), end: run.last()?.end.offset }));
         let mut held: Vec<Span> = self.in_files.iter().copied().chain(recent).collect();
         held.sort_by_key(|span| span.first);
         held.dedup_by(|next, last| {

@@ -135,8 +135,8 @@ pub enum Dropped {
 }
 
 impl Replica {
-    /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a full
-    /// disk does not. Returns true if the message now lacks a copy.
+    /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a
+    /// full disk does not. Returns true if the message now lacks a copy.
     pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
         let is_first = view.first_holder(self.holders()) == Some(view.own);
         match dropped {

@@ -257,9 +257,14 @@ pub fn subscription_row(epoch: u64, subscription: &[u8]) -> Vec<u8> {
 /// One that changes nothing here still has to beat an earlier change on the other side of a cut. It is left out if no
 /// member is away, or if the row is from this millisecond, because each claim takes a millisecond of its own.
 #[must_use]
-pub fn must_record(now: Stamp, value: Option<&[u8]>, row: Option<(Option<&[u8]>, Stamp)>, is_whole: bool) -> bool {
+pub fn must_record(
+    now: Stamp,
+    value: Option<&[u8]>,
+    row: Option<(Option<&[u8]>, Stamp)>,
+    is_whole: impl FnOnce() -> bool,
+) -> bool {
     let is_recent = row.is_some_and(|(_, stamp)| stamp.unix_ms >= now.unix_ms);
-    row.and_then(|(known, _)| known) != value || !(is_recent || is_whole)
+    row.and_then(|(known, _)| known) != value || !(is_recent || is_whole())
 }
 
 /// Compares the subscription `own` of a replica with its row: an epoch of 8 bytes and a subscription, or a deletion.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use primer_mesh::{
-    endpoint::{BadFrames, NodeFrame},
+    endpoint::{BadFrames, LinkState, NodeFrame},
     mesh::ConnectionId,
     wire::Decoder,
 };
@@ -64,13 +64,15 @@ impl LinkTask {
     fn take_output(&mut self, cx: &Context<'_>) -> io::Result<()> {
         let mut endpoint = self.cluster.endpoint.lock();
         let now_ms = self.cluster.clock.now_ms();
-        let taken = endpoint.poll_transmit(now_ms, self.id, &mut self.output, BUFFER_BYTES, cx.waker());
-        let must_resume = taken.ok_or_else(|| io::Error::other("the connection is not used any more"))?;
+        let state = endpoint.poll_transmit(now_ms, self.id, &mut self.output, BUFFER_BYTES, cx.waker());
+        if state == LinkState::Closed {
+            return Err(io::Error::other("the connection is not used any more"));
+        }
         let mut wakers = Vec::new();
         pass_signals(&mut endpoint, &mut wakers);
         drop(endpoint);
         wakers.into_iter().for_each(Waker::wake);
-        if must_resume {
+        if state == LinkState::MustResume {
             self.cluster.act_now(|endpoint, now_ms| endpoint.mesh.resume(now_ms, self.id));
         }
         Ok(())

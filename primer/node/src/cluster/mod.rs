@@ -213,7 +213,7 @@ impl Cluster {
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        let party = share.map(|share| share.party).unwrap_or_default();
+        let party = share.map(Publisher::party).unwrap_or_default();
         self.0.act_for(share, wakers, |endpoint, _| {
             messages.iter().map(|one| endpoint.publish(one, reach, party)).collect()
         })
@@ -443,12 +443,7 @@ impl Shared {
         let mesh_ms = self.base_ms + now_ms;
         let result = input(&mut endpoint, mesh_ms);
         self.clock.advance_cluster_time(endpoint.mesh.time_ms(self.base_ms));
-        let todo = match share {
-            Some(share) => {
-                endpoint.poll(now_ms, Some(Publisher { party: share.party, usage: &mut share.usage.lock() }))
-            }
-            None => endpoint.poll(now_ms, None),
-        };
+        let todo = endpoint.poll(now_ms, share);
         pass_signals(&mut endpoint, wakers);
         self.busy_bytes.store(endpoint.busy_bytes(), Ordering::Relaxed);
         let has_unsaved = endpoint.mesh.feed().has_unsaved();

@@ -1,18 +1,21 @@
 //! Shares of the users in the links to other nodes. [`primer_mesh::link_shares`] makes the decisions.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    ops::DerefMut,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::Mutex;
 use primer_core::shares::PartyId;
-use primer_mesh::link_shares::Usage;
+use primer_mesh::{endpoint::Publisher, link_shares::Usage};
 
 use super::{Cluster, confirmation::Confirmation};
 
 /// Share of one user in the links to other nodes. All connections of the user have the same one.
 #[derive(Debug, Default)]
 pub struct LinkShare {
-    pub(super) party: PartyId,
-    pub(super) usage: Mutex<Usage>,
+    party: PartyId,
+    usage: Mutex<Usage>,
 }
 
 impl LinkShare {
@@ -20,6 +23,16 @@ impl LinkShare {
     #[must_use]
     pub fn of(party: PartyId) -> Self {
         Self { party, usage: Mutex::default() }
+    }
+}
+
+impl Publisher for LinkShare {
+    fn party(&self) -> PartyId {
+        self.party
+    }
+
+    fn usage(&self) -> impl DerefMut<Target = Usage> {
+        self.usage.lock()
     }
 }
 

@@ -440,9 +440,9 @@ impl Appender {
             was_unknown: matches!(error, LogError::Unknown(_)),
             is_known: node.logs().knows(&self.log),
             has_outbox: self.has_outbox,
-            is_outbox_short: copies::are_too_few(node, &self.log, 1),
+            needs_more_copies: short == Short::Reject && copies::are_too_few(node, &self.log, 1),
         };
-        match failure.fallback(short) {
+        match failure.fallback() {
             Fallback::Discard => Ok(Copies::Enough),
             // The local disk may be the cause, and its refusal says more.
             Fallback::Refuse(Refused::LogBlocked) => {

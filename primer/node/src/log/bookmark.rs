@@ -30,7 +30,8 @@ impl Bookmark {
 ///
 /// If the log does not have the anchor's record, that is the fork, or the beginning if this node knows of no fork.
 pub(super) async fn check(anchor: Anchor, logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Option<u64> {
-    if !anchor.is_replaced(&logs.search(log, anchor.offset).await)? {
+    let is_deleted = log.state.lock().is_deleted;
+    if is_deleted || !anchor.is_replaced(&logs.search(log, anchor.offset).await)? {
         return Some(offset);
     }
     let fork = log.state.lock().divergence.map(|divergence| divergence.offset);

@@ -101,7 +101,7 @@ fn provisional_inbox<'d>(
 }
 
 impl GroupTask {
-    /// Starts the task. The state of the log must not be locked, because a node that stops drops the task at once.
+    /// Starts the task.
     fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: Dealing<Asker>) -> DealerInbox {
         let task = Self {
             logs: Arc::clone(logs),
@@ -117,6 +117,12 @@ impl GroupTask {
     }
 
     async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, Asker)>) {
+        self.serve(&mut pulls).await;
+        // The next dealer begins only once `pulls` is dropped.
+        self.machine.end(&mut self.log.state.lock());
+    }
+
+    async fn serve(&mut self, pulls: &mut mpsc::Receiver<(Pull, Asker)>) {
         let mut fetching = None::<Fetching>;
         let mut arrived = Vec::new();
         pulls.recv_many(&mut arrived, usize::MAX).await;
@@ -176,7 +182,8 @@ impl GroupTask {
         let definition = self.log.definition();
         let key_of = |row: &Row| Some(self.keys.hash_one(Record::decode(row.clone())?.key(&definition.key)?));
         for row in fetched.into_iter().flatten() {
-            self.machine.offer(&self.log.state.lock(), &row, key_of);
+            let past = self.log.state.lock().past_of(self.machine.group(), &row);
+            self.machine.offer(&row, past, key_of);
         }
     }
 
@@ -202,7 +209,8 @@ impl GroupTask {
         self.bury(now_ms).await;
         self.machine.retain_askers(|asker| !asker.is_closed());
         let is_flushing = self.logs.is_flushing.load(Ordering::Relaxed);
-        let round = self.machine.deal(now_ms, &mut self.log.state.lock(), is_flushing);
+        let round = self.machine.deal(now_ms, is_flushing);
+        self.machine.publish(&mut self.log.state.lock());
         self.charge.keep(&self.logs.budget, self.machine.bytes(), 0);
         if let Keeping::Commit(Put { entry, expected }) = &round.keeping
             && self.logs.put(&self.log, entry.clone(), expected.clone()).await != Ok(true)
@@ -268,6 +276,5 @@ impl GroupTask {
 impl Drop for GroupTask {
     fn drop(&mut self) {
         self.charge.keep(&self.logs.budget, 0, 0);
-        self.machine.end(&mut self.log.state.lock());
     }
 }

@@ -19,10 +19,10 @@ pub(super) const CONGESTED_REQUESTS: usize = 4;
 /// Maximum number of bytes that wait for the head of a log, or for its files.
 pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// Interval at which a node in a cluster looks at the other nodes.
+/// [`TICK_MS`] as a duration.
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 
-/// Interval of retention, repair, commits of groups and signs of life. Also the longest wait within a query.
+/// [`BEAT_MS`] as a duration.
 pub(super) const BEAT: Duration = Duration::from_millis(BEAT_MS);
 
 /// Pause before a query is repeated.

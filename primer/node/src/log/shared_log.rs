@@ -1,4 +1,6 @@
-//! Committed records and state of one log at this node. Lock order: the history, the dealers, the state.
+//! Committed records and state of one log at this node.
+//!
+//! Lock order: the history or the dealers, then the state, then the definition or the held outbox.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 

@@ -25,7 +25,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay of the task that shows a stall of the process. No lease ends for as long after a stall, because answers that
 /// came in time may still wait in their sockets.
-pub(crate) const STALL: Duration = Duration::from_millis(250);
+const STALL: Duration = Duration::from_millis(primer_mesh::limits::PROCESS_STALL_MS);
 
 /// Number of queues processed before the task yields.
 const SLICE: usize = 64;

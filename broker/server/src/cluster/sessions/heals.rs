@@ -50,7 +50,7 @@ pub(super) fn turn(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Clust
 fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     let replaced = hub.replication.retained_wills.lock().take_replaced();
     for (topic, before) in replaced {
-        let present = cluster.retained(&topic).and_then(|(value, _)| value);
+        let Some((present, _)) = cluster.retained(&topic) else { continue };
         if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
             continue; // a later publish, which stays
         }

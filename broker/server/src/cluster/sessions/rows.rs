@@ -180,7 +180,7 @@ impl<'h> Rows<'h> {
     fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
         let row = self.cluster.session_row(key);
         let row = row.as_ref().map(|(known, stamp)| (known.as_deref(), *stamp));
-        ownership::must_record(self.cluster.stamp(), value, row, self.cluster.is_whole())
+        ownership::must_record(self.cluster.stamp(), value, row, || self.cluster.is_whole())
     }
 
     /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all

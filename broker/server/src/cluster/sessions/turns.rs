@@ -78,7 +78,7 @@ fn update_packet_ids(hub: &Hub, cluster: &Cluster) {
     let brokers = cluster.brokers();
     // A node that has left has forgotten the others, which are still members.
     if !cluster.has_ended() {
-        *hub.replication.packet_ids.write() = packet_ids::own_range(&brokers);
+        *hub.replication.packet_ids.write() = packet_ids::own_range(cluster.name(), cluster.node(), &brokers);
     }
 }
 

@@ -15,11 +15,11 @@ fn log() -> LocalLog {
 }
 
 /// Lets the consumer ask at `now_ms`, and returns the round.
-fn pull(dealing: &mut Dealing<()>, log: &mut LocalLog, now_ms: u64, verdicts: Vec<Verdict>) -> Round {
+fn pull(dealing: &mut Dealing<()>, now_ms: u64, verdicts: Vec<Verdict>) -> Round {
     let pull = Pull { consumer: CONSUMER, prefetch: 1, verdicts, ..Pull::default() };
     dealing.handle_pull(now_ms, pull, Credit { messages: 1, ..Credit::default() }, 0, ());
-    dealing.offer(log, &(0, 0, Bytes::new()), |_| None);
-    dealing.deal(now_ms, log, false)
+    dealing.offer(&(0, 0, Bytes::new()), Past::default(), |_| None);
+    dealing.deal(now_ms, false)
 }
 
 #[test]
@@ -29,13 +29,13 @@ fn the_head_commits_before_the_first_delivery_and_gathers_acknowledgements_for_a
     log.is_head = true;
     let entry = log.group_entry("export").unwrap();
     let mut dealing = Dealing::at_head(&log, "export", entry.clone(), 1);
-    let round = pull(&mut dealing, &mut log, 0, Vec::new());
+    let round = pull(&mut dealing, 0, Vec::new());
     assert!(matches!(&round.keeping, Keeping::Commit(put) if put.expected == Some(entry)));
     assert_eq!(dealing.answer(0, round)[0].1.deals.len(), 1);
     assert!(!dealing.is_in_charge(&log), "the log has not taken the commit, so another dealer may have begun");
     let ack = Verdict::new(CONSUMER, 0, VerdictKind::Ack, None);
-    assert_eq!(pull(&mut dealing, &mut log, BEAT_MS - 1, vec![ack]).keeping, Keeping::Deferred);
-    assert!(matches!(dealing.deal(BEAT_MS, &mut log, false).keeping, Keeping::Commit(_)));
+    assert_eq!(pull(&mut dealing, BEAT_MS - 1, vec![ack]).keeping, Keeping::Deferred);
+    assert!(matches!(dealing.deal(BEAT_MS, false).keeping, Keeping::Commit(_)));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_replica_deals_only_in_an_outage_and_marks_its_records_as_doubtful() {
     assert!(begin(&mut log).is_none());
     log.blocked_from_ms = Some(0);
     let mut dealing = begin(&mut log).unwrap();
-    let round = pull(&mut dealing, &mut log, 0, Vec::new());
+    let round = pull(&mut dealing, 0, Vec::new());
     assert_eq!(round.keeping, Keeping::Kept);
     assert!(dealing.answer(0, round)[0].1.deals[0].is_doubtful);
     assert_eq!(dealing.wanted(0, &log, false), Some(Source::Outbox(1)));

@@ -264,7 +264,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Returns the local lease that a verdict of another node is about, and the answer; `None` if its proxy has ended.
     #[must_use]
-    pub fn handle_verdict(&self, from: NodeId, verdict: &wire::Verdict) -> Option<(Receipt, Answer)> {
+    pub fn lease_of(&self, from: NodeId, verdict: &wire::Verdict) -> Option<(Receipt, Answer)> {
         let peer = self.peers.get(&from).filter(|_| verdict.receiver == self.actor())?;
         let Proxy { group, consumer, .. } = *peer.consumers.proxies.get(&verdict.consumer)?;
         let receipt = Receipt { group, consumer, position: Position(verdict.position), lease: LeaseId(verdict.lease) };

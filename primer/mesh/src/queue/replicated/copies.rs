@@ -236,8 +236,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns true if a message has the identifier of another one, and needs no place in the queue.
     ///
     /// Two nodes can accept messages with one identifier, and each keeps the one that it got first. The duplicate ends
-    /// only with that original: if it ended at once, the nodes would end each other's message and lose both. An original
-    /// that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
+    /// only with that original: if it ended at once, the nodes would end each other's message and lose both. An
+    /// original that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
     fn absorb_duplicate(&mut self, now_ms: u64, queue: &mut Queue<C>, arrival: &Arrival<'_>) -> bool {
         let Arrival { dot, unique_id: Some(id), window_ms, .. } = *arrival else { return false };
         // A known duplicate is sent again in each round, also after the window of its identifier.

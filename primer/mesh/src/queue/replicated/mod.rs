@@ -1,5 +1,5 @@
-//! A queue in a cluster: keeps the [`Queue`] of a node and its [`QueueReplica`] equal, and serves the consumers of other
-//! nodes.
+//! A queue in a cluster: keeps the [`Queue`] of a node and its [`QueueReplica`] equal, and serves the consumers of
+//! other nodes.
 //!
 //! The host owns the queue and the inboxes of its consumers, and lends them to each call. Its calls come in this order:
 //!

@@ -51,7 +51,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Election { is_adopted, has_token_moved, awaits_token, silent_keeper }
     }
 
-    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on the result.
+    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on the
+    /// result.
     pub fn check_copies(&mut self, position: u64) -> bool {
         let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
         self.handed_over_below = if is_safe { position + 1 } else { 0 };

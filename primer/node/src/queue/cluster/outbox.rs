@@ -75,7 +75,7 @@ impl Outbox {
     pub(super) fn send(&mut self, cluster: &Cluster, to: NodeId, replicator: &Arc<Replicator>, now_ms: u64) {
         self.seal();
         while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
-            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.bytes());
+            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.encoded_len());
             let window = Arc::clone(&self.window);
             let replicator = Arc::clone(replicator);
             let sent = Instant::now();

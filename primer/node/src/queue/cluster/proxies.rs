@@ -99,7 +99,7 @@ impl SharedQueue {
         let own = replicated.actor();
         replicated.handle_actor(now_ms, &mut state.machine, &mut state.inboxes, from, part.actor);
         for verdict in &part.verdicts {
-            let lease = state.replicated.as_ref().and_then(|one| one.handle_verdict(from, verdict));
+            let lease = state.replicated.as_ref().and_then(|one| one.lease_of(from, verdict));
             let Some((receipt, answer)) = lease else { continue };
             let reason = verdict.reason.as_deref().map(Box::from);
             if state.answer(now_ms, receipt, None, answer, reason).is_ok() && verdict.reason.is_some() {

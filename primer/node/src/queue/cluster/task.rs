@@ -37,6 +37,7 @@ use crate::{
 
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
+
 impl Node {
     /// Gives all queues replicas from now on.
     pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
@@ -233,7 +234,7 @@ impl Task {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Moves home and token, and drops the copies that the node needs no more. Returns true while groups wait for the token.
+    /// Moves home and token, and drops surplus copies. Returns true while groups wait for the token.
     fn elect(&self, inner: &Arc<Inner>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
         let name = &*queue.name;
         let Some(replicated) = &mut state.replicated else { return false };
