@@ -26,7 +26,7 @@ pub struct LocalLog {
     pub(super) has_caught_up: bool,
     /// Time from which requests fail, while a replica does not answer or the range is sealed.
     pub blocked_from_ms: Option<u64>,
-    /// End of the last outage, or the present time during one; 0 without any.
+    /// End of the last outage, time of the last failed request, or the present time during an outage; 0 without any.
     returned_ms: u64,
     /// True while no node of the chain answers.
     is_cut_off: bool,
@@ -135,6 +135,11 @@ impl LocalLog {
             self.returned_ms = now_ms;
         }
         self.blocked_from_ms = (!is_whole).then(|| self.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
+    }
+
+    /// Records that the head has not taken a request. On a thin link, that is all that shows an outage.
+    pub const fn handle_failed_request(&mut self, now_ms: u64) {
+        self.returned_ms = now_ms;
     }
 
     /// Lets requests fail from `blocked_from_ms` on, because the local disk takes no commit.

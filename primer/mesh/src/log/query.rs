@@ -12,7 +12,7 @@ use crate::queue::wire::VerdictKind;
 pub mod fault {
     /// The node is not the head, or does not know the log. The query may be repeated.
     pub const NOT_NOW: u32 = 1;
-    /// An entry does not have the expected value, or a group does not exist.
+    /// An entry does not have the expected value, a group does not exist, or the chain has changed.
     pub const CONFLICT: u32 = 2;
     /// The log has no room for another group.
     pub const TOO_MANY: u32 = 3;
@@ -139,6 +139,10 @@ pub struct Query {
     /// True if no publisher waits for the records of the append.
     #[prost(bool, tag = "8")]
     pub is_unawaited: bool,
+    /// Epoch by whose chain the sender has decided to empty its outbox. A head with a later one answers
+    /// [`fault::CONFLICT`], because the sender may no longer be among the replicas.
+    #[prost(uint64, optional, tag = "9")]
+    pub epoch: Option<u64>,
 }
 
 /// Request of a consumer.

@@ -355,9 +355,14 @@ impl Appender {
         REQUEST_BYTES.min(self.record_bytes_max.load(Ordering::Relaxed))
     }
 
-    /// Returns once all replicas have the records of a request.
-    pub(super) async fn send(&self, logs: &Arc<Logs>, request: Append) -> Result<Receipt, LogError> {
-        self.ask(logs, Query { append: Some(request), ..Query::default() }).await.map(|(receipt, _)| receipt)
+    /// Returns once all replicas have the records of a request. Fails if the log has a later `epoch`.
+    pub(super) async fn send(
+        &self,
+        logs: &Arc<Logs>,
+        request: Append,
+        epoch: Option<u64>,
+    ) -> Result<Receipt, LogError> {
+        self.ask(logs, Query { append: Some(request), epoch, ..Query::default() }).await.map(|(receipt, _)| receipt)
     }
 
     async fn ask(&self, logs: &Arc<Logs>, query: Query) -> Result<(Receipt, Copies), LogError> {
@@ -454,7 +459,9 @@ impl Appender {
                 let position = outbox::push(node, self, &chunk.request).await?;
                 let log = node.logs().catalog.borrow().named(&self.log);
                 if let Some((log, queue)) = log.zip(outbox::find(node, &self.log)).filter(|_| !is_behind) {
-                    log.state.lock().provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
+                    let mut state = log.state.lock();
+                    state.handle_failed_request(node.inner.clock.now_ms());
+                    state.provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
                 Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }

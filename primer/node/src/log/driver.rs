@@ -304,6 +304,9 @@ impl Driver {
         let fits = self.fits(query);
         let entry_bytes_max = self.logs.record_bytes_max() / 4;
         match (self.machine.replica_mut(query.log), &query.append, &query.put) {
+            (Some(replica), ..) if query.epoch.is_some_and(|epoch| epoch < replica.layout().epoch) => {
+                Err(Rejection::Conflict)
+            }
             (Some(replica), Some(append), _) if has_room && fits => {
                 replica.append(self.logs.clock.wall_time().unix_ms(), append, entry_bytes_max)
             }

@@ -117,7 +117,7 @@ impl Log {
     /// # Errors
     /// Fails if the log is out of reach.
     pub async fn sync(&self) -> Result<u64, LogError> {
-        Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default()).await?.offset)
+        Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default(), None).await?.offset)
     }
 
     /// Returns the offset that a start stands for now.

@@ -153,7 +153,10 @@ async fn drain(node: &Node, appender: &Appender) -> Option<()> {
 async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
     let logs = node.logs();
     let log = logs.find(&appender.log).await.ok()?;
-    let may_drain = log.state.lock().may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow());
+    let (epoch, may_drain) = {
+        let state = log.state.lock();
+        (state.layout.epoch, state.may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow()))
+    };
     let (_, first) = requests.first().filter(|_| may_drain)?;
     let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
     let count = appending::joinable(requests.iter().map(|(_, request)| request), appender.request_bytes());
@@ -165,5 +168,9 @@ async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &
         log.state.lock().provisional.mark(key(queue), *position, &mut request, &mut room_for_marks);
         joined.records.append(&mut request.records);
     }
-    appender.send(logs, joined).await.ok().map(|_| count)
+    if appender.send(logs, joined, Some(epoch)).await.is_err() {
+        log.state.lock().handle_failed_request(logs.clock.now_ms());
+        return None;
+    }
+    Some(count)
 }

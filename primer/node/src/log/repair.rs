@@ -25,9 +25,10 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
             let _ = log.trim(of_head.first).await;
         }
         drop(node);
+        // A node hears of a new chain a moment before it is a replica there.
+        let changed = log.until(|state| state.layout.epoch != epoch || state.is_member != status.is_member);
         // A change and the end of the pause both lead to the next round.
-        let _ =
-            timeout(BEAT * if status.is_member { 2 } else { 30 }, log.until(|state| state.layout.epoch != epoch)).await;
+        let _ = timeout(BEAT * if status.is_member { 2 } else { 30 }, changed).await;
     }
 }
 

@@ -273,3 +273,10 @@ fn a_will_from_an_old_image_loses_against_rows_that_are_still_on_their_way() {
 fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
     replay_seed(226_486);
 }
+
+/// The head had never been silent for long, but its link was too thin. The second box therefore did not wait to rejoin
+/// the chain, and emptied its outbox into the first box, whose disk then went back.
+#[test]
+fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
+    replay_seed(228_868);
+}
