@@ -13,6 +13,9 @@ use primer_core::deadlines::Deadlines;
 
 use crate::limits::{LAST_VALUE_PAUSE_MS, LAST_VALUES_BYTES_MAX};
 
+/// Value that is the hash of no payload, so that a correction follows.
+pub const UNKNOWN_PAYLOAD: u64 = 0;
+
 /// Subscribers of one node that get the messages of a topic in the same order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Recipient {
@@ -64,6 +67,19 @@ impl LastValues {
         }
     }
 
+    /// Records that a new subscriber gets the value that is retained now. If the topic is listed, its subscribers no
+    /// longer have one last value: the listed one may be a message whose row has yet to replace the retained one.
+    pub fn handle_replay(&mut self, topic: &str) {
+        if self.stale.is_empty() {
+            return; // the usual case, which allocates no key
+        }
+        for recipient in Recipient::LIVE {
+            if let Some(value) = self.stale.get_mut(&(recipient.clone(), topic.into())) {
+                *value = UNKNOWN_PAYLOAD;
+            }
+        }
+    }
+
     /// Removes up to `count_max` topics without a delivery for [`LAST_VALUE_PAUSE_MS`], and returns each with its last
     /// value, the oldest first.
     pub fn take_due(&mut self, now_ms: u64, count_max: usize) -> Vec<(Recipient, Arc<str>, u64)> {
@@ -99,6 +115,15 @@ mod tests {
         assert_eq!(values.take_due(LAST_VALUE_PAUSE_MS - 1, 9), []);
         assert_eq!(values.take_due(LAST_VALUE_PAUSE_MS, 9), [(Recipient::Transient, "valve".into(), OPEN)]);
         assert_eq!(values.take_due(u64::MAX, 9), []);
+    }
+
+    #[test]
+    fn a_replay_makes_the_last_value_of_a_listed_topic_unknown() {
+        let mut values = LastValues::default();
+        values.add(0, Recipient::Transient, "valve", OPEN);
+        values.handle_replay("valve");
+        values.handle_replay("pump");
+        assert_eq!(values.take_due(u64::MAX, 9), [(Recipient::Transient, "valve".into(), UNKNOWN_PAYLOAD)]);
     }
 
     #[test]

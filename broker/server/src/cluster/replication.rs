@@ -15,7 +15,7 @@ use primer::{
     Node,
     cluster::{
         Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
-        last_values::{LastValues, Recipient},
+        last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
         replica::{View, agenda::Agenda, wills::KeptWills},
         retained::RetainedWills,
     },
@@ -26,9 +26,6 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::{options::ClusterOptions, sessions::wills::Awaited};
 use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
-
-/// Value for [`LastValues`] that is the hash of no payload, so that a correction follows.
-const UNKNOWN_PAYLOAD: u64 = 0;
 
 /// State of the replication at one node.
 #[derive(Debug)]
@@ -227,6 +224,13 @@ impl Replication {
         let retained = cluster.retained(topic).and_then(|(value, _)| value);
         if retained.as_ref().map_or(&[][..], |one| one.message.payload()) != payload {
             self.note_stale(now_ms, recipients, topic, Some(payload));
+        }
+    }
+
+    /// Records that a new subscriber gets the retained value of a topic.
+    pub(crate) fn note_replay(&self, topic: &str) {
+        if self.is_on() {
+            self.last_values.lock().handle_replay(topic);
         }
     }
 

@@ -280,3 +280,10 @@ fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
 fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
     replay_seed(228_868);
 }
+
+/// In a merge, the deletion of a retained value arrived as a message before its row. A client that subscribed in
+/// between got the old value and kept it, because the other subscribers already had the new one.
+#[test]
+fn a_subscriber_between_a_deletion_and_its_row_gets_the_deletion() {
+    replay_seed(234_248);
+}

@@ -66,6 +66,7 @@ impl SessionState {
         if self.is_restricted && !self.may_read(hub, kept.message.topic()) {
             return true; // skipped
         }
+        hub.replication.note_replay(kept.message.topic());
         let published = match kept.qos {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
