@@ -94,10 +94,31 @@ fn provisional_inbox<'d>(
     let now_ms = logs.clock.now_ms();
     let is_running = inboxes.get(group).is_some_and(|inbox| !inbox.is_closed());
     if !is_running || !log.state.lock().continues_provisional(now_ms, group) {
+        // The consumer of a group that the log has sends an empty progress.
+        let is_new = *if_new != Progress::default() && !log.state.lock().provisional.has_group(group);
         let machine = Dealing::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
         inboxes.insert(group.to_owned(), GroupTask::start(logs, log, machine.ok_or(fault::NOT_NOW)?));
+        if is_new {
+            logs.spawn(create_after_outage(Arc::clone(logs), Arc::clone(log), group.to_owned(), if_new.clone()));
+        }
     }
     inboxes.get(group).ok_or(fault::NOT_NOW)
+}
+
+/// Creates a group that has begun during an outage, once the log is back. Its consumers may be gone by then.
+async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String, first: Progress) {
+    let name = log.name();
+    while log.has_name(&name) {
+        sleep(TICK).await;
+        if log.state.lock().is_provisional(logs.clock.now_ms()) {
+            continue;
+        }
+        match logs.create_provisional_group(&log, &group, &first).await {
+            Ok(()) => return,
+            Err(LogError::Blocked) => {}
+            Err(error) => return tracing::warn!("The log {name:?} does not keep the new group {group:?}: {error}"),
+        }
+    }
 }
 
 impl GroupTask {

@@ -214,7 +214,7 @@ impl Member {
                     return Ok((log, None));
                 }
                 let first = group.first_progress(&log, start).await?;
-                match self.create(&log, &first).await {
+                match logs.create_group(&log, &group.key(), &first).await {
                     Err(LogError::Blocked) if self.is_provisional(&log) => Ok((log, Some(first))),
                     created => created.map(|()| (log, None)),
                 }
@@ -227,11 +227,6 @@ impl Member {
             }
             sleep(TICK).await;
         }
-    }
-
-    /// Creates the group, unless another consumer has done that.
-    async fn create(&self, log: &SharedLog, first: &Progress) -> Result<(), LogError> {
-        self.group.logs.put(log, Entry::of(self.group.entry_key(), first), Some(Bytes::new())).await.map(drop)
     }
 
     /// Returns true while the consumer takes its records from the provisional dealer of this node.
@@ -268,8 +263,7 @@ impl Member {
                 consumer = self.provisional_number;
                 self.ask_provisional(log, pull, uncreated.as_ref()).await
             } else if let Some(first) = &uncreated {
-                let so_far = log.state.lock().provisional.progress_in_log(&self.group.key());
-                match self.create(log, so_far.as_ref().unwrap_or(first)).await {
+                match self.group.logs.create_provisional_group(log, &self.group.key(), first).await {
                     Ok(()) => uncreated = None,
                     Err(LogError::Blocked) => {}
                     Err(error) => return error,

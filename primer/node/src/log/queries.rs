@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use primer_mesh::log::{
-    Reach,
+    GROUP, Reach,
     query::{Answer, Frame, Query, Status, fault},
-    wire::{Bytes, Entry, Life, Packet, Put},
+    wire::{Bytes, Entry, Life, Packet, Progress, Put},
 };
 use tokio::{
     sync::oneshot,
@@ -159,6 +159,27 @@ impl Logs {
             fault::TOO_MANY => Err(LogError::TooMany("groups")),
             fault => Ok(fault == 0),
         }
+    }
+
+    /// Creates the group with this key, unless it exists.
+    pub(super) async fn create_group(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        group: &str,
+        first: &Progress,
+    ) -> Result<(), LogError> {
+        self.put(log, Entry::of(format!("{GROUP}{group}"), first), Some(Bytes::new())).await.map(drop)
+    }
+
+    /// Creates a group that has begun during an outage, with what it has done at this node since `first`.
+    pub(super) async fn create_provisional_group(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        group: &str,
+        first: &Progress,
+    ) -> Result<(), LogError> {
+        let so_far = log.state.lock().provisional.progress_in_log(group);
+        self.create_group(log, group, so_far.as_ref().unwrap_or(first)).await
     }
 
     /// Returns the status of the head, or else of the next replica that answers.

@@ -305,6 +305,28 @@ fn subscriptions_that_begin_without_the_first_box_start_where_they_say() {
     assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [4]);
 }
 
+/// Regression: only a consumer that was still there created such a group, so that a later one got all records again.
+#[test]
+fn a_group_that_begins_and_leaves_without_the_first_box_keeps_its_position() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    let filter = "$share/new/$log/history";
+    append(world, first, 1..=1);
+    world.cut_power(first);
+    world.run(6 * SECOND);
+    append(world, 1 - first, 2..=2);
+    let mut early = subscribe(world, 1 - first, "early", filter);
+    assert_eq!(numbers_of(&take_all(world, &mut early, 5)), [1, 2]);
+    early.send(&wire::unsubscribe(Version::V5, 2, &[filter]));
+    world.run(SECOND);
+
+    world.boot(first);
+    world.run(10 * SECOND);
+    append(world, first, 3..=3);
+    let mut late = subscribe(world, first, "late", filter);
+    assert_eq!(numbers_of(&take_all(world, &mut late, 3)), [3]);
+}
+
 /// Regression: the two replicas had different records under the same offsets for good, and no alarm said so.
 #[test]
 fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
