@@ -12,12 +12,13 @@ use prost::{Message as _, bytes::Bytes};
 use crate::{
     endpoint::content::Forwarded,
     forwards::Parcel,
+    id::Stamp,
     log::query::Frame,
     queue::{
         query::{Begun, Query, Reply},
         wire::Packet,
     },
-    replica::wire::Notice,
+    replica::{claim::Connected, wire::Notice},
     routes::Audience,
 };
 
@@ -89,6 +90,25 @@ impl<R: Request> Encoded<R> {
 #[must_use]
 pub fn own_parcel(message: &Message) -> Parcel<Forwarded> {
     Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
+}
+
+impl Request for Connected {
+    const CHANNEL: &'static str = "$cluster/connected";
+    type Answer = ();
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let len = u8::try_from(self.address.len()).unwrap_or(0);
+        [&self.stamp.to_bytes()[..], &[len], self.address.as_bytes(), self.client_id.as_bytes()].concat()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (stamp, rest) = Stamp::read(bytes)?;
+        let (len, rest) = rest.split_first()?;
+        let (address, client_id) = rest.split_at_checked(usize::from(*len))?;
+        let address = std::str::from_utf8(address).ok()?.to_owned();
+        let client_id = std::str::from_utf8(client_id).ok()?.to_owned();
+        Some(Self { stamp, address, client_id })
+    }
 }
 
 /// The answer comes once the notice is carried out.

@@ -15,7 +15,7 @@ use crate::{
     limits::{
         ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, SLOW_MS, WAKING_MS,
     },
-    log::LogMember,
+    log::member::LogMember,
     replica::{Candidate, View},
 };
 

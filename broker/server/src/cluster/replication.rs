@@ -20,12 +20,24 @@ use primer::{
         retained::RetainedWills,
     },
     face::Clock,
+    journal::CommitId,
 };
 use primer_core::message::Message;
 use tokio::sync::{Notify, Semaphore};
 
-use super::{options::ClusterOptions, sessions::wills::Awaited};
+use super::options::ClusterOptions;
 use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TURN};
+
+/// Answers that a published will waits for.
+#[derive(Debug)]
+pub(super) struct Awaited {
+    /// Answers of the other nodes.
+    pub(super) confirmations: Vec<Arc<Confirmation>>,
+    /// Commit with the will's own record. If it fails, the will is published again.
+    pub(super) own_commit: Option<CommitId>,
+    /// Commit that makes the will durable at the local destinations; `None` if none is awaited.
+    pub(super) commit: Option<CommitId>,
+}
 
 /// State of the replication at one node.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 //! 3. It releases the lock, and carries out the [`Todo`].
 //!
 //! `W` stands for somebody who waits for answers. The endpoint only keeps such values and hands them back, and does the
-//! same with the [`Waker`] of a connection's task.
+//! same with the [`Waker`](std::task::Waker) of a connection's task.
 
 mod connections;
 pub mod content;
@@ -22,7 +22,7 @@ mod sending;
 mod tests;
 mod waits;
 
-use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
+use std::{collections::BTreeMap, ops::DerefMut};
 
 use primer_core::{commit::Refused, shares::PartyId};
 
@@ -47,6 +47,7 @@ pub use self::{
     remarks::{Remark, Severity},
     saved_row::{SavedRow, read_writer, writer_entry},
     sending::Receivers,
+    waits::Signal,
 };
 
 /// Frame between two nodes.
@@ -86,19 +87,6 @@ pub trait Publisher {
     fn party(&self) -> PartyId;
     /// Lends the bytes that the user has added to the links.
     fn usage(&self) -> impl DerefMut<Target = Usage>;
-}
-
-/// Work for the driver before it releases the lock.
-#[derive(Debug)]
-pub enum Signal<W> {
-    /// The task of a connection has bytes to write, or has to end.
-    Wake(Waker),
-    /// The waiter has to wait for one more answer.
-    ExpectAnother(W),
-    /// The waiter has got one of its answers.
-    Answer(W, Result<(), Refused>),
-    /// One of the waiter's answers will not come in time, because a node is silent.
-    GiveUp(W),
 }
 
 /// Work for the driver after it has released the lock.

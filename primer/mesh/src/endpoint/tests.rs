@@ -1,5 +1,7 @@
 //! Two endpoints with one connection, whose bytes the tests move.
 
+use std::task::Waker;
+
 use primer_core::message::{Message, NEVER_MS, Parts};
 
 use super::*;

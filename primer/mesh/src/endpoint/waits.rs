@@ -7,8 +7,20 @@ use std::{
 
 use primer_core::commit::Refused;
 
-use super::Signal;
 use crate::id::NodeId;
+
+/// Work for the driver before it releases the lock.
+#[derive(Debug)]
+pub enum Signal<W> {
+    /// The task of a connection has bytes to write, or has to end.
+    Wake(Waker),
+    /// The waiter has to wait for one more answer.
+    ExpectAnother(W),
+    /// The waiter has got one of its answers.
+    Answer(W, Result<(), Refused>),
+    /// One of the waiter's answers will not come in time, because a node is silent.
+    GiveUp(W),
+}
 
 /// All waiters of an endpoint. Each wait ends with exactly one signal.
 #[derive(Debug)]

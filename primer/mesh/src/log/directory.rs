@@ -1,8 +1,8 @@
 //! Changes of the directory. A proposer that loses a decision applies its amendments again, to the winning value.
 
 use super::{
-    Reach,
     limits::{CLOSED_RANGES_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
+    lives::Reach,
     wire::{ClosedRange, Directory, Layout, Life, LogId, Mark, Message as _, Rank},
 };
 

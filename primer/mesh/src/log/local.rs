@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{
-    GAP, GROUP, Reach, Replica, TRIM,
     encoded::{self, Row},
+    entries::{GAP, GROUP, TRIM},
     limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_PATIENCE_MS},
+    lives::Reach,
     provisional::Provisional,
     query::{GroupStatus, Page, Span, Status},
+    replica::Replica,
     wire::{Batch, Bytes, Layout, Life, Mark, Message as _},
 };
 

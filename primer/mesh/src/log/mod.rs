@@ -19,7 +19,7 @@ pub mod last;
 pub mod limits;
 mod lives;
 mod local;
-mod member;
+pub(crate) mod member;
 mod node;
 pub mod pace;
 pub mod provisional;

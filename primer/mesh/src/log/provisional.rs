@@ -18,9 +18,9 @@ use std::{
 use primer_core::queue::Position;
 
 use super::{
-    Replica,
     encoded::{self, Row},
     query::{ProvisionalOnly, ProvisionalPlace},
+    replica::Replica,
     wire::{Append, Batch, Bytes, Mark, Message as _, Progress},
 };
 

@@ -5,10 +5,7 @@
 //! on the other side of a network partition writes the revision last. A revision therefore keeps the time of its claim,
 //! and counts in the lower half of the stamp's node.
 
-use crate::{
-    channel::Request,
-    id::{NodeId, Stamp},
-};
+use crate::id::{NodeId, Stamp};
 
 const REVISION: u64 = u32::MAX as u64;
 
@@ -28,25 +25,6 @@ pub struct Connected {
     pub address: String,
     /// Client identifier.
     pub client_id: String,
-}
-
-impl Request for Connected {
-    const CHANNEL: &'static str = "$cluster/connected";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        let len = u8::try_from(self.address.len()).unwrap_or(0);
-        [&self.stamp.to_bytes()[..], &[len], self.address.as_bytes(), self.client_id.as_bytes()].concat()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (stamp, rest) = Stamp::read(bytes)?;
-        let (len, rest) = rest.split_first()?;
-        let (address, client_id) = rest.split_at_checked(usize::from(*len))?;
-        let address = std::str::from_utf8(address).ok()?.to_owned();
-        let client_id = std::str::from_utf8(client_id).ok()?.to_owned();
-        Some(Self { stamp, address, client_id })
-    }
 }
 
 /// Returns the claim to which a stamp belongs.

@@ -1,6 +1,6 @@
 //! Ownership of a session: which node is its home, and which of two connections stays.
 //!
-//! The row of the session has the answer for the whole cluster, and its stamp is a [claim](super::claim). The functions
+//! The row of the session has the answer for the whole cluster, and its stamp is a [claim]. The functions
 //! here compare the row with what one node knows, and say what that node has to do. The host reads the present row for
 //! each call, so that late and repeated calls do no harm.
 

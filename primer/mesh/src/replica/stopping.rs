@@ -1,4 +1,4 @@
-//! Whether a node may be stopped now, without a loss of acknowledged messages.
+//! Objections to the stop of a node: reasons for which a stop could lose acknowledged messages.
 
 use super::View;
 use crate::{

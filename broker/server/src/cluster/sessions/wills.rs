@@ -17,6 +17,7 @@ use primer_core::commit::Durable as _;
 
 use super::rows::Rows;
 use crate::{
+    cluster::replication::Awaited,
     hub::Hub,
     limits::REPLICA_TURN,
     publish::{batch::Batch, recovery, uncommitted::Due},
@@ -27,17 +28,6 @@ use crate::{
         will::{StoredWill, Will},
     },
 };
-
-/// Answers that a published will waits for.
-#[derive(Debug)]
-pub(crate) struct Awaited {
-    /// Answers of the other nodes.
-    confirmations: Vec<Arc<Confirmation>>,
-    /// Commit with the will's own record. If it fails, the will is published again.
-    own_commit: Option<CommitId>,
-    /// Commit that makes the will durable at the local destinations; `None` if none is awaited.
-    commit: Option<CommitId>,
-}
 
 /// Returns the stamp of a client's row, if that row has the will that the local node is publishing.
 pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {

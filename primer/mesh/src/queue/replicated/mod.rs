@@ -13,8 +13,8 @@
 
 mod consumers;
 mod copies;
-mod events;
-mod figures;
+pub mod events;
+pub mod figures;
 mod roles;
 #[cfg(test)]
 mod tests;
@@ -45,8 +45,6 @@ use crate::{
 pub use self::{
     consumers::{Answer, Dealer, Inbox, Inboxes, Parcel},
     copies::{Admission, Arrival, Loaded, Received, Unsent},
-    events::GroupChange,
-    figures::count,
     roles::{Election, Route},
 };
 

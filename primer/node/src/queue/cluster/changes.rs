@@ -12,7 +12,7 @@ use primer_core::{
 use primer_mesh::{
     queue::{
         Changes, Summary,
-        replicated::{GroupChange, SummaryEntry},
+        replicated::{SummaryEntry, events::GroupChange},
         wire::Message,
     },
     replica::{Dot, new_actor},

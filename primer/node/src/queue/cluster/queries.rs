@@ -11,7 +11,7 @@ use primer_mesh::{
     limits::WINDOW_BYTES_MAX,
     queue::{
         query::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
-        replicated::{Route, count},
+        replicated::{Route, figures::count},
     },
 };
 use prost::Message as _;
