@@ -52,12 +52,7 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let owed_to_log = &without(evidence, owed, Reason::OnlyReplica);
     let owed_to_reader = &without(evidence, owed_to_log, Reason::ImageUnnoticed);
     for subscriber in subscribers {
-        let owed = match subscriber.role.workload {
-            Workload::Log => owed_to_reader,
-            // The output of a rule has its first copy at the node that runs the rule, and not at that of the publisher.
-            Workload::Rule => owed_to_log,
-            _ => owed,
-        };
+        let owed = if subscriber.role.workload == Workload::Log { owed_to_reader } else { owed };
         let was_ended = |step| evidence.exemptions.covers(Reason::ConnectionsEnded, subscriber.client.node, step);
         // A brief session expires once its connection has ended.
         if subscriber.role.habit == Habit::Brief && subscriber.closed_at.is_some_and(was_ended) {
