@@ -68,8 +68,9 @@ pub(crate) fn persistent(id: &str) -> Connect {
 pub(crate) struct Move {
     pub(crate) is_return: bool,
     pub(crate) node: usize,
-    /// Steps from the CONNECT to the CONNACK.
+    /// Steps from the first CONNECT to the first CONNACK. The client may have dialed again in between.
     pub(crate) steps: RangeInclusive<u64>,
+    is_answered: bool,
     /// Number of the messages that had arrived before.
     pub(crate) arrivals: usize,
 }
@@ -129,7 +130,8 @@ impl Subscriber {
             self.closed_at.is_some_and(|closed_at| world.steps >= closed_at + LOST_MS * SECOND / 1_000);
         // A subscriber that was away has got nothing at its first node.
         if (!is_return || was_taken_over) && self.role.habit != Habit::Away {
-            self.moves.push(Move { is_return, node, steps: world.steps..=world.steps, arrivals: self.arrivals.len() });
+            let steps = world.steps..=world.steps;
+            self.moves.push(Move { is_return, node, steps, is_answered: false, arrivals: self.arrivals.len() });
         }
         self.client.dial(world, node, persistent(self.role.name));
     }
@@ -141,9 +143,9 @@ impl Subscriber {
                     self.lost_session.get_or_insert((self.client.node, now));
                 }
                 Event::Connected { session_present: true } => {
-                    if let Some(last) = self.moves.last_mut().filter(|last| *last.steps.end() == self.client.dialed_at)
-                    {
-                        last.steps = self.client.dialed_at..=now;
+                    if let Some(last) = self.moves.last_mut().filter(|last| !last.is_answered) {
+                        last.steps = *last.steps.start()..=now;
+                        last.is_answered = true;
                     }
                 }
                 Event::Message(message) => {
