@@ -7,6 +7,7 @@ mod expiry;
 mod ghosts;
 mod last_value;
 mod later_wins;
+mod log_once;
 mod log_replicas;
 mod order;
 mod presence;
@@ -43,7 +44,8 @@ const EVENTUAL: [(&str, Checker); 10] = [
 ];
 
 /// Invariants whose violation no later event can undo.
-const PERMANENT: [(&str, Checker); 2] = [("order", order::check), ("ghosts", ghosts::check)];
+const PERMANENT: [(&str, Checker); 3] =
+    [("order", order::check), ("log_once", log_once::check), ("ghosts", ghosts::check)];
 
 /// Returns the violations that more time could end.
 pub(crate) fn eventual(evidence: &Evidence<'_>) -> Violations {

@@ -1,0 +1,24 @@
+//! A log has each publish once. Wills are appended at least once.
+
+use std::collections::BTreeMap;
+
+use primer::log::PROVISIONAL_OFFSETS_FROM;
+
+use super::{Evidence, Verdict};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    let is_publish = |number| evidence.load.numbers.get(number).is_some_and(|sent| sent.publisher.is_some());
+    for (at, state) in &evidence.survey.nodes {
+        let mut offsets = BTreeMap::new();
+        // A provisional record is not part of the log yet. The log may have it already, and then drops it.
+        let in_log = state.records.iter().filter(|(offset, _)| *offset < PROVISIONAL_OFFSETS_FROM);
+        for (offset, number) in in_log.filter(|(_, number)| is_publish(*number)) {
+            if let Some(first) = offsets.insert(number, offset) {
+                return Err(format!(
+                    "the log at node{at} has the message {number} at the offsets {first} and {offset}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
