@@ -10,7 +10,8 @@
 //!
 //! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
 //! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
-//! if a node dies meanwhile.
+//! if a node dies meanwhile. If the results have too few copies, other nodes keep the acknowledged messages for a
+//! while.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -320,6 +321,9 @@ impl Transaction {
         for confirmation in elsewhere {
             // The results are durable at this node, whatever the others answer.
             let _ = confirmation.wait().await;
+        }
+        if node.inner.replicator.is_short() {
+            acked.iter().for_each(Delivery::withhold_end);
         }
         let entries: BTreeMap<_, _> =
             self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();

@@ -137,6 +137,11 @@ impl Replication {
         self.in_step_view.load(Ordering::Acquire) == self.view_number()
     }
 
+    /// Returns true if other nodes answer, and no copies wait for them.
+    pub(super) fn have_others_caught_up(&self) -> bool {
+        self.is_in_step() && self.view().others().next().is_some()
+    }
+
     /// Returns true if the local node hands its sessions to other nodes.
     pub(crate) fn is_draining(&self) -> bool {
         self.cluster.get().is_some_and(|cluster| {

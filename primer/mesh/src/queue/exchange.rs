@@ -178,6 +178,9 @@ impl<W> QueueReplica<W> {
         round.sent += 1;
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
         let Summary { home, keeper, deleted_ms, .. } = self.summary;
+        let summary = if tells_all { self.summary.clone() } else { Summary { home, keeper, deleted_ms, ..untold } };
+        let summary = self.without_withheld_ends(summary);
+        let round = self.rounds.get(&to)?;
         Some(Update {
             receiver: round.actor,
             round: round.id,
@@ -191,7 +194,7 @@ impl<W> QueueReplica<W> {
             wants_stored: self.placement.asks_to_store(to) && !round.is_caught_up,
             outline,
             is_refusing: round.refuses_until_ms.is_some(),
-            summary: if tells_all { self.summary.clone() } else { Summary { home, keeper, deleted_ms, ..untold } },
+            summary,
             seen: if round.sent == 1 { self.seen.clone() } else { DotSet::default() },
         })
     }

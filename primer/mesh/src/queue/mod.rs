@@ -17,6 +17,7 @@ pub mod schedule;
 mod summary;
 mod waits;
 pub mod wire;
+mod withheld_ends;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,6 +26,7 @@ use self::{
     placement::Placement,
     round::{Mark, Round},
     wire::{Figures, Outline},
+    withheld_ends::WithheldEnds,
 };
 use crate::{
     id::NodeId,
@@ -85,7 +87,10 @@ pub struct QueueReplica<W> {
     /// replica clears the field.
     intact_node: Option<NodeId>,
     doubt: Doubt,
+    withheld_ends: WithheldEnds,
     last_wait: u64,
+    /// Last wait that has ended with too few copies.
+    last_short: Mark,
     publishers: VecDeque<(Mark, W)>,
     barriers: VecDeque<(Mark, W)>,
     is_stored: bool,
@@ -114,7 +119,9 @@ impl<W> QueueReplica<W> {
             resigned_ms: None,
             intact_node: None,
             doubt: Doubt::default(),
+            withheld_ends: WithheldEnds::default(),
             last_wait: 0,
+            last_short: Mark::default(),
             publishers: VecDeque::new(),
             barriers: VecDeque::new(),
             is_stored: false,
@@ -329,6 +336,7 @@ impl<W> QueueReplica<W> {
             && self.is_stored
             && self.absent.is_none()
             && !self.is_resigning()
+            && !self.withholds_ends()
             && self.publishers.is_empty()
             && self.barriers.is_empty()
     }

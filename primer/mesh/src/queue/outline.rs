@@ -64,7 +64,7 @@ impl<W> QueueReplica<W> {
         self.is_home() && (!self.is_holder(node) || is_lagging())
     }
 
-    fn is_home(&self) -> bool {
+    pub(super) fn is_home(&self) -> bool {
         self.summary.home.holder() == Some(self.placement.own)
     }
 }

@@ -141,6 +141,12 @@ impl Round {
         !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + LOST_MS
     }
 
+    /// Returns true if the peer has all messages before a mark that are not done. Messages that were done before they
+    /// were sent get no confirmation.
+    pub(super) fn has_all_before(&self, mark: Mark) -> bool {
+        self.confirmed.covers(mark) || self.unconfirmed.is_empty() && self.cursor.covers(mark)
+    }
+
     /// Returns true if the peer has not confirmed a mark, and is expected to do so soon.
     pub(super) fn is_awaited(&self, now_ms: u64, mark: Mark, is_unsteady: bool) -> bool {
         let is_late =

@@ -40,7 +40,18 @@ impl<W> QueueReplica<W> {
             holders.filter(|one| !one.is_draining).count() >= copies && home.is_none_or(|home| !awaits(home, mark));
         let is_awaited = view.nodes.iter().any(|one| self.is_holder(one.node) && awaits(one, mark));
         let is_over = is_enough || !(is_awaited || is_short && is_patient);
-        self.publishers.pop_front_if(|_| is_over).map(|(_, waiter)| (waiter, is_short))
+        let (_, waiter) = self.publishers.pop_front_if(|_| is_over)?;
+        if is_short {
+            self.last_short = mark;
+        }
+        Some((waiter, is_short))
+    }
+
+    /// Returns true while a holder in the view lacks messages whose publishers have stopped waiting for it. That node
+    /// need not be [behind](Self::is_behind): its link may have stuck after it had caught up.
+    #[must_use]
+    pub fn owes_copies(&self) -> bool {
+        self.rounds.iter().any(|(node, round)| self.is_holder(*node) && !round.has_all_before(self.last_short))
     }
 
     /// Returns the oldest waiting publisher, and the nodes that it waits for.

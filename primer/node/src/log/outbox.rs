@@ -153,11 +153,11 @@ async fn drain(node: &Node, appender: &Appender) -> Option<()> {
 async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
     let logs = node.logs();
     let log = logs.find(&appender.log).await.ok()?;
-    let (epoch, may_drain) = {
+    let epoch = {
         let state = log.state.lock();
-        (state.layout.epoch, state.may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow()))
+        state.may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow()).then_some(state.layout.epoch)?
     };
-    let (_, first) = requests.first().filter(|_| may_drain)?;
+    let (_, first) = requests.first()?;
     let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
     let count = appending::joinable(requests.iter().map(|(_, request)| request), appender.request_bytes());
     // Each head takes requests of 7/4 of the common size.

@@ -478,6 +478,14 @@ impl Delivery {
         Some((queue, Position(state.replicated.as_ref()?.replica.position_of(dealer.dot?)?)))
     }
 
+    /// Lets other nodes keep the message after its acknowledgement, until its results have their copies.
+    pub(crate) fn withhold_end(&self) {
+        // Only the node that has dealt the message can do so.
+        if self.lease.dealer.is_none() {
+            self.lease.place.shared_queue.state.lock().withhold_end(self.lease.position.0);
+        }
+    }
+
     pub(crate) fn into_lease(self) -> QueueLease {
         self.lease
     }

@@ -171,9 +171,7 @@ impl Queue {
                 safe.push(position);
             }
             queue.with(&inner, |state, now_ms| {
-                if let Some(replicated) = &mut state.replicated {
-                    safe.iter().for_each(|position| replicated.end_move(position.0));
-                }
+                safe.iter().for_each(|position| state.end_move(&inner, position.0));
                 // Without the summary in the store, other nodes would send the messages back after a restart.
                 state.keep_summary(now_ms, true);
             });

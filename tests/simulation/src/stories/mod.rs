@@ -11,6 +11,7 @@ mod logs;
 mod merges;
 mod outages;
 mod placement;
+mod results;
 mod schedules;
 mod sickness;
 mod stubs;

@@ -12,12 +12,12 @@ use serde_json::json;
 
 use crate::world::{Observers, SECOND, World};
 
-const JOBS: &str = "jobs";
+pub(super) const JOBS: &str = "jobs";
 
 /// Time after which each node has the copies that it should have, and no others.
 const SETTLED: u64 = 20 * SECOND;
 
-fn cluster_with(seed: u64, levels: &[u32], definition: Definition) -> World {
+pub(super) fn cluster_with(seed: u64, levels: &[u32], definition: Definition) -> World {
     let mut world = World::start_with(seed, levels, [].into(), Observers::default());
     world.with(0, |node| node.create_queue(JOBS, definition).unwrap());
     world.run(SECOND);
@@ -41,7 +41,7 @@ fn at_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 
 /// Pushes numbers, each with itself as its identifier.
 #[track_caller]
-fn push(world: &mut World, at: usize, numbers: Range<u32>) {
+pub(super) fn push(world: &mut World, at: usize, numbers: Range<u32>) {
     let messages: Vec<Message> =
         numbers.map(|number| Message::new(number.to_string()).id(number.to_string())).collect();
     let receipts = at_node(world, at, async move |queue| queue.push_all(&messages).await);
@@ -61,7 +61,7 @@ fn work(world: &mut World, at: usize, group: &'static str) -> Vec<(u32, bool)> {
     })
 }
 
-fn drain(world: &mut World, at: usize) -> Vec<u32> {
+pub(super) fn drain(world: &mut World, at: usize) -> Vec<u32> {
     work(world, at, "default").into_iter().map(|(number, _)| number).collect()
 }
 
@@ -70,7 +70,7 @@ fn info(world: &World, at: usize) -> QueueInfo {
 }
 
 /// Returns the running holders, the home first, and the other running nodes.
-fn holders_and_others(world: &World) -> (Vec<usize>, Vec<usize>) {
+pub(super) fn holders_and_others(world: &World) -> (Vec<usize>, Vec<usize>) {
     let (mut holders, others): (Vec<_>, _) = world.running().into_iter().partition(|at| info(world, *at).is_holder);
     holders.sort_by_key(|at| info(world, *at).home != Some(world.machines[*at].id));
     (holders, others)

@@ -287,3 +287,17 @@ fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
 fn a_subscriber_between_a_deletion_and_its_row_gets_the_deletion() {
     replay_seed(234_248);
 }
+
+/// After a cut on a thin link, a rule finished messages whose results had one copy. The other box was told, and deleted
+/// the messages also from the old image to which the first box then went back.
+#[test]
+fn a_message_outlives_its_rule_until_the_result_has_its_copies() {
+    replay_seed(231_784);
+}
+
+/// The link from the rule's node to the holder of its results had stuck, and the link to the holder of its inputs had
+/// not. Nobody had a backlog, so the ends of the inputs were told at once.
+#[test]
+fn a_message_outlives_its_rule_while_one_link_is_stuck() {
+    replay_seed(240_510);
+}

@@ -160,7 +160,7 @@ fn stand_in(
         both.then(move |answer| outer.confirm(answer.unwrap_or(Ok(()))));
         settled = stored;
     } else {
-        hub.counters.short.add(holding.missing_copies());
+        hub.count_short(holding.missing_copies());
     }
     match (holding.refused, commit) {
         (Some(why), _) => {

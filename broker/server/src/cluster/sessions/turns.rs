@@ -59,6 +59,9 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
         replication.set_in_step(view, is_in_step);
+        if replication.have_others_caught_up() {
+            hub.plane.node.backend().set_face_short(false);
+        }
         if awaiting > 0 && has_all_copies(&hub) {
             answer_awaiting(&hub, awaiting, Ok(()));
         }
@@ -126,5 +129,15 @@ fn check_copies(hub: &Hub, alarm: &mut ShortAlarm, now_ms: u64) {
         Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
         Some(false) => tracing::info!("All messages have their copies again"),
         None => {}
+    }
+}
+
+impl Hub {
+    /// Counts messages of sessions that have too few copies.
+    pub(crate) fn count_short(&self, messages: u64) {
+        self.counters.short.add(messages);
+        if messages > 0 && !self.replication.have_others_caught_up() {
+            self.plane.node.backend().set_face_short(true);
+        }
     }
 }

@@ -153,7 +153,7 @@ impl SessionState {
             }
             delivered = Delivered::Live;
         }
-        hub.counters.short.add(u64::from(message.counts_as_short()));
+        hub.count_short(u64::from(message.counts_as_short()));
         bundles.add(own, index, &message);
         delivered
     }

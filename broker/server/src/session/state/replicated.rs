@@ -259,7 +259,7 @@ impl SessionState {
                 false => Dropped::ByPolicy,
             };
             let is_short = replica.messages.handle_drop(now_ms, &hub.replication.view(), position.0, dropped);
-            hub.counters.short.add(u64::from(is_short));
+            hub.count_short(u64::from(is_short));
             self.store_gone(position, at);
         }
         self.schedule(hub);

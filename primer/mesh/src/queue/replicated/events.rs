@@ -2,8 +2,11 @@
 
 use primer_core::queue::{Event, Fate, GroupId, GroupOptions, Left, Position, Queue, Role};
 
-use super::{Replicable, ReplicatedQueue};
-use crate::queue::{Changes, wire::FinishedId};
+use super::{Replicable, ReplicatedQueue, roles::has_at_most_once_group};
+use crate::{
+    queue::{Changes, wire::FinishedId},
+    replica::Dot,
+};
 
 /// Change that a merge has made to the queue, and that the host has to follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,13 +118,25 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.moving.extend(self.replica.remove(position).map(|dot| ((position, None), dot)));
     }
 
-    /// Ends a message at all nodes, because its new queue has the copies.
-    pub fn end_move(&mut self, position: u64) {
-        for ((_, group), dot) in self.moving.extract_if((position, None)..(position + 1, None), |_, _| true) {
+    /// Ends a message at all nodes, because its new queue has the copies, or has stopped waiting for them (`is_short`).
+    pub fn end_move(&mut self, queue: &Queue<C>, position: u64, is_short: bool) {
+        let moved: Vec<_> = self.moving.extract_if((position, None)..(position + 1, None), |_, _| true).collect();
+        for ((_, group), dot) in moved {
             self.replica.finish(dot, group.as_deref());
+            if is_short {
+                self.withhold_end(queue, dot);
+            }
         }
         if self.replica.dot_at(position).is_none() {
             self.end_duplicates(position);
+        }
+    }
+
+    /// Lets other nodes keep a message that is done here, until its results have their copies.
+    pub fn withhold_end(&mut self, queue: &Queue<C>, dot: Dot) {
+        // The next home has to know all that an at-most-once group has had.
+        if !has_at_most_once_group(queue) {
+            self.replica.withhold_end(dot);
         }
     }
 

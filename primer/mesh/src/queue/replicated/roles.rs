@@ -41,8 +41,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let last_home = std::mem::replace(&mut self.last_home, self.replica.summary().home.holder());
         let is_adopted = self.is_home() && last_home.is_some_and(|last| last != self.view.own);
         let has_token_moved = self.replica.pass_token(now_ms, &self.view, is_removed);
-        let awaits_token = self.role(now_ms) == Role::Successor
-            && queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce);
+        let awaits_token = self.role(now_ms) == Role::Successor && has_at_most_once_group(queue);
         let keeper = self.replica.summary().keeper.holder().filter(|_| awaits_token && now_ms >= self.warn_at_ms);
         let silent_keeper = keeper.filter(|node| self.view.get(*node).is_none());
         if silent_keeper.is_some() {
@@ -139,4 +138,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let shared = self.replica.messages().filter(|(at, dot)| *at < self.sent_below || dot.actor != self.actor());
         shared.filter(|_| !self.is_keeper()).map(|(at, _)| Position(at))
     }
+}
+
+pub(super) fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
+    queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
 }

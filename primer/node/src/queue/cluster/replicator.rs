@@ -38,6 +38,10 @@ pub(crate) struct Replicator {
     pub(super) is_on: AtomicBool,
     /// True while older messages of any queue are being copied.
     pub(super) is_behind: AtomicBool,
+    /// True from a message with too few copies, until the nodes in the view have caught up.
+    are_queues_short: AtomicBool,
+    /// The same for the messages that the face keeps, such as those of sessions.
+    pub(super) is_face_short: AtomicBool,
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,
     pub(super) counters: Mutex<QueueCopies>,
@@ -79,6 +83,17 @@ impl Replicator {
     /// Counts messages that were acknowledged with too few copies.
     pub(crate) fn count_short(&self, messages: u64) {
         self.counters.lock().short += messages;
+        self.are_queues_short.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that other nodes are in the view, and that they have all older messages of the queues.
+    pub(super) fn handle_queues_in_step(&self) {
+        self.are_queues_short.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns true while messages with too few copies wait for a node to return, or to catch up.
+    pub(crate) fn is_short(&self) -> bool {
+        self.are_queues_short.load(Ordering::Relaxed) || self.is_face_short.load(Ordering::Relaxed)
     }
 
     pub(super) fn count_merged(&self, queue: &Arc<str>) {

@@ -66,6 +66,12 @@ impl Backend<'_> {
         !self.node.inner.replicator.is_behind.load(Ordering::Relaxed)
     }
 
+    /// Tells whether messages that the face keeps have too few copies. They may be the results of a
+    /// [transaction](crate::Transaction), whose sources the other nodes then keep.
+    pub fn set_face_short(self, is_short: bool) {
+        self.node.inner.replicator.is_face_short.store(is_short, Ordering::Relaxed);
+    }
+
     /// Asks the other nodes, and returns the queues with messages that no staying node has. At a draining node, also
     /// returns the queues that the node has not handed over yet. Local queues are left out.
     pub async fn queues_at_risk(self) -> Vec<Arc<str>> {

@@ -114,7 +114,7 @@ impl Task {
         }
         for (queue, position) in moved {
             let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
-            queue.with(inner, |state, _| state.replicated.iter_mut().for_each(|one| one.end_move(position)));
+            queue.with(inner, |state, _| state.end_move(inner, position));
         }
         let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
         self.clear_refused(inner);
@@ -128,6 +128,9 @@ impl Task {
             inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
         }
         inner.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
+        if !self.schedule.is_behind() && self.view.others().next().is_some() {
+            inner.replicator.handle_queues_in_step();
+        }
         responders.into_iter().for_each(|responder| responder.send(&()));
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
@@ -203,6 +206,7 @@ impl Task {
         let holds = state.holds(inner);
         queue.turn(inner, state, now_ms, &mut wakers);
         let known = state.replicated.as_mut().map(|replicated| {
+            replicated.replica.release_ends(now_ms, inner.replicator.is_short());
             replicated.share_figures(&state.machine);
             (Arc::clone(replicated.view()), replicated.actor())
         });
@@ -227,7 +231,8 @@ impl Task {
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = has_more;
             let is_waiting = is_waiting || !replicated.replica.is_idle();
-            let leftover = Leftover { has_more, is_waiting, is_behind: replicated.replica.is_behind() };
+            let is_behind = replicated.replica.is_behind() || replicated.replica.owes_copies();
+            let leftover = Leftover { has_more, is_waiting, is_behind };
             self.schedule.end_turn(queue.key.0, leftover);
         }
         drop(guard);
