@@ -198,9 +198,9 @@ pub const WINDOW_BYTES_MAX: usize = 1 << 20;
 /// Time for which publishers wait for a node that lacks older messages of a queue, in milliseconds.
 pub const BACKLOG_PATIENCE_MS: u64 = 1_000;
 
-/// Longest time for which a home withholds the ends of messages from nodes that answer, in milliseconds. These nodes
+/// Longest time for which a home hides the ends of messages from nodes that answer, in milliseconds. These nodes
 /// keep the messages meanwhile, and a full one never takes the results.
-pub const ENDS_WITHHELD_MS_MAX: u64 = 60_000;
+pub const ENDS_HIDDEN_MS_MAX: u64 = 60_000;
 
 /// Time after which a replica of a queue asks again for messages that it has refused or lost, in milliseconds.
 pub const REFUSAL_MS: u64 = 1_000;

@@ -323,7 +323,7 @@ impl Transaction {
             let _ = confirmation.wait().await;
         }
         if node.inner.replicator.is_short() {
-            acked.iter().for_each(Delivery::withhold_end);
+            acked.iter().for_each(Delivery::hide_end);
         }
         let entries: BTreeMap<_, _> =
             self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();

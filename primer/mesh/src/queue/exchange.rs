@@ -179,7 +179,7 @@ impl<W> QueueReplica<W> {
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
         let Summary { home, keeper, deleted_ms, .. } = self.summary;
         let summary = if tells_all { self.summary.clone() } else { Summary { home, keeper, deleted_ms, ..untold } };
-        let summary = self.without_withheld_ends(summary);
+        let summary = self.without_hidden_ends(summary);
         let round = self.rounds.get(&to)?;
         Some(Update {
             receiver: round.actor,

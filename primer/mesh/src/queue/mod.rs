@@ -7,6 +7,7 @@
 
 mod doubt;
 mod exchange;
+mod hidden_ends;
 mod home;
 mod outline;
 mod placement;
@@ -17,16 +18,15 @@ pub mod schedule;
 mod summary;
 mod waits;
 pub mod wire;
-mod withheld_ends;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::{
     doubt::{Doubt, Situation},
+    hidden_ends::HiddenEnds,
     placement::Placement,
     round::{Mark, Round},
     wire::{Figures, Outline},
-    withheld_ends::WithheldEnds,
 };
 use crate::{
     id::NodeId,
@@ -87,7 +87,7 @@ pub struct QueueReplica<W> {
     /// replica clears the field.
     intact_node: Option<NodeId>,
     doubt: Doubt,
-    withheld_ends: WithheldEnds,
+    hidden_ends: HiddenEnds,
     last_wait: u64,
     /// Last wait that has ended with too few copies.
     last_short: Mark,
@@ -119,7 +119,7 @@ impl<W> QueueReplica<W> {
             resigned_ms: None,
             intact_node: None,
             doubt: Doubt::default(),
-            withheld_ends: WithheldEnds::default(),
+            hidden_ends: HiddenEnds::default(),
             last_wait: 0,
             last_short: Mark::default(),
             publishers: VecDeque::new(),
@@ -336,7 +336,7 @@ impl<W> QueueReplica<W> {
             && self.is_stored
             && self.absent.is_none()
             && !self.is_resigning()
-            && !self.withholds_ends()
+            && !self.hides_ends()
             && self.publishers.is_empty()
             && self.barriers.is_empty()
     }

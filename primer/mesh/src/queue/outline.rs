@@ -61,7 +61,7 @@ impl<W> QueueReplica<W> {
 
     fn needs_outline(&self, node: NodeId) -> bool {
         let is_lagging = || self.rounds.get(&node).is_some_and(|round| round.has_backlog() || round.is_refused);
-        self.is_home() && (!self.is_holder(node) || is_lagging())
+        self.is_home() && (!self.is_holder(node) || is_lagging() || self.hides_ends())
     }
 
     pub(super) fn is_home(&self) -> bool {

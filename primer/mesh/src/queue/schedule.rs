@@ -23,7 +23,7 @@ pub struct Leftover {
     pub has_more: bool,
     /// True if the queue waits for something that comes with time.
     pub is_waiting: bool,
-    /// True if older messages of the queue are being copied.
+    /// True if older messages of the queue are being copied, or acknowledged ones.
     pub is_behind: bool,
 }
 

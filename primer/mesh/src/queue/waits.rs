@@ -14,7 +14,7 @@ impl<W> QueueReplica<W> {
         self.publishers.push_back((Mark { wait: self.last_wait, position: self.end }, waiter));
     }
 
-    /// Waits until all nodes of the view have the present summary.
+    /// Waits until all nodes of the view have the present summary, without its hidden ends.
     pub fn await_summary(&mut self, waiter: W) {
         self.last_wait += 1;
         self.barriers.push_back((Mark { wait: self.last_wait, position: 0 }, waiter));

@@ -479,10 +479,10 @@ impl Delivery {
     }
 
     /// Lets other nodes keep the message after its acknowledgement, until its results have their copies.
-    pub(crate) fn withhold_end(&self) {
-        // Only the node that has dealt the message can do so.
-        if self.lease.dealer.is_none() {
-            self.lease.place.shared_queue.state.lock().withhold_end(self.lease.position.0);
+    pub(crate) fn hide_end(&self) {
+        let is_dealt_here = self.lease.dealer.is_none();
+        if is_dealt_here && let Some(replicated) = &mut self.lease.place.shared_queue.state.lock().replicated {
+            replicated.hide_end(self.lease.position.0);
         }
     }
 

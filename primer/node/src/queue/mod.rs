@@ -286,7 +286,13 @@ impl Queue {
     }
 
     fn purge_here(&self) -> usize {
-        self.shared_queue.with(&self.node.inner, |state, _| state.machine.purge())
+        self.shared_queue.with(&self.node.inner, |state, _| {
+            // The ends of purged messages must not be among the hidden ones, or the next home would deliver them.
+            if let Some(replicated) = &mut state.replicated {
+                replicated.replica.reveal_ends();
+            }
+            state.machine.purge()
+        })
     }
 
     /// Returns true once the queue has been defined or has received a message.
@@ -302,7 +308,7 @@ impl Queue {
     }
 
     /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
-    /// queue; `None` without a cluster.
+    /// queue; `None` without a cluster. Left out are messages whose results still lack copies.
     #[must_use]
     pub fn known_everywhere(&self) -> Option<Arc<Confirmation>> {
         let inner = &self.node.inner;

@@ -1,6 +1,6 @@
 //! Transactions that turn the messages of a queue into new ones, as a rule does, while copies are short.
 
-use primer::{Definition, Message, cluster::FEATURE_LEVEL};
+use primer::{Definition, Message, Node, cluster::FEATURE_LEVEL};
 
 use super::placement::{JOBS, cluster_with, drain, holders_and_others, push};
 use crate::{
@@ -10,6 +10,9 @@ use crate::{
 
 const RESULTS: &str = "results";
 const JOB_COUNT: u32 = 20;
+
+/// Bytes in each step with which the backlog takes about half a minute.
+const THIN_BYTES: usize = 5 * SLOW_BYTES;
 
 /// Ways to keep the messages of the topic [`RESULTS`].
 const KEEPERS: [fn(&mut World); 2] = [bind_queue, subscribe_absent_client];
@@ -27,54 +30,99 @@ fn result_of(bytes: usize) -> Message {
     Message::new(vec![0; bytes]).topic(RESULTS).qos(1)
 }
 
-/// Lets the home of two nodes finish all jobs while the other one is off. Their results then wait behind a backlog on a
-/// slow link, and the home dies after so many steps. Returns the jobs that the other node then delivers.
-fn jobs_after_the_death_of_the_home(keep_results: fn(&mut World), bandwidth: usize, steps: u64) -> Vec<u32> {
-    let world = &mut cluster_with(0, &[FEATURE_LEVEL; 2], Definition::default());
-    keep_results(world);
-    push(world, 0, 0..JOB_COUNT);
-    world.run(SECOND);
-    let [home, other] = holders_and_others(world).0.try_into().unwrap();
-    world.cut_power(other);
-    world.run(5 * SECOND);
-    let mut finished = world.spawn(home, async |node| {
-        for _ in 0..40 {
-            node.publish(result_of(50_000)).await.unwrap();
-        }
-        let mut consumer = node.queue(JOBS).unwrap().consume(JOB_COUNT).unwrap();
-        let mut transaction = node.transaction();
-        for _ in 0..JOB_COUNT {
-            transaction.publish(result_of(10)).unwrap();
-            transaction.ack(consumer.next().await.unwrap());
-        }
-        transaction.commit().await.unwrap();
-    });
-    world.until("the jobs are finished", |_| finished.try_recv().ok());
-    world.network.lock().links.bandwidth = Some(bandwidth);
-    world.boot(other);
-    world.run(steps);
-    world.cut_power(home);
-    drain(world, other)
+/// Two nodes, of which the home has finished all jobs while the other one was off. That node is back, and the results
+/// wait behind a backlog of 2 MB.
+struct Outage {
+    world: World,
+    home: usize,
+    other: usize,
+}
+
+impl Outage {
+    fn new(keep_results: fn(&mut World), bandwidth: usize) -> Self {
+        let mut world = cluster_with(0, &[FEATURE_LEVEL; 2], Definition { messages_max: 100, ..Definition::default() });
+        keep_results(&mut world);
+        push(&mut world, 0, 0..JOB_COUNT);
+        world.run(SECOND);
+        let [home, other] = holders_and_others(&world).0.try_into().unwrap();
+        let mut outage = Self { world, home, other };
+        outage.world.cut_power(other);
+        outage.world.run(5 * SECOND);
+        outage.at_home(async |node| {
+            for _ in 0..40 {
+                node.publish(result_of(50_000)).await.unwrap();
+            }
+        });
+        outage.finish_jobs();
+        outage.world.network.lock().links.bandwidth = Some(bandwidth);
+        outage.world.boot(other);
+        outage.world.run(3 * SECOND);
+        outage
+    }
+
+    fn at_home<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Node) -> F) {
+        let mut ended = self.world.spawn(self.home, task);
+        self.world.until("the task has ended", |_| ended.try_recv().ok());
+    }
+
+    fn finish_jobs(&mut self) {
+        self.at_home(async |node| {
+            let mut consumer = node.queue(JOBS).unwrap().consume(JOB_COUNT).unwrap();
+            let mut transaction = node.transaction();
+            for _ in 0..JOB_COUNT {
+                transaction.publish(result_of(10)).unwrap();
+                transaction.ack(consumer.next().await.unwrap());
+            }
+            transaction.commit().await.unwrap();
+        });
+    }
+
+    /// Cuts the power of the home after so many seconds. Returns the number of jobs that the other node delivers.
+    fn jobs_after_death(mut self, seconds: u64) -> u32 {
+        self.world.run(seconds * SECOND);
+        self.world.cut_power(self.home);
+        drain(&mut self.world, self.other).len().try_into().unwrap()
+    }
 }
 
 /// Regression: the other node deleted the jobs before it had their results, and the home's death lost both.
 #[test]
 fn a_node_keeps_finished_jobs_while_it_lacks_their_results() {
     for keeper in KEEPERS {
-        assert_eq!(jobs_after_the_death_of_the_home(keeper, 5 * SLOW_BYTES, 3 * SECOND), Vec::from_iter(0..JOB_COUNT));
+        assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(0), JOB_COUNT);
     }
 }
 
 #[test]
 fn a_node_lets_finished_jobs_go_once_it_has_their_results() {
     for keeper in KEEPERS {
-        assert_eq!(jobs_after_the_death_of_the_home(keeper, 5 * SLOW_BYTES, 45 * SECOND), [0; 0]);
+        assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(40), 0);
     }
 }
 
 /// The backlog takes longer than 100 seconds.
 #[test]
 fn a_node_keeps_finished_jobs_for_a_minute_at_most() {
-    assert_eq!(jobs_after_the_death_of_the_home(bind_queue, SLOW_BYTES, 50 * SECOND).len(), JOB_COUNT as usize);
-    assert_eq!(jobs_after_the_death_of_the_home(bind_queue, SLOW_BYTES, 75 * SECOND), [0; 0]);
+    assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(50), JOB_COUNT);
+    assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(70), 0);
+}
+
+#[test]
+fn finished_jobs_do_not_fill_the_queue_at_the_other_node() {
+    let mut outage = Outage::new(bind_queue, THIN_BYTES);
+    for round in 1..=5 {
+        push(&mut outage.world, outage.other, round * JOB_COUNT..(round + 1) * JOB_COUNT);
+        outage.finish_jobs();
+    }
+}
+
+#[test]
+fn a_purge_also_holds_for_hidden_jobs() {
+    let mut outage = Outage::new(bind_queue, THIN_BYTES);
+    outage.at_home(async |node| {
+        let jobs = node.queue(JOBS).unwrap();
+        jobs.purge().await.unwrap();
+        jobs.known_everywhere().unwrap().wait().await.unwrap();
+    });
+    assert_eq!(outage.jobs_after_death(0), 0);
 }

@@ -128,7 +128,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             room = room.saturating_sub(bytes);
             Lookup::Sent(bytes)
         });
-        if part.update.is_some() {
+        // A node that knows the identifier of a finished message ends each copy that it gets.
+        if part.update.is_some() && !self.replica.hides_ends() {
             part.finished_ids = std::mem::take(&mut peer.finished_ids);
         }
         if !stream.is_loading && waiting.and_then(|position| stream.loaded(position)).is_none() {

@@ -1,6 +1,6 @@
 //! Events of the queue go to the replica, and the merges of the replica go to the queue.
 
-use primer_core::queue::{Event, Fate, GroupId, GroupOptions, Left, Position, Queue, Role};
+use primer_core::queue::{Event, Fate, GroupId, GroupOptions, Left, Overflow, Position, Queue, Role};
 
 use super::{Replicable, ReplicatedQueue, roles::has_at_most_once_group};
 use crate::{
@@ -118,13 +118,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.moving.extend(self.replica.remove(position).map(|dot| ((position, None), dot)));
     }
 
-    /// Ends a message at all nodes, because its new queue has the copies, or has stopped waiting for them (`is_short`).
-    pub fn end_move(&mut self, queue: &Queue<C>, position: u64, is_short: bool) {
+    /// Ends a message at all nodes, because the wait for the copies in its new queue is over. The end is hidden if the
+    /// node `is_short` of copies.
+    pub fn end_move(&mut self, position: u64, is_short: bool) {
         let moved: Vec<_> = self.moving.extract_if((position, None)..(position + 1, None), |_, _| true).collect();
         for ((_, group), dot) in moved {
             self.replica.finish(dot, group.as_deref());
             if is_short {
-                self.withhold_end(queue, dot);
+                self.hide_end_of(position, dot);
             }
         }
         if self.replica.dot_at(position).is_none() {
@@ -132,11 +133,29 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Lets other nodes keep a message that is done here, until its results have their copies.
-    pub fn withhold_end(&mut self, queue: &Queue<C>, dot: Dot) {
+    /// Lets other nodes keep a message that is about to be acknowledged, until its results have their copies.
+    pub fn hide_end(&mut self, position: u64) {
+        if let Some(dot) = self.replica.dot_at(position) {
+            self.hide_end_of(position, dot);
+        }
+    }
+
+    /// Reveals the hidden ends when their time is over. The host calls this before it sends updates. `is_short` is true
+    /// while the node is short of copies for any message.
+    pub fn review_hidden_ends(&mut self, now_ms: u64, queue: &Queue<C>, is_short: bool) {
         // The next home has to know all that an at-most-once group has had.
-        if !has_at_most_once_group(queue) {
-            self.replica.withhold_end(dot);
+        let are_needed = is_short && !has_at_most_once_group(queue);
+        // Other nodes count these messages against the watermark, and would refuse their publishers.
+        let terms = queue.terms();
+        let messages_max = if terms.overflow == Overflow::Reject { terms.messages_max / 4 } else { usize::MAX };
+        self.replica.review_hidden_ends(now_ms, are_needed, messages_max);
+    }
+
+    /// Hides the end of a message and of its duplicates, which other nodes may hold in its place.
+    fn hide_end_of(&mut self, position: u64, dot: Dot) {
+        self.replica.hide_end(dot);
+        for duplicate in self.duplicates.get(&position).into_iter().flatten() {
+            self.replica.hide_end(*duplicate);
         }
     }
 

@@ -137,15 +137,7 @@ impl QueueState {
     /// Ends a moved message at all nodes.
     pub(crate) fn end_move(&mut self, inner: &Inner, position: u64) {
         if let Some(replicated) = &mut self.replicated {
-            replicated.end_move(&self.machine, position, inner.replicator.is_short());
-        }
-    }
-
-    /// Lets other nodes keep a message whose results have too few copies, although it is about to be acknowledged.
-    pub(crate) fn withhold_end(&mut self, position: u64) {
-        let Some(replicated) = &mut self.replicated else { return };
-        if let Some(dot) = replicated.replica.dot_at(position) {
-            replicated.withhold_end(&self.machine, dot);
+            replicated.end_move(position, inner.replicator.is_short());
         }
     }
 

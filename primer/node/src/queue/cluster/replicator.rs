@@ -40,7 +40,7 @@ pub(crate) struct Replicator {
     pub(super) is_behind: AtomicBool,
     /// True from a message with too few copies, until the nodes in the view have caught up.
     are_queues_short: AtomicBool,
-    /// The same for the messages that the face keeps, such as those of sessions.
+    /// True while messages that the face keeps, such as those of sessions, wait for their copies.
     pub(super) is_face_short: AtomicBool,
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,

@@ -206,7 +206,7 @@ impl Task {
         let holds = state.holds(inner);
         queue.turn(inner, state, now_ms, &mut wakers);
         let known = state.replicated.as_mut().map(|replicated| {
-            replicated.replica.release_ends(now_ms, inner.replicator.is_short());
+            replicated.review_hidden_ends(now_ms, &state.machine, inner.replicator.is_short());
             replicated.share_figures(&state.machine);
             (Arc::clone(replicated.view()), replicated.actor())
         });
