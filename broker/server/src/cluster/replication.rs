@@ -137,9 +137,11 @@ impl Replication {
         self.in_step_view.load(Ordering::Acquire) == self.view_number()
     }
 
-    /// Returns true if other nodes answer, and no copies wait for them.
-    pub(super) fn have_others_caught_up(&self) -> bool {
-        self.is_in_step() && self.view().others().next().is_some()
+    /// Returns true if missing copies can still be made: by brokers that catch up, or else by one that returns.
+    pub(super) fn expects_copies(&self) -> bool {
+        let membership = self.membership();
+        let is_alone = membership.sessions().others().next().is_none();
+        if is_alone { membership.lacks_brokers() } else { !self.is_in_step() }
     }
 
     /// Returns true if the local node hands its sessions to other nodes.

@@ -59,7 +59,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
         replication.set_in_step(view, is_in_step);
-        if replication.have_others_caught_up() {
+        if !replication.expects_copies() {
             hub.plane.node.backend().set_face_short(false);
         }
         if awaiting > 0 && has_all_copies(&hub) {
@@ -136,7 +136,7 @@ impl Hub {
     /// Counts messages of sessions that have too few copies.
     pub(crate) fn count_short(&self, messages: u64) {
         self.counters.short.add(messages);
-        if messages > 0 && !self.replication.have_others_caught_up() {
+        if messages > 0 && self.replication.expects_copies() {
             self.plane.node.backend().set_face_short(true);
         }
     }
