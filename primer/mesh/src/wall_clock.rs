@@ -60,4 +60,10 @@ impl WallTime {
         let (Self::Agreed(unix_ms) | Self::InDoubt(unix_ms)) = self;
         unix_ms
     }
+
+    /// Returns true if the members agree that `span_ms` has passed since the time of day `since_unix_ms`.
+    #[must_use]
+    pub const fn has_passed(self, since_unix_ms: u64, span_ms: u64) -> bool {
+        matches!(self, Self::Agreed(unix_ms) if unix_ms.saturating_sub(since_unix_ms) >= span_ms)
+    }
 }

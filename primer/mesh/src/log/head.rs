@@ -1,16 +1,17 @@
 //! Work of the head: gives offsets to records, stores retries once, and commits the batches that all replicas have.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
 use super::{
     entries::{APPENDER, GROUP, PRODUCER, TRIM},
     limits::{
-        APPENDER_KEPT_MS, APPENDERS_MAX, GROUPS_MAX, PRODUCER_KEPT_MS, PRODUCERS_MAX, RESEND_MS, STALL_MS, SWEEP_MS,
-        TAIL_BATCHES_MAX,
+        APPENDER_KEPT_MS, APPENDERS_MAX, APPENDERS_MIN, GROUPS_MAX, PRODUCER_KEPT_MS, PRODUCERS_MAX, RESEND_MS,
+        STALL_MS, SWEEP_MS, TAIL_BATCHES_MAX,
     },
     replica::Replica,
     wire::{Append, Batch, Bytes, Duplicate, Entry, Life, Mark, Message, Part, Put, Receipt},
 };
+use crate::wall_clock::WallTime;
 
 /// Knowledge of a head about the other replicas.
 #[derive(Debug, Default)]
@@ -72,9 +73,9 @@ impl Replica {
     ///
     /// # Errors
     /// Fails with [`Rejection::NotNow`].
-    pub fn append(&mut self, unix_ms: u64, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
+    pub fn append(&mut self, time: WallTime, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
         self.check_head()?;
-        let unix_ms = unix_ms.max(self.end().unix_ms).max(1);
+        let unix_ms = time.unix_ms().max(self.end().unix_ms).max(1);
         let appender = appender_key(request.appender);
         let last = self.receipt(&appender).unwrap_or_default();
         let number = request.number.saturating_add(request.records.len() as u64);
@@ -89,9 +90,9 @@ impl Replica {
             if !one.producer.is_empty() {
                 let key = format!("{PRODUCER}{}", one.producer);
                 let last = producers.get(&key).cloned().or_else(|| self.receipt(&key));
-                match last.filter(|last| {
-                    one.sequence <= last.number && unix_ms.saturating_sub(last.unix_ms) < PRODUCER_KEPT_MS
-                }) {
+                match last
+                    .filter(|last| one.sequence <= last.number && !time.has_passed(last.unix_ms, PRODUCER_KEPT_MS))
+                {
                     // The record was acknowledged, and its producer has gone on at another node.
                     Some(last) if request.is_late && one.sequence < last.number => {}
                     Some(last) => {
@@ -107,7 +108,7 @@ impl Replica {
             }
             records.push(one.record.clone());
         }
-        let mut entries = self.forgotten(unix_ms, entry_bytes_max);
+        let mut entries = self.forgotten(time, entry_bytes_max);
         entries.extend(producers.iter().map(|(key, receipt)| Entry::of(key, receipt)));
         entries.extend((request.appender != 0).then(|| Entry::of(appender, &receipt)));
         self.push(Batch { end: self.end().after(unix_ms, &records, &entries), records, entries });
@@ -177,33 +178,28 @@ impl Replica {
     }
 
     /// Returns the removals of producers and appenders that are too old or too many.
-    fn forgotten(&self, unix_ms: u64, bytes_max: usize) -> Vec<Entry> {
+    fn forgotten(&self, time: WallTime, bytes_max: usize) -> Vec<Entry> {
         let (count, bytes) = self.entries.size();
         if count <= PRODUCERS_MAX + 2 * APPENDERS_MAX
             && bytes <= bytes_max
-            && unix_ms / SWEEP_MS == self.end().unix_ms / SWEEP_MS
+            && time.unix_ms() / SWEEP_MS <= self.end().unix_ms / SWEEP_MS
         {
             return Vec::new();
         }
-        let by_age = |prefix| {
-            let mut all: Vec<_> = self
-                .entries
-                .with_prefix::<Receipt>(prefix)
-                .map(|(name, last)| (last.unix_ms, format!("{prefix}{name}")))
-                .collect();
-            all.sort_unstable_by(|a, b| b.cmp(a));
-            in_turns_of_users(all)
+        let newest_first = |prefix| {
+            let mut all: Vec<_> = self.entries.with_prefix::<Receipt>(prefix).collect();
+            // By offset, because all receipts have the same time for a while after a clock was ahead.
+            all.sort_by_key(|(_, last)| Reverse(last.offset));
+            in_turns_of_users(all.into_iter().map(|(name, last)| (last.unix_ms, format!("{prefix}{name}"))).collect())
         };
         let producers_max = if bytes > bytes_max { count * 9 / 10 / bytes.div_ceil(bytes_max.max(1)) } else { count };
         let mut keys = Vec::new();
-        for (prefix, kept_ms, count_max) in [
-            (PRODUCER, PRODUCER_KEPT_MS, producers_max.min(PRODUCERS_MAX)),
-            (APPENDER, APPENDER_KEPT_MS, APPENDERS_MAX),
+        for (prefix, kept_ms, count_min, count_max) in [
+            (PRODUCER, PRODUCER_KEPT_MS, 0, producers_max.min(PRODUCERS_MAX)),
+            (APPENDER, APPENDER_KEPT_MS, APPENDERS_MIN, APPENDERS_MAX),
         ] {
-            let old = by_age(prefix)
-                .into_iter()
-                .enumerate()
-                .filter(|(place, (at_ms, _))| *place >= count_max || unix_ms.saturating_sub(*at_ms) >= kept_ms);
+            let candidates = newest_first(prefix).into_iter().enumerate().skip(count_min);
+            let old = candidates.filter(|(place, (at_ms, _))| *place >= count_max || time.has_passed(*at_ms, kept_ms));
             keys.extend(old.map(|(_, (_, key))| key).filter(|key| self.latest(key) == self.entries.get(key)));
         }
         keys.into_iter().map(|key| Entry { key, value: Bytes::new() }).collect()
@@ -265,4 +261,54 @@ fn in_turns_of_users(producers: Vec<(u64, String)>) -> Vec<(u64, String)> {
     }
     with_turns.sort_by_key(|(turn, _)| *turn);
     with_turns.into_iter().map(|(_, producer)| producer).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{
+        replica::StoredReplica,
+        wire::{Layout, Submission},
+    };
+
+    const TODAY: WallTime = WallTime::Agreed(1_790_000_000_000);
+    const NEXT_YEAR_MS: u64 = 1_822_000_000_000;
+
+    fn lone_head() -> Replica {
+        let mut head = Replica::new(1, StoredReplica::default());
+        head.adopt(0, &Layout { epoch: 1, chain: vec![1], ..Layout::default() });
+        head
+    }
+
+    /// Commits the first request of an appender, with the first record of a producer. Returns true if the log grows.
+    fn takes(head: &mut Replica, time: WallTime, appender: u64, producer: &str) -> bool {
+        let before = head.end().offset;
+        let record = Submission { producer: producer.to_owned(), sequence: 1, ..Submission::default() };
+        head.append(time, &Append { appender, records: vec![record], ..Append::default() }, usize::MAX).unwrap();
+        head.commit(u64::MAX);
+        head.end().offset > before
+    }
+
+    /// Regression: the head started with a wrong date, forgot the producer, and stored its retry.
+    #[test]
+    fn only_an_agreed_time_ends_the_memory_of_a_producer() {
+        let head = &mut lone_head();
+        assert!(takes(head, TODAY, 1, "pump"));
+        assert!(!takes(head, WallTime::InDoubt(NEXT_YEAR_MS), 2, "pump"));
+        assert!(!takes(head, TODAY, 3, "pump"), "the wrong date stays in the log, and must not count later");
+        assert!(takes(head, WallTime::Agreed(NEXT_YEAR_MS), 4, "pump"));
+    }
+
+    /// Regression: after a long time without power, an outbox repeated a request that the head had taken before.
+    #[test]
+    fn the_latest_appenders_are_remembered_at_any_age() {
+        let head = &mut lone_head();
+        let next_year = WallTime::Agreed(NEXT_YEAR_MS);
+        for appender in 1..=100 {
+            assert!(takes(head, TODAY, appender, ""));
+        }
+        assert!(takes(head, next_year, 101, ""));
+        assert!(!takes(head, next_year, 100, ""));
+        assert!(takes(head, next_year, 15, ""), "the appenders of earlier starts are forgotten");
+    }
 }

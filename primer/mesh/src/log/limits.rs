@@ -15,7 +15,11 @@ pub const PRODUCER_KEPT_MS: u64 = 24 * 3600 * 1000;
 /// Maximum number of appenders whose last number a log keeps. Each start of a node makes two at most.
 pub const APPENDERS_MAX: usize = 500;
 
-/// Time for which a log keeps the last number of an appender. An outbox may repeat a request this late.
+/// Number of the latest appenders that a log keeps at any age. A site may have been off for months, or all its clocks
+/// may be wrong, when an outbox repeats its last request.
+pub(super) const APPENDERS_MIN: usize = 32;
+
+/// Time for which a log keeps the last number of any other appender. An outbox may repeat a request this late.
 pub const APPENDER_KEPT_MS: u64 = 30 * PRODUCER_KEPT_MS;
 
 /// Maximum number of batches that are not committed.

@@ -336,7 +336,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::wire::Append;
+    use crate::{log::wire::Append, wall_clock::WallTime};
 
     /// The head came back on an old disk, and took a record before it heard of that. Its new life then refused each
     /// hand-over, because its tail differed. Later the hand-over of the real batch passed for the record's commit.
@@ -344,7 +344,7 @@ mod tests {
     fn a_new_life_drops_the_tail_of_an_old_disk() {
         let mut replica = Replica::new(1, StoredReplica::default());
         replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
-        let admitted = replica.append(9, &Append::default(), usize::MAX).unwrap();
+        let admitted = replica.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
         replica.begin_life(3);
         let committed = Mark::default().after(5, &["real".into()], &[]);
         replica.handle(2, Part { epoch: 1, is_seal: true, committed, ..Part::default() });

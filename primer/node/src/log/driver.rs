@@ -308,7 +308,7 @@ impl Driver {
                 Err(Rejection::Conflict)
             }
             (Some(replica), Some(append), _) if has_room && fits => {
-                replica.append(self.logs.clock.wall_time().unix_ms(), append, entry_bytes_max)
+                replica.append(self.logs.clock.wall_time(), append, entry_bytes_max)
             }
             (Some(replica), _, Some(put)) => replica.put(put),
             _ => Err(Rejection::NotNow),

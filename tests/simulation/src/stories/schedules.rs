@@ -301,3 +301,10 @@ fn a_message_outlives_its_rule_until_the_result_has_its_copies() {
 fn a_message_outlives_its_rule_while_one_link_is_stuck() {
     replay_seed(240_510);
 }
+
+/// The head started with a clock that was a month ahead, and forgot all appenders for their age. An outbox then
+/// repeated a request that the log had taken.
+#[test]
+fn a_head_with_a_wrong_date_takes_no_request_twice() {
+    replay_seed(243_251);
+}

@@ -7,6 +7,7 @@ use primer_mesh::log::{
     Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
     wire::{Append, Batch, Bytes, ClosedRange, Directory, Layout, Life, Packet, Rank, Standing, Submission, Voter},
 };
+use primer_mesh::wall_clock::WallTime;
 
 use super::Mutant;
 use crate::{random::Random, seeds::ONLY};
@@ -234,7 +235,7 @@ impl World {
         let records =
             vec![Submission { record: record(client, number), producer: producer.to_owned(), sequence: number }];
         let admitted = machine.replica_mut(LOG).unwrap().append(
-            self.now_ms,
+            WallTime::Agreed(self.now_ms),
             &Append { appender: appender + 1, number, records, is_late: false },
             usize::MAX,
         );
