@@ -65,3 +65,6 @@ pub const ANNOUNCED_IDENTIFIERS_MAX: usize = 8;
 
 /// Maximum size in bytes of a Home Assistant announcement: a device with several hundred components.
 pub const ANNOUNCEMENT_BYTES_MAX: usize = 256 * 1024;
+
+/// Largest lead of a shadow's stamp over the cluster time that a burst of updates explains, in milliseconds.
+pub const SHADOW_STAMP_LEAD_MS_MAX: u64 = 60_000;

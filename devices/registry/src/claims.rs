@@ -47,7 +47,7 @@ impl Claims {
 
     /// Returns true if any claim has not ended.
     pub(crate) fn is_any_open(&self) -> bool {
-        let unix_ms = self.host.node().backend().clock().unix_ms();
+        let unix_ms = self.host.node().backend().clock().common_unix_ms();
         let is_open = |row: &[u8]| serde_json::from_slice(row).is_ok_and(|claim: Claim| unix_ms < claim.until_unix_ms);
         !self.table.scan(Bound::Unbounded, |_, row| !is_open(row))
     }
@@ -69,7 +69,7 @@ impl Claims {
             None if claim.is_manual => return Err(ClaimError::Failed("the claim needs a deviceName".to_owned())),
             None => claim.names.replace('*', &hexadecimal(&random().map_err(ClaimError::Failed)?[..8])),
         };
-        let unix_ms = self.host.node().backend().clock().unix_ms();
+        let unix_ms = self.host.node().backend().clock().common_unix_ms();
         let _turn = self.turn.lock();
         let known = registry.get(&name);
         let stage = claim.judge(unix_ms, key, registry.claimed(key), &name, known.as_ref())?;

@@ -102,8 +102,9 @@ impl Twins {
         let node = self.host.node();
         let _turn = self.turn.lock();
         let now = ShadowStamp {
-            unix_ms: node.backend().clock().unix_ms(),
+            cluster_ms: node.backend().clock().cluster_ms(),
             node: node.cluster().map_or(0, |one| one.node().0),
+            unix_ms: node.backend().clock().common_unix_ms(),
         };
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
         let key = id.check().map_or_else(|_| String::new(), |()| key(id));
@@ -161,7 +162,7 @@ impl Twins {
                 let present = Document::decode(row?).ok()?;
                 let merged =
                     Some(present.merge(&Document::decode(&before).ok()?)).filter(|merged| *merged != present)?;
-                delta = merged.delta_message(self.host.node().backend().clock().unix_ms());
+                delta = merged.delta_message(self.host.node().backend().clock().common_unix_ms());
                 Some(Some(merged.encode()))
             });
             if let Some(message) = delta.map(|delta| Message::new(delta).topic(id(&key).topic(DELTA_SUFFIX)).qos(1)) {
@@ -187,7 +188,7 @@ impl Twins {
                 return false;
             }
             let topic = id(key).topic(DELTA_SUFFIX);
-            let unix_ms = self.host.node().backend().clock().unix_ms();
+            let unix_ms = self.host.node().backend().clock().common_unix_ms();
             let document = topic::matches(filter, &topic).then(|| Document::decode(row).ok()).flatten();
             let delta = document.and_then(|document| document.delta_message(unix_ms));
             is_paused = *steps == 0 || delta.is_some_and(|delta| !take(message(&topic, &delta)));
@@ -213,7 +214,11 @@ impl Twins {
 
     /// Removes the deleted shadows whose versions need not continue any more.
     pub(crate) fn expire(&self) {
-        let unix_ms = self.host.node().backend().clock().unix_ms();
+        let clock = self.host.node().backend().clock();
+        if !clock.is_agreed() {
+            return; // a removal counts at all nodes
+        }
+        let unix_ms = clock.common_unix_ms();
         let is_over =
             |row: &[u8]| Document::decode(row).is_ok_and(|one| one.expires_unix_ms().is_some_and(|end| end <= unix_ms));
         let mut keys = Vec::new();

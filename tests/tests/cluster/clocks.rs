@@ -26,6 +26,7 @@ impl ClockedSites {
                 .env("FAKETIME_TIMESTAMP_FILE", &folder.write(&at.to_string(), time).to_string_lossy())
                 .env("FAKETIME_CACHE_DURATION", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+                .env("PRIMER_DEVICES__TWIN", "true")
         };
         let launches: Vec<Launch> = times.iter().enumerate().map(launch).collect();
         Some(Self { sites: Sites::start_each(&launches), folder })
@@ -82,6 +83,35 @@ fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
     for node in &sites.nodes {
         eventually("the later value is retained", || worker(node, "valve").recv().text() == "closed");
     }
+}
+
+/// The fields of a twin were stamped by the wall clock, so the node with the late clock lost each merge.
+#[test]
+fn the_later_change_of_a_twin_wins_at_a_node_whose_clock_is_an_hour_late() {
+    let Some(clocked) = ClockedSites::start(&["+0", "-1h"]) else { return };
+    clocked.await_skew(1, 0, Some("ahead"));
+    let sites = &clocked.sites;
+    let desire = |at: usize, state: &str| json(&sites.nodes[at], &["device", "twin", "pump", "--desired", state]);
+    sites.split(&[0, 1]);
+    desire(0, r#"{"valve":"open","speed":5}"#);
+    thread::sleep(Duration::from_secs(1)); // the distance from which the promise holds
+    desire(1, r#"{"valve":"closed"}"#);
+    sites.heal();
+    let merged = serde_json::json!({"valve": "closed", "speed": 5});
+    for node in &sites.nodes {
+        eventually("the later value stays", || json(node, &["device", "twin", "pump"])["state"]["desired"] == merged);
+    }
+}
+
+/// The end of a claim came from the wall clock of its node, and strangers could register for a month.
+#[test]
+fn a_claim_ends_by_the_time_of_most_nodes() {
+    let Some(clocked) = ClockedSites::start(&["+0", "+0", "+30d"]) else { return };
+    let until_ms = |at: usize| {
+        let claim = json(&clocked.sites.nodes[at], &["device", "claim", "create", "--names", "m-*", "--count", "1"]);
+        claim["until"].as_u64().expect("a time")
+    };
+    eventually("the wrong clock is outvoted", || until_ms(2).abs_diff(until_ms(0)) < 3_600_000);
 }
 
 /// Retention followed the wall clock of the head, which deleted all records at all nodes.

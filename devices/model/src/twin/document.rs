@@ -8,7 +8,7 @@ use super::{
     json::reply,
     tree::{Register, ShadowStamp, difference},
 };
-use crate::limits::{SHADOW_DELETED_MS, SHADOW_WRITERS_MAX};
+use crate::limits::{SHADOW_DELETED_MS, SHADOW_STAMP_LEAD_MS_MAX, SHADOW_WRITERS_MAX};
 
 /// A shadow, or the tombstone of a deleted shadow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Document {
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
         // A write is erased only by a higher stamp at its key or above, and that stamp stays in the tree. Erasing early
-        // or late therefore gives the same result. The wall clocks order writes that did not know of each other.
+        // or late therefore gives the same result. The cluster time orders concurrent writes.
         merged.root.join(&other.root);
         merged.root.settle();
         // Each node raises only its own counter, so the maximum counts each update once. Beyond `SHADOW_WRITERS_MAX`
@@ -108,9 +108,11 @@ impl Document {
 
     /// Returns a stamp above all stamps in the shadow, so a write takes effect even if the clock is behind.
     fn next_stamp(&self, now: ShadowStamp) -> ShadowStamp {
-        match self.root.assigned.max(self.root.opened) {
-            Some(last) if last >= now => ShadowStamp { unix_ms: last.unix_ms.saturating_add(1), node: now.node },
-            _ => now,
-        }
+        let Some(last) = self.root.assigned.max(self.root.opened) else { return now };
+        // An older version has stamped by the time of day, which can be years ahead of the cluster time. Such a shadow
+        // goes on that way. If its stamps only counted upwards, the side with more writes would win a merge.
+        let has_times_of_day = last.cluster_ms > now.cluster_ms.saturating_add(SHADOW_STAMP_LEAD_MS_MAX);
+        let time_ms = if has_times_of_day { now.unix_ms } else { now.cluster_ms };
+        ShadowStamp { cluster_ms: time_ms.max(last.cluster_ms.saturating_add(1)), ..now }
     }
 }

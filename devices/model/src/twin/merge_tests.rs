@@ -16,7 +16,7 @@ enum Step {
 fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, unix_ms: u64, node: u64) -> ShadowOutcome {
     let id = ShadowId { thing: "t", name: None };
     let payload = json!({ "state": state }).to_string();
-    apply(id, stored, operation, payload.as_bytes(), ShadowStamp { unix_ms, node }, 1 << 20)
+    apply(id, stored, operation, payload.as_bytes(), ShadowStamp { cluster_ms: unix_ms, node, unix_ms }, 1 << 20)
 }
 
 fn desire(stored: Option<&Document>, desired: &Value, unix_ms: u64, node: u64) -> Document {
@@ -125,4 +125,29 @@ fn tombstones_and_counters_are_bounded() {
     assert!(left.encode().len() < SHADOW_TOMBSTONE_BYTES_MAX + 1_000);
     let merged = left.merge(&right);
     assert_eq!((&right.merge(&left), &merged.merge(&merged)), (&merged, &merged));
+}
+
+fn with_valve(mut document: Document, valve: &str, now: ShadowStamp) -> Document {
+    document.update(json!({ "desired": { "valve": valve } }).as_object(), now);
+    Document::decode(&document.encode()).unwrap()
+}
+
+#[test]
+fn the_later_write_wins_in_an_old_shadow_whose_stamps_are_ahead_of_the_cluster_time() {
+    const TODAY_MS: u64 = 1_790_000_000_000;
+    let at = |cluster_ms, node| ShadowStamp { cluster_ms, node, unix_ms: TODAY_MS + cluster_ms };
+    let old = desire(None, &json!({}), TODAY_MS, 1);
+    let busy = with_valve(with_valve(old.clone(), "ajar", at(1_000, 1)), "open", at(2_000, 1));
+    let later = with_valve(old, "closed", at(5_000, 2));
+    assert_eq!(busy.merge(&later).state()["desired"]["valve"], "closed");
+}
+
+#[test]
+fn the_cluster_time_decides_a_merge_and_clients_see_the_time_of_day() {
+    let earlier = with_valve(Document::missing(), "open", ShadowStamp { cluster_ms: 1, node: 1, unix_ms: 9_000 });
+    let later = with_valve(Document::missing(), "closed", ShadowStamp { cluster_ms: 2, node: 2, unix_ms: 5_000 });
+    let merged = earlier.merge(&later);
+    let shown = merged.snapshot(&merged.state());
+    assert_eq!(shown["state"]["desired"]["valve"], "closed");
+    assert_eq!(shown["metadata"]["desired"]["valve"]["timestamp"], 5);
 }

@@ -8,7 +8,8 @@
 //! | message | fields |
 //! |---|---|
 //! | `ShadowRecord` | 1 stamps, ascending; 2 updates by node; 3 root register |
-//! | `NodeNumber` | 1 node (fixed64); 2 milliseconds since 1970, or number of updates |
+//! | `StampRecord` | 1 node (fixed64); 2 cluster time; 3 milliseconds since 1970, if they differ from field 2 |
+//! | `NodeNumber` | 1 node (fixed64); 2 number of updates |
 //! | `RegisterRecord` | 1 key; 2 `assigned`; 3 leaf as JSON; 4 `opened`; 5 children |
 //!
 //! A register refers to a stamp by the position in the list, counted from 1; 0 means no stamp. All leaves of an update
@@ -63,7 +64,7 @@ impl Document {
         collect_stamps(&self.root, &mut stamps);
         let stamps = Vec::from_iter(stamps);
         let record = ShadowRecord {
-            stamps: stamps.iter().map(|stamp| NodeNumber { node: stamp.node, number: stamp.unix_ms }).collect(),
+            stamps: stamps.iter().map(StampRecord::new).collect(),
             updates: self.updates.iter().map(|(&node, &number)| NodeNumber { node, number }).collect(),
             root: Some(RegisterRecord::new("", &self.root, &stamps)),
         };
@@ -74,11 +75,21 @@ impl Document {
 #[derive(Message)]
 struct ShadowRecord {
     #[prost(message, repeated, tag = "1")]
-    stamps: Vec<NodeNumber>,
+    stamps: Vec<StampRecord>,
     #[prost(message, repeated, tag = "2")]
     updates: Vec<NodeNumber>,
     #[prost(message, optional, tag = "3")]
     root: Option<RegisterRecord>,
+}
+
+#[derive(Message)]
+struct StampRecord {
+    #[prost(fixed64, tag = "1")]
+    node: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_ms: u64,
+    #[prost(uint64, optional, tag = "3")]
+    unix_ms: Option<u64>,
 }
 
 #[derive(Message)]
@@ -103,6 +114,16 @@ struct RegisterRecord {
     children: Vec<RegisterRecord>,
 }
 
+impl StampRecord {
+    fn new(&ShadowStamp { cluster_ms, node, unix_ms }: &ShadowStamp) -> Self {
+        Self { node, cluster_ms, unix_ms: (unix_ms != cluster_ms).then_some(unix_ms) }
+    }
+
+    fn to_stamp(&self) -> ShadowStamp {
+        ShadowStamp { cluster_ms: self.cluster_ms, node: self.node, unix_ms: self.unix_ms.unwrap_or(self.cluster_ms) }
+    }
+}
+
 impl RegisterRecord {
     fn new(key: &str, register: &Register, stamps: &[ShadowStamp]) -> Self {
         let position = |stamp: Option<ShadowStamp>| stamps.partition_point(|known| Some(*known) <= stamp) as u64;
@@ -115,11 +136,11 @@ impl RegisterRecord {
         }
     }
 
-    fn into_register(self, stamps: &[NodeNumber], levels_max: usize) -> Option<Register> {
+    fn into_register(self, stamps: &[StampRecord], levels_max: usize) -> Option<Register> {
         let stamp = |position: u64| {
             let Some(index) = position.checked_sub(1) else { return Some(None) };
             let stamp = stamps.get(usize::try_from(index).ok()?)?;
-            Some(Some(ShadowStamp { unix_ms: stamp.number, node: stamp.node }))
+            Some(Some(stamp.to_stamp()))
         };
         let leaf = match &self.leaf {
             Some(text) => Some(json::parse(serde_json::from_str(text).ok()?, levels_max).ok()?),

@@ -42,7 +42,8 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
     let claim = Claim {
         secret: SecretHash::of(secret.as_bytes()).0,
         count: fields.number_if_any("count", &(1..=u64::MAX))?.ok_or("`count` is missing: the number of devices")?,
-        until_unix_ms: service.host.node().backend().clock().unix_ms() + seconds(&mut fields, 7 * 86_400)? * 1_000,
+        until_unix_ms: service.host.node().backend().clock().common_unix_ms()
+            + seconds(&mut fields, 7 * 86_400)? * 1_000,
         groups: typed(&mut fields, "groups", "a list of texts")?.unwrap_or_default(),
         is_manual: match fields.text_if_any("approve")?.as_deref() {
             None | Some("auto") => false,

@@ -115,7 +115,7 @@ fn list_twins(service: &Service, mut fields: Fields) -> Result<Value, String> {
     let size = fields.number_if_any("max", &(0..=u32::MAX.into()))?.map(|size| size as usize);
     fields.finish()?;
     let names = twins(service)?.names(&thing);
-    let unix_ms = service.host.node().backend().clock().unix_ms();
+    let unix_ms = service.host.node().backend().clock().common_unix_ms();
     let named = names.iter().map(String::as_str).filter(|name| !name.is_empty());
     Ok(match list_named_shadows(named, after.as_deref(), size, unix_ms) {
         Ok(body) => twin_answer(None, &body),
