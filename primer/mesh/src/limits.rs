@@ -76,6 +76,10 @@ pub const ASLEEP_MS: u64 = 2_000;
 /// Time after such a pause in which the node connects again, and hears what others have taken over, in milliseconds.
 pub const WAKING_MS: u64 = 1_500;
 
+/// Limit to which [`WAKING_MS`] grows while other nodes are late, in milliseconds. New clients wait meanwhile, and
+/// many give up after 5 seconds.
+pub const WAKING_MS_MAX: u64 = 4_500;
+
 /// Time after the backlog of a returning node in which its news still counts as old, in milliseconds.
 pub const HEALING_MS: u64 = 2_000;
 

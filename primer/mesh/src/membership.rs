@@ -14,6 +14,7 @@ use crate::{
     id::NodeId,
     limits::{
         ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, SLOW_MS, WAKING_MS,
+        WAKING_MS_MAX,
     },
     log::member::LogMember,
     replica::{Candidate, View},
@@ -86,6 +87,8 @@ pub struct Membership {
     /// Time since which the local node has been running without a pause.
     awake_since_ms: u64,
     waking_until_ms: u64,
+    /// Number of living brokers at the last turn before a pause. Any of them may have taken over during the pause.
+    brokers_before_pause: usize,
     healing_until_ms: u64,
     /// Last return of a node.
     returned_ms: u64,
@@ -119,6 +122,8 @@ impl Membership {
             self.waking_until_ms = now_ms + WAKING_MS;
             self.healing_until_ms = now_ms + HEALING_MS;
             self.queues = Arc::new(View::clone(&self.queues));
+        } else if !self.is_waking(now_ms) {
+            self.brokers_before_pause = self.living_brokers(now_ms).count();
         }
         has_slept
     }
@@ -165,6 +170,9 @@ impl Membership {
         if let Some(view) = sessions {
             self.on_new_view(now_ms, observation.cluster_ms, view);
         }
+        if now_ms < self.waking_until_ms {
+            self.prolong_waking(now_ms, *has_backlog);
+        }
         has_changed
     }
 
@@ -209,6 +217,14 @@ impl Membership {
         self.members.iter().any(|member| !member.is_steady && member.has_clients())
     }
 
+    /// Returns the members that can have clients, and have not been silent for [`LOST_MS`].
+    pub fn living_brokers(&self, now_ms: u64) -> impl Iterator<Item = NodeId> {
+        let is_living = move |member: &&ObservedMember| {
+            member.is_steady || now_ms < self.lost_at_ms(now_ms, member.candidate.node, LOST_MS)
+        };
+        self.members.iter().filter(|member| member.has_clients()).filter(is_living).map(|member| member.candidate.node)
+    }
+
     /// Returns the number of members that do not answer, and may be dealing the messages of queues.
     #[must_use]
     pub const fn absent_dealers(&self) -> usize {
@@ -240,6 +256,13 @@ impl Membership {
     pub fn silent_since_ms(&self, now_ms: u64, node: NodeId) -> u64 {
         let awake_since_ms = if self.has_slept(now_ms) { now_ms } else { self.awake_since_ms };
         self.absences.get(&node).map_or(0, |absence| absence.heard_ms).max(awake_since_ms)
+    }
+
+    /// Returns the time from which an absent node counts as lost: after `silence_ms`, and not while the local node is
+    /// [waking](Self::is_waking).
+    #[must_use]
+    pub fn lost_at_ms(&self, now_ms: u64, node: NodeId, silence_ms: u64) -> u64 {
+        self.silent_since_ms(now_ms, node).saturating_add(silence_ms).max(self.waking_until_ms)
     }
 
     /// Returns true for a short time after a pause of the process. Other nodes may have taken over meanwhile, so the
@@ -291,6 +314,16 @@ impl Membership {
     /// Counts the time since the last turn, because any task may be the first to run after a pause.
     fn has_slept(&self, now_ms: u64) -> bool {
         !self.has_ended && self.turn_ms.is_some_and(|turn_ms| now_ms >= turn_ms + ASLEEP_MS)
+    }
+
+    /// Lets the waking and the healing last a few turns longer, if the news of the pause has not arrived yet.
+    fn prolong_waking(&mut self, now_ms: u64, has_backlog: bool) {
+        let answering = self.members.iter().filter(|member| member.has_clients() && member.is_steady).count();
+        if has_backlog || answering < self.brokers_before_pause {
+            let until_ms = (now_ms + QUIET_MS).min(self.awake_since_ms + WAKING_MS_MAX);
+            self.waking_until_ms = self.waking_until_ms.max(until_ms);
+            self.healing_until_ms = now_ms + HEALING_MS;
+        }
     }
 
     fn on_new_view(&mut self, now_ms: u64, cluster_ms: u64, view: View) {

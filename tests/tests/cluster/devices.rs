@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cluster::fixture::{Cluster, Pair, eventually, json, pair, resume};
 
 /// Returns a folder with the configuration `devices.toml`.
-fn configured(lines: &str) -> ScratchDir {
+pub(super) fn configured(lines: &str) -> ScratchDir {
     let folder = ScratchDir::new("devices");
     std::fs::write(folder.file("devices.toml"), format!("[devices]\n{lines}")).expect("a file");
     folder
@@ -30,7 +30,7 @@ fn next(watcher: &mut Client) -> Value {
     json!([message.topic.split('/').nth(1), state["online"], state["number"], state["reason"]])
 }
 
-fn presence(node: &Broker, id: &str) -> Value {
+pub(super) fn presence(node: &Broker, id: &str) -> Value {
     let device = json(node, &["device", "show", id]);
     json!([device["online"], device["number"], device["node"]])
 }

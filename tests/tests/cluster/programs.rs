@@ -6,6 +6,7 @@ use primer::{Definition, LogDefinition, Message, Node, Start, cluster::ClusterOp
 use primer_harness::{Broker, Client, ScratchDir, port::free_port};
 use tokio::runtime::Runtime;
 
+use super::devices::{configured, presence};
 use crate::cluster::fixture::{
     Cluster, DATA, SECRET, eventually, expect_numbers, json, publish_numbers, resume, subscribe_and_leave,
 };
@@ -130,4 +131,27 @@ fn a_wrong_line_and_a_taken_port_say_what_to_do() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let builder = Node::builder().cluster_bind(taken.local_addr().expect("an address"));
     assert!(refusal(builder.join(&format!("{SECRET}@gate"))).contains("cluster_bind"));
+}
+
+/// Regression: the member with the lowest identifier speaks for a dead broker. If that was a program, which knows no
+/// devices, they stayed online for ever.
+#[test]
+fn the_devices_of_a_dead_broker_go_offline_beside_a_program() {
+    let folder = configured("grace = '1s'");
+    let start = || {
+        let cluster = Cluster::start_with(2, &["--data", "data", "--config", &folder.arg("devices.toml")]);
+        let program = Program::join(&cluster.nodes[0]);
+        let program_id = program.node.cluster().expect("a cluster").node().to_string();
+        let is_above = |node| json(node, &["cluster", "status"])["nodes"][0]["id"].as_str() > Some(&program_id);
+        let survivor = cluster.nodes.iter().position(is_above)?;
+        Some((cluster, program, survivor))
+    };
+    // Identifiers are random, and two attempts in three have the right order.
+    let (mut cluster, _program, survivor) = (0..30).find_map(|_| start()).expect("a program with a low identifier");
+    let _pump = cluster.client(1 - survivor, "pump");
+    eventually("the row has arrived", || {
+        json(&cluster.nodes[survivor], &["device", "ls"]).to_string().contains("pump")
+    });
+    cluster.nodes[1 - survivor].kill9();
+    eventually("the device is offline", || presence(&cluster.nodes[survivor], "pump")[0] == false);
 }

@@ -200,7 +200,7 @@ impl Replication {
 
     /// Returns the time from which an absent node counts as lost.
     pub(super) fn lost_at_ms(&self, now_ms: u64, node: NodeId) -> u64 {
-        self.membership().silent_since_ms(now_ms, node).saturating_add(self.take_over_ms)
+        self.membership().lost_at_ms(now_ms, node, self.take_over_ms)
     }
 
     /// Records that a connection ends because its client has connected to another node.

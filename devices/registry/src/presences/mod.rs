@@ -1,7 +1,7 @@
 //! Presence of the devices: rows that all nodes have, and what this node knows about its own connections.
 //!
 //! The node of a device's last connection owns the row, and only that node says that the device has left. If the owner
-//! is lost, the reachable node with the lowest identifier says so. Lock order: the state, a table, a session.
+//! is lost, the living broker with the lowest identifier says so. Lock order: the state, a table, a session.
 
 mod counters;
 mod outbox;

@@ -1,6 +1,6 @@
 //! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
 
-use primer::cluster::Peer;
+use primer::cluster::{Cluster, Peer};
 use primer_core::shares::{PartyId, Shares};
 use primer_devices::{
     presence::{Link, Presence},
@@ -136,6 +136,7 @@ impl Presences {
     /// Decides doubts whose time has come, as many as a few commits take. Returns false if more are due.
     pub(crate) fn decide_doubts(&self) -> bool {
         const DOUBTS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
+        let membership = self.host.node().cluster().map(Cluster::membership).unwrap_or_default();
         let mut state = self.state.lock();
         let now_ms = self.host.node().backend().clock().now_ms();
         let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
@@ -144,10 +145,11 @@ impl Presences {
         for id in &due {
             self.take_back(&mut state, id);
             let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };
-            // The owner decides, and for a lost owner the lowest reachable node, so that nodes with equal views write
+            // The owner decides, and for a lost owner the lowest living broker, so that nodes with equal views write
             // one event. In a partition that node can be wrong. The owner then takes the row back when it hears of the
             // change.
-            if node == 0 || node == state.node || state.reachable.first() == Some(&state.node) {
+            let deputy = membership.living_brokers(now_ms).map(|broker| broker.0).filter(|one| *one != node).min();
+            if node == 0 || node == state.node || deputy == Some(state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
                 self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason }); // in case the first node dies too

@@ -103,3 +103,29 @@ fn the_backlog_of_a_silent_node_is_awaited_for_ten_minutes() {
     assert_eq!(awaited_at(silent_since_ms + SILENT_BACKLOG_MS - 1), [OTHER]);
     assert_eq!(awaited_at(silent_since_ms + SILENT_BACKLOG_MS), []);
 }
+
+#[test]
+fn a_node_that_wakes_up_waits_for_late_news_unless_its_peer_was_gone_before() {
+    for (was_steady, waking_ms) in [(true, WAKING_MS_MAX), (false, WAKING_MS)] {
+        let mut membership = Membership::new(NodeId(1), 2);
+        observe(&mut membership, 0, member(2, was_steady), false);
+        membership.handle_turn(LOST_MS);
+        let is_awake = |since_ms: &u64| {
+            membership.handle_turn(60_000 + since_ms);
+            observe(&mut membership, 60_000 + since_ms, member(2, false), false);
+            !membership.is_waking(60_000 + since_ms)
+        };
+        assert_eq!((0..60_000).step_by(100).find(is_awake), Some(waking_ms));
+    }
+}
+
+#[test]
+fn a_silent_broker_lives_until_it_is_lost_and_a_program_is_no_broker() {
+    let mut membership = after_a_cut();
+    observe(&mut membership, 30_000 + QUIET_MS, member(2, false), false);
+    assert_eq!([LOST_MS - 1, LOST_MS].map(|silence_ms| membership.living_brokers(30_000 + silence_ms).count()), [2, 1]);
+    let mut program = member(2, true);
+    program.candidate.is_program = true;
+    observe(&mut membership, 40_000, program, false);
+    assert!(membership.living_brokers(40_000).eq([NodeId(1)]));
+}

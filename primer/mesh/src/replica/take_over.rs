@@ -13,15 +13,15 @@ use crate::id::NodeId;
 
 /// Session as one node finds it.
 #[derive(Debug, Clone, Copy)]
-pub struct Situation<'s> {
+pub struct Situation<'s, L> {
     /// Client identifier.
     pub client_id: &'s str,
     /// Present row.
     pub row: &'s SessionRow,
     /// Session with this identifier at the local node.
     pub local: Option<LocalSession>,
-    /// Time from which the home counts as lost. For the local node, the same time after its start.
-    pub lost_at_ms: u64,
+    /// Gives the time from which a silent node counts as lost. For the local node, the same time after its start.
+    pub lost_at_ms: L,
 }
 
 /// Session at the local node.
@@ -48,7 +48,7 @@ pub enum TakeOver {
     PublishWill,
 }
 
-impl Situation<'_> {
+impl<L: Fn(NodeId) -> u64> Situation<'_, L> {
     /// Returns the action of the node that has `view`.
     #[must_use]
     pub fn decide(&self, now_ms: u64, view: &View) -> TakeOver {
@@ -63,7 +63,7 @@ impl Situation<'_> {
             return TakeOver::Nothing;
         }
         if home.is_none()
-            && let Some(at_ms) = self.postponed_until(now_ms)
+            && let Some(at_ms) = self.postponed_until(now_ms, view)
         {
             return TakeOver::WaitUntil(at_ms);
         }
@@ -71,22 +71,26 @@ impl Situation<'_> {
     }
 
     /// Decides about a row that the last process of this node may have left.
-    const fn at_home(&self, now_ms: u64) -> TakeOver {
+    fn at_home(&self, now_ms: u64) -> TakeOver {
         let row = self.row;
+        let lost_at_ms = (self.lost_at_ms)(NodeId(row.home));
         match self.local {
             Some(local) if row.is_connected && row.is_persistent && local.is_free => TakeOver::ReportEnd,
             // After a quick restart, the client has as much time to return as after the loss of the node.
-            None if now_ms < self.lost_at_ms => TakeOver::WaitUntil(self.lost_at_ms),
+            None if now_ms < lost_at_ms => TakeOver::WaitUntil(lost_at_ms),
             None if !row.is_persistent => TakeOver::PublishWill,
             _ => TakeOver::Nothing,
         }
     }
 
     /// Returns the time until which the session stays with a silent home.
-    fn postponed_until(&self, now_ms: u64) -> Option<u64> {
-        // A home that is not lost yet may only have stalled, and a will cannot be taken back.
-        if now_ms < self.lost_at_ms {
-            return Some(self.lost_at_ms);
+    fn postponed_until(&self, now_ms: u64, view: &View) -> Option<u64> {
+        // A node that is not lost yet may only have stalled, and a will cannot be taken back. The home may still have
+        // the client, and a better successor may be publishing the will.
+        let responsible = view.silent_successors(self.client_id).chain([NodeId(self.row.home)]);
+        let lost_at_ms = responsible.map(&self.lost_at_ms).fold(0, u64::max);
+        if now_ms < lost_at_ms {
+            return Some(lost_at_ms);
         }
         // Without a connection and a will nothing is due before the expiry, and a link that flaps moves nothing.
         let is_dormant = !self.row.is_connected && self.row.will.is_none();
@@ -111,7 +115,7 @@ mod tests {
 
     fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeOver {
         let local = row.is_persistent.then_some(LocalSession { is_free: true, gone_at_ms: Some(500) });
-        Situation { client_id: "valve", row, local, lost_at_ms: LOST_AT_MS }.decide(now_ms, view)
+        Situation { client_id: "valve", row, local, lost_at_ms: |_| LOST_AT_MS }.decide(now_ms, view)
     }
 
     fn with_will() -> SessionRow {

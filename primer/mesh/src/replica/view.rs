@@ -114,6 +114,12 @@ impl View {
         let staying = self.nodes.iter().filter(|one| !one.is_draining);
         staying.max_by_key(|one| (!one.is_full, weight(name, one.node))).map(|one| one.node)
     }
+
+    /// Returns the silent nodes that may be the [successor](Self::successor) rather than `own` if they answered.
+    pub fn silent_successors(&self, name: &str) -> impl Iterator<Item = NodeId> {
+        let is_full = self.get(self.own).is_some_and(|own| own.is_full);
+        self.awaited.iter().copied().filter(move |node| is_full || weight(name, *node) > weight(name, self.own))
+    }
 }
 
 /// Returns the weight for rendezvous hashing (Thaler and Ravishankar, 1998). All versions must compute the same value:

@@ -7,7 +7,7 @@ use crate::{
     load::persistent,
     schedule::Workload,
     survey::read_log,
-    world::{Observers, SECOND, World},
+    world::{Connection, Observers, SECOND, World},
 };
 
 /// Session expiry intervals of a session that ends with its connection, and of a persistent one.
@@ -85,4 +85,48 @@ fn a_will_outlives_a_power_cut_right_after_its_connack() {
     world.cut_power_losing_unsynced(0);
     world.boot(0);
     assert!(has_will(world, 0, "watcher"));
+}
+
+/// Returns the number of messages that a subscriber gets until the cluster has come to rest.
+fn count_wills(world: &mut World, mut watcher: Connection) -> usize {
+    world.run(15 * SECOND);
+    std::iter::from_fn(|| watcher.next()).count()
+}
+
+/// Regression: two survivors had not heard each other for a second, and each took itself for the successor.
+#[test]
+fn a_short_silence_between_the_survivors_doubles_no_will() {
+    for expiry_s in EXPIRIES_S {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+        let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);
+        let _device = world.connect(0, pump(expiry_s), &[]);
+        world.run(5 * SECOND);
+        world.cut_power(0);
+        world.run(2 * SECOND);
+        world.cut_off(2);
+        world.run(3 * SECOND / 2);
+        world.heal();
+        assert_eq!(count_wills(world, watcher), 1, "with an expiry of {expiry_s} s");
+    }
+}
+
+/// Regression: a node gave the others 1.5 s to say what they had done while it was frozen. Their news took longer, and
+/// the node published the will again, also that of a client that had been back in time.
+#[test]
+fn a_node_that_wakes_up_waits_for_late_news_about_its_wills() {
+    for (expiry_s, is_back) in [(0, false), (0, true), (3600, false), (3600, true)] {
+        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);
+        let device = world.connect(0, pump(expiry_s), &[]);
+        world.run(5 * SECOND);
+        world.machines[0].process.as_mut().unwrap().fall_asleep();
+        drop(device);
+        let _device = is_back.then(|| world.connect(1, pump(expiry_s), &[]));
+        world.run(5 * SECOND);
+        world.cut_off(0);
+        world.machines[0].process.as_mut().unwrap().wake_up();
+        world.run(2 * SECOND);
+        world.heal();
+        assert_eq!(count_wills(world, watcher), usize::from(!is_back), "with an expiry of {expiry_s} s");
+    }
 }

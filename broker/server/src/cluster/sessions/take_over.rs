@@ -1,7 +1,7 @@
 //! Carries out the take-over of sessions and wills, which [`Situation`] decides.
 
 use primer::cluster::{
-    NodeId, Stamp,
+    Stamp,
     replica::{
         take_over::{LocalSession, Situation, TakeOver},
         wire::{Message as _, SessionRow},
@@ -30,7 +30,7 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         return;
     }
     let now_ms = hub.plane.clock.now_ms();
-    let lost_at_ms = hub.replication.lost_at_ms(now_ms, NodeId(row.home));
+    let lost_at_ms = |node| hub.replication.lost_at_ms(now_ms, node);
     let situation = Situation { client_id, row: &row, local, lost_at_ms };
     match situation.decide(now_ms, &hub.replication.view()) {
         TakeOver::Nothing => {}
