@@ -12,6 +12,9 @@ const SEEDS: u64 = 500;
 /// Maximum number of seeds in one process. Each seed leaves about 3 MB of memory behind.
 const BATCH_SEEDS_MAX: u64 = 500;
 
+/// Number of seeds from which an optimised build saves more time than it takes.
+const OPTIMISED_SEEDS_MIN: u64 = 5_000;
+
 #[derive(Debug)]
 struct Options {
     /// The one seed to replay.
@@ -24,14 +27,14 @@ struct Options {
 pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
     let Options { seed, from, seeds, rewrites_list } = Options::parse(options)?;
     if let Some(seed) = seed {
-        if !simulator(workspace).env("PRIMER_SEED", seed.to_string()).status()?.success() {
+        if !simulator(workspace, 1).env("PRIMER_SEED", seed.to_string()).status()?.success() {
             bail!("the simulator has failed; its output above says why");
         }
         return Ok(());
     }
     let mut failed = Vec::new();
     for batch in batches(from..from.saturating_add(seeds)) {
-        let mut command = simulator(workspace);
+        let mut command = simulator(workspace, seeds);
         command.env("PRIMER_FIRST_SEED", batch.start.to_string());
         command.env("PRIMER_SEEDS", (batch.end - batch.start).to_string());
         if rewrites_list {
@@ -47,18 +50,17 @@ pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn simulator(workspace: &Workspace) -> Command {
-    // With `--workspace` the dependencies have the features of the other tests, and are not built again.
-    workspace.cargo(&[
-        "test",
-        "--quiet",
-        "--workspace",
-        "--test",
-        "simulation",
-        "--",
-        "--nocapture",
-        "sweep::seeds_keep",
-    ])
+/// Returns the command for a part of a run that has `seeds` seeds in all.
+fn simulator(workspace: &Workspace, seeds: u64) -> Command {
+    let mut command = workspace.cargo(&["test", "--quiet", "--test", "simulation"]);
+    if seeds >= OPTIMISED_SEEDS_MIN {
+        command.args(["--package", "primer-simulation", "--profile", "sweep"]);
+    } else {
+        // With `--workspace` the dependencies have the features of the other tests, and are not built again.
+        command.arg("--workspace");
+    }
+    command.args(["--", "--nocapture", "sweep::seeds_keep"]);
+    command
 }
 
 fn batches(mut seeds: Range<u64>) -> impl Iterator<Item = Range<u64>> {
